@@ -94,6 +94,11 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
             myself.stop(None);
             return Ok(());
         }
+        if state.has_been_quarantined_for_long() {
+            state.phase = Phase::Cold;
+            let clock = &state.incarnation.services().clock;
+            state.occupancy.count_uses(clock.monotonic_ns());
+        }
         if matches!(state.phase, Phase::Cold)
             && let Err(failure) = Box::pin(state.activate()).await
         {
@@ -156,13 +161,27 @@ impl<A: Aggregate> AggregateState<A> {
     fn quarantine(&mut self, reason: String) {
         tracing::error!(stream = %self.stream, %reason, "aggregate quarantined");
         self.incarnation.services().metrics.quarantines.increment(1);
-        // It is loaded anew after the idle time, also where somebody asks for it all the time.
+        // It is loaded anew after the idle time, also where somebody asks for it all the time: by passivation,
+        // or by the next message where there is always one in flight.
         self.occupancy.ignore_uses();
         let (keys, ticket) = match std::mem::replace(&mut self.phase, Phase::Cold) {
             Phase::Live(live) => (live.keys, live.ticket),
             Phase::Cold | Phase::Quarantined(..) => (Keys::of_stream(true), 0),
         };
         self.phase = Phase::Quarantined(reason, keys, ticket);
+    }
+
+    /// Whether it is time to load it anew, and the journal has all that the state before had.
+    fn has_been_quarantined_for_long(&self) -> bool {
+        let Phase::Quarantined(_, _, ticket) = &self.phase else {
+            return false;
+        };
+        let services = self.incarnation.services();
+        let unused_ns = services
+            .clock
+            .monotonic_ns()
+            .saturating_sub(self.occupancy.last_used_ns());
+        unused_ns > services.limits.idle_ns && self.incarnation.sequencer().has_committed(*ticket)
     }
 
     fn passivate(&mut self) {

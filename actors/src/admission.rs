@@ -187,6 +187,12 @@ impl Occupancy {
         self.unwanted.store(true, Ordering::Relaxed);
     }
 
+    /// Counts uses again, from one of now on.
+    pub(crate) fn count_uses(&self, now_ns: u64) {
+        self.unwanted.store(false, Ordering::Relaxed);
+        self.touch(now_ns);
+    }
+
     /// Notes that a command is about to be decided.
     pub(crate) fn decide(&self) -> Deciding<'_> {
         self.decisions.fetch_add(1, Ordering::SeqCst);

@@ -207,6 +207,12 @@ impl Sequencer {
         inner.held.is_empty() && inner.issued == inner.committed && self.gate.lock().is_empty()
     }
 
+    /// Whether everything up to `ticket` is committed.
+    #[must_use]
+    pub fn has_committed(&self, ticket: u64) -> bool {
+        ticket <= self.inner.lock().committed
+    }
+
     /// Appends a record and holds its reply until it is committed. `accepted` gets its position
     /// here. `None` when the shard is closed; the reply has been answered then.
     pub fn append(

@@ -236,11 +236,29 @@ async fn an_aggregate_in_quarantine_is_loaded_anew_though_it_is_asked_for_all_th
     accepted(world.ask("a", add(1)).await);
     let broken = world.ask("a", command("PanicInDecide", "{}")).await;
     assert_eq!(failed(broken), FailureKind::Quarantined);
-    world.clock.set_monotonic_ns(1_500);
+    world.clock.set_monotonic_ns(900);
     assert_eq!(
         failed(world.ask("a", add(1)).await),
         FailureKind::Quarantined
     );
     passivate_all(&world).await;
     assert_eq!(accepted(world.ask("a", add(1)).await).sequence_number, 2);
+}
+
+/// Passivation needs a moment in which nothing is in flight, and there may never be one.
+#[tokio::test]
+async fn an_aggregate_in_quarantine_is_loaded_anew_by_a_message_once_its_time_is_over() {
+    quietly();
+    let mut options = Options::default();
+    options.residency.idle_ns = 1_000;
+    let world = World::new(options).await;
+    accepted(world.ask("a", add(1)).await);
+    let broken = world.ask("a", command("PanicInDecide", "{}")).await;
+    assert_eq!(failed(broken), FailureKind::Quarantined);
+    world.clock.set_monotonic_ns(900);
+    let early = world.ask("a", add(1)).await;
+    assert_eq!(failed(early), FailureKind::Quarantined);
+    world.clock.set_monotonic_ns(1_900);
+    assert_eq!(accepted(world.ask("a", add(1)).await).sequence_number, 2);
+    assert_eq!(world.total("a").await, 2);
 }

@@ -177,6 +177,16 @@ fn questions_that_do_not_fit_are_refused() {
                 "content-too-large",
             ),
             case(
+                "a misspelt field whose value cannot be read",
+                Request::post(
+                    &target,
+                    r#"{"insert":[{"after_sequence":1,"type":"MoneyDeposited",
+                        "data":{"amount_cents":1,"amuont":"\ud800"}}]}"#,
+                ),
+                400,
+                "malformed-body",
+            ),
+            case(
                 "a parameter",
                 Request::post(&format!("{target}?dry_run=true"), "{\"insert\":[]}"),
                 400,

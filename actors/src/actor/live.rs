@@ -90,14 +90,17 @@ impl<A: Aggregate> Live<A> {
         .map_err(|error| error.into_failure(stream))?;
         let waited_ns = services.clock.monotonic_ns().saturating_sub(asked_ns);
         services.activations.loaded(waited_ns as f64 / 1e9);
-        Ok(Self {
+        let mut live = Self {
             keys: Keys::of_stream(folded.sequence > 0),
             folded,
             schema: evolution::schema_of::<A>(),
             hasher: Hasher::default(),
             ticket: 0,
             snapshot_sequence,
-        })
+        };
+        // This node may not have led the shard before. The next time it need not replay everything again.
+        live.snapshot_if_due(stream, incarnation);
+        Ok(live)
     }
 
     /// Answers the state, once it is committed and this node is known to lead.
@@ -354,9 +357,13 @@ impl<A: Aggregate> Live<A> {
             ticket: ticket.number,
             accepted,
         });
+        self.snapshot_if_due(&stream, incarnation);
+    }
+
+    fn snapshot_if_due(&mut self, stream: &StreamName, incarnation: &Incarnation) {
         let every = incarnation.services().limits.snapshot_every_events;
         if self.folded.sequence - self.snapshot_sequence >= every {
-            self.snapshot(&stream, incarnation);
+            self.snapshot(stream, incarnation);
         }
     }
 

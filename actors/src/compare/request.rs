@@ -89,6 +89,11 @@ fn event<A: Aggregate>(name: &str, data: &RawValue, place: usize) -> Result<A::E
         read.map_err(|mismatch| malformed(at(&mismatch.pointer), mismatch.detail))?;
     match unknown {
         None => Ok(event),
+        Some(field) if field.is_empty() => {
+            let detail =
+                format!("`{name}` lacks one of the fields, whose value cannot be read either");
+            Err(malformed(at(""), detail))
+        }
         Some(field) => {
             let detail = format!("`{name}` has no field `{}`", field.trim_start_matches('/'));
             Err(malformed(at(&field), detail))
@@ -103,8 +108,11 @@ fn unknown_field<E: Serialize>(event: &E, name: &str, data: &RawValue) -> Option
     // Externally tagged: `{"Name": {...}}`, or `"Name"` for an event without fields.
     let nothing = Value::Object(Map::new());
     let known = written.get(name).unwrap_or(&nothing);
-    let given: Value = serde_json::from_str(data.get()).ok()?;
-    unknown_in(known, &given, "")
+    match serde_json::from_str(data.get()) {
+        Ok(given) => unknown_in(known, &given, ""),
+        // Whatever could be read into the event went by; the rest is in a field that it does not have.
+        Err(_) => Some(String::new()),
+    }
 }
 
 /// The same within two values of one place. Lists are left to the type: a set has an order of its own.

@@ -236,12 +236,6 @@ pub struct ProjectionDefinition {
 }
 
 impl ProjectionDefinition {
-    /// Whether it wants any event of this aggregate type.
-    #[must_use]
-    pub fn wants(&self, aggregate_type: &str) -> bool {
-        self.handlers.contains_key(aggregate_type)
-    }
-
     /// The aggregate types whose events it wants.
     pub fn aggregate_types(&self) -> impl Iterator<Item = &'static str> {
         self.handlers.keys().copied()
