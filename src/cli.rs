@@ -64,7 +64,7 @@ enum Command {
     CheckConfig(check_config::Arguments),
     /// Check that this build reads a data directory as the build that wrote it did
     Verify(verify::Arguments),
-    /// Ask a running node about its cluster
+    /// Look at a cluster, move its leaders, change its members, or try one here
     Cluster(cluster::Arguments),
     /// Ask a running node about its projections, or operate them
     Projections(projections::Arguments),

@@ -88,7 +88,7 @@ impl StatusArguments {
             .and_then(|cluster| Ok((cluster, get(&self.url, "/v1/shards", PATIENCE)?)));
         let (cluster, shards) = match asked {
             Ok(answers) => answers,
-            Err(error) => return refusal::show(&error, &self.url, self.json),
+            Err(error) => return refusal::show(&error, refusal::Asked::Node(&self.url), self.json),
         };
         match show(&cluster, &shards, self.json) {
             Ok(text) => output::result(text.as_bytes()),

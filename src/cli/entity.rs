@@ -43,7 +43,7 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Read the state from memory; needs a justification
+    /// Read the state from memory; needs --justification or --after
     Get(Get),
     /// List what happened
     History(History),
@@ -270,7 +270,7 @@ impl Whom {
 
     /// Prints why there is no answer.
     fn refused(&self, error: &AskError) -> ExitCode {
-        let shown = refusal::show(error, &self.url, self.json);
+        let shown = refusal::show(error, refusal::Asked::Node(&self.url), self.json);
         match refusal::problem(error).and_then(|problem| problem["status"].as_u64()) {
             Some(404) => ExitCode::from(EXIT_ABSENT),
             Some(400..=428 | 430..=499) => ExitCode::from(EXIT_UNUSABLE),

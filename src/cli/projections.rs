@@ -112,6 +112,14 @@ impl Failed {
         let problem = refusal::problem(error)?;
         problem["code"].as_str().map(str::to_owned)
     }
+
+    /// Whether asking again may help: the node is away, or says so itself.
+    fn may_pass(&self) -> bool {
+        let Self::Ask(error) = self else {
+            return true;
+        };
+        refusal::problem(error).is_none_or(|problem| problem["retryable"] == true)
+    }
 }
 
 /// A projection, as far as it is shown.
@@ -207,7 +215,14 @@ impl Node {
     fn end(&self, done: Result<String, Failed>) -> ExitCode {
         match done {
             Ok(text) => output::result(text.as_bytes()),
-            Err(Failed::Ask(error)) => refusal::show(&error, &self.url, self.json),
+            Err(Failed::Ask(error)) => {
+                let (url, again) = (&self.url, &self.again());
+                refusal::show(
+                    &error,
+                    refusal::Asked::Projections { url, again },
+                    self.json,
+                )
+            }
             Err(Failed::Undone(answer)) if self.json => {
                 output::result(answer.as_bytes());
                 ExitCode::FAILURE

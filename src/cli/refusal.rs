@@ -11,8 +11,17 @@ use serde_json::Value;
 use super::ask::AskError;
 use super::output;
 
+/// What was asked for, as far as the advice depends on it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Asked<'a> {
+    /// Something of the node at this address.
+    Node(&'a str),
+    /// Projections, at this address with these options.
+    Projections { url: &'a str, again: &'a str },
+}
+
 /// Prints why it was not done; gives the exit code: 1, or 2 where `--url` itself is no address.
-pub(super) fn show(error: &AskError, url: &str, as_json: bool) -> ExitCode {
+pub(super) fn show(error: &AskError, asked: Asked<'_>, as_json: bool) -> ExitCode {
     if matches!(error, AskError::Url { .. }) {
         return output::unusable(error);
     }
@@ -22,7 +31,7 @@ pub(super) fn show(error: &AskError, url: &str, as_json: bool) -> ExitCode {
             output::result(format!("{problem:#}\n").as_bytes());
             ExitCode::FAILURE
         }
-        Some(problem) => match words(&problem, url) {
+        Some(problem) => match words(&problem, asked) {
             Some(words) => output::failed(&words),
             None => output::failed(error),
         },
@@ -39,7 +48,7 @@ pub(super) fn problem(error: &AskError) -> Option<Value> {
 }
 
 /// A problem in words.
-fn words(problem: &Value, url: &str) -> Option<String> {
+fn words(problem: &Value, asked: Asked<'_>) -> Option<String> {
     let code = problem["code"].as_str()?;
     let title = problem["title"].as_str()?;
     let detail = problem["detail"].as_str()?;
@@ -52,7 +61,7 @@ fn words(problem: &Value, url: &str) -> Option<String> {
         words.push_str("\n  it may have been done all the same");
     }
     let rejection = problem["rejection"].as_str().unwrap_or_default();
-    let next = advice(code, rejection, url) + &choices(problem);
+    let next = advice(code, rejection, asked) + &choices(problem);
     write!(words, "\nNext: {next}").ok();
     Some(words)
 }
@@ -75,10 +84,17 @@ fn choices(problem: &Value) -> String {
     text
 }
 
-fn advice(code: &str, rejection: &str, url: &str) -> String {
+fn advice(code: &str, rejection: &str, asked: Asked<'_>) -> String {
+    let (url, again) = match asked {
+        Asked::Node(url) => (url, format!("--url {url}")),
+        Asked::Projections { url, again } => (url, again.to_owned()),
+    };
     let status = format!("`phalanx cluster status --url {url}`");
-    let projections = format!("`phalanx projections list --url {url}`");
+    let projections = format!("`phalanx projections list {again}`");
     match (code, rejection) {
+        ("outcome-unknown", _) if matches!(asked, Asked::Projections { .. }) => {
+            format!("{projections} shows what came of it.")
+        }
         ("justification-required" | "justification-unknown", _) => {
             "say why the state has to be fresh with --justification NAME, or read what `at` and \
              `history` show without one."
@@ -90,11 +106,11 @@ fn advice(code: &str, rejection: &str, url: &str) -> String {
         ("unknown-aggregate-type", _) => format!("{url}/v1/types lists the types of the node."),
         ("sequence-not-reached", _) => "ask for a sequence number that it has reached.".to_owned(),
         ("not-found" | "unknown-view", _) => format!(
-            "{projections} shows the projections, `phalanx projections dead-letters NAME --url {url}` \
+            "{projections} shows the projections, `phalanx projections dead-letters NAME {again}` \
              their dead letters."
         ),
         ("rebuild-running", _) => format!(
-            "`phalanx projections rebuild NAME --wait --url {url}` waits for it, {projections} shows \
+            "`phalanx projections rebuild NAME --wait {again}` waits for it, {projections} shows \
              how far it is."
         ),
         ("unknown-node", _) => format!("{status} shows the members."),
@@ -159,7 +175,7 @@ mod tests {
             "trace_id": "0af7",
         });
         assert_eq!(
-            words(&problem, "http://n:1").unwrap(),
+            words(&problem, Asked::Node("http://n:1")).unwrap(),
             "There is no such member of the cluster (unknown-node)\n  \
              there is no member 9; the members are 1 and 2\n  \
              at /to of what was sent\n\
@@ -173,12 +189,15 @@ mod tests {
             "title": "Something new", "detail": "it says", "code": "brand-new", "outcome": "unknown",
         });
         assert_eq!(
-            words(&problem, "http://n:1").unwrap(),
+            words(&problem, Asked::Node("http://n:1")).unwrap(),
             "Something new (brand-new)\n  it says\n  it may have been done all the same\n\
              Next: http://n:1/problems/brand-new says what this means."
         );
         assert_eq!(
-            words(&json!({"message": "from a proxy"}), "http://n:1"),
+            words(
+                &json!({"message": "from a proxy"}),
+                Asked::Node("http://n:1")
+            ),
             None
         );
     }
@@ -192,7 +211,7 @@ mod tests {
             "justifications": [{"name": "operator", "description": "Somebody looks."}],
             "views": ["accounts", "account_totals"],
         });
-        let text = words(&problem, "http://n:1").unwrap();
+        let text = words(&problem, Asked::Node("http://n:1")).unwrap();
         assert!(text.contains("--justification NAME"), "{text}");
         assert!(
             text.contains("\n  operator          Somebody looks."),
@@ -203,10 +222,16 @@ mod tests {
 
     #[test]
     fn a_refusal_about_projections_names_the_command_that_helps() {
-        let next = |code| advice(code, "", "http://n:1");
+        let next = |code| advice(code, "", Asked::Node("http://n:1"));
         assert!(next("rebuild-running").contains("phalanx projections rebuild NAME --wait"));
         for code in ["not-found", "unknown-view"] {
             assert!(next(code).contains("phalanx projections list --url http://n:1"));
+        }
+        let (url, again) = ("http://n:1", "--url http://n:1 --node 3");
+        for code in ["rebuild-running", "unknown-view", "outcome-unknown"] {
+            let next = advice(code, "", Asked::Projections { url, again });
+            assert!(next.contains("--url http://n:1 --node 3` "), "{next}");
+            assert!(!next.contains("cluster status"), "{next}");
         }
     }
 
@@ -222,7 +247,7 @@ mod tests {
         ];
         let mut seen = std::collections::BTreeSet::new();
         for rejection in rejections {
-            let next = advice("membership-refused", rejection, "http://n:1");
+            let next = advice("membership-refused", rejection, Asked::Node("http://n:1"));
             assert!(!next.contains("/problems/"), "{rejection}: {next}");
             assert!(seen.insert(next), "{rejection}");
         }

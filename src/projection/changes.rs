@@ -299,11 +299,19 @@ impl Place {
         Some((era.parse().ok()?, seen))
     }
 
-    /// The positions that the rows showed when the place was made, for `after`.
+    /// The positions that the rows showed when the place was made, for `after`. A single one would be taken for
+    /// somebody's own write, which the rows must show; these they may lack, if events were set aside.
     pub(super) fn positions(&self) -> String {
         let text = self.render();
-        let list = text.split_once('/').map(|(_, list)| list.to_owned());
-        list.unwrap_or_default()
+        let list = text.split_once('/').map_or("", |(_, list)| list);
+        match list {
+            "" => "0:0".to_owned(),
+            // Another shard beside it, where there is one.
+            one if !one.contains(',') && self.seen.len() > 1 => {
+                format!("{one},{}:0", u32::from(one.starts_with("0:")))
+            }
+            several => several.to_owned(),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::build::{Build, BuildId};
 use super::database::Connection;
+use super::entry::Entry;
 use super::error::StoreError;
 use super::fields::Fields;
 use super::server::{ShardEnd, another_history, first_of, foreign};
@@ -153,6 +154,8 @@ impl Seen {
             if *entry.paused.borrow() != paused {
                 entry.paused.send_replace(paused);
             }
+            self.show_live(shared, entry);
+            // Afterwards: a build that takes over must not be missed by whoever looks just now.
             if let Some(next) = self.building(definition, shared.shards) {
                 Shared::note_rebuild(entry, Arc::new(next));
             } else {
@@ -160,45 +163,48 @@ impl Seen {
                 let mut rebuild = entry.rebuild.lock();
                 rebuild.take_if(|rebuild| rebuild.since < self.began);
             }
-            let Some(stored) = self.find(definition, BuildState::Live) else {
-                continue;
-            };
-            let offsets = self.offsets_of(stored.id);
-            if offsets.len() != shared.shards as usize {
-                continue;
-            }
-            let mut live = entry.live();
-            let went_back = || {
-                let reached = live.shards.iter().map(super::build::Progress::reached);
-                offsets
-                    .iter()
-                    .zip(reached)
-                    .any(|(now, before)| *now < before)
-            };
-            // First, for whoever waits for a position looks whether its event is among them.
-            let letters = self.letters.iter().find(|(build, _)| *build == stored.id);
-            let letters = letters.map_or(0, |(_, letters)| *letters);
-            if live.id != stored.id || went_back() {
-                live = Arc::new(self.load(stored, definition));
-                live.letters.store(letters, Ordering::Relaxed);
-                entry.show(Arc::clone(&live));
+        }
+    }
+
+    fn show_live(&self, shared: &Shared, entry: &Entry) {
+        let Some(stored) = self.find(&entry.definition, BuildState::Live) else {
+            return;
+        };
+        let offsets = self.offsets_of(stored.id);
+        if offsets.len() != shared.shards as usize {
+            return;
+        }
+        let mut live = entry.live();
+        let went_back = || {
+            let reached = live.shards.iter().map(super::build::Progress::reached);
+            offsets
+                .iter()
+                .zip(reached)
+                .any(|(now, before)| *now < before)
+        };
+        // First, for whoever waits for a position looks whether its event is among them.
+        let letters = self.letters.iter().find(|(build, _)| *build == stored.id);
+        let letters = letters.map_or(0, |(_, letters)| *letters);
+        if live.id != stored.id || went_back() {
+            live = Arc::new(self.load(stored, &entry.definition));
+            live.letters.store(letters, Ordering::Relaxed);
+            entry.show(Arc::clone(&live));
+        } else {
+            live.letters.store(letters, Ordering::Relaxed);
+        }
+        for ((shard, progress), position) in live.by_shard().zip(&offsets) {
+            progress.set_failure(None);
+            let committed = shared.feed.committed_position(shard);
+            if committed > *position {
+                // Somebody has to say since when the next event waits.
+                let mut cursor = FeedCursor::after(shard, *position);
+                let next = shared.feed.read_committed(&mut cursor, 1);
+                let next = next.ok().and_then(|next| Some(next.first()?.time_us));
+                progress.set_oldest_us(next.unwrap_or(0));
             } else {
-                live.letters.store(letters, Ordering::Relaxed);
+                progress.set_oldest_us(0);
             }
-            for ((shard, progress), position) in live.by_shard().zip(&offsets) {
-                progress.set_failure(None);
-                let committed = shared.feed.committed_position(shard);
-                if committed > *position {
-                    // Somebody has to say since when the next event waits.
-                    let mut cursor = FeedCursor::after(shard, *position);
-                    let next = shared.feed.read_committed(&mut cursor, 1);
-                    let next = next.ok().and_then(|next| Some(next.first()?.time_us));
-                    progress.set_oldest_us(next.unwrap_or(0));
-                } else {
-                    progress.set_oldest_us(0);
-                }
-                progress.advance(*position);
-            }
+            progress.advance(*position);
         }
     }
 }

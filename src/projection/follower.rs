@@ -143,7 +143,7 @@ impl Views {
         self.fills()?;
         let swaps = entry.swaps();
         let (build, _) = self.followed(entry)?;
-        let only = parse_key_filter(view_table(&build)?, pairs)?;
+        let only = parse_key_filter(view_table(&build)?, pairs)?.map(|key| self.as_stored(key));
         let of = Followed::new(&build);
         let resumed = from.as_ref().and_then(|id| {
             let same = (id.version, id.build) == (of.version, of.build);

@@ -91,15 +91,6 @@ pub(super) fn as_stored(value: Value) -> Value {
     }
 }
 
-/// Whether a value is another one once it is stored.
-pub(super) fn is_altered(value: &Value) -> bool {
-    match value {
-        Value::Text(text) => matches!(kept(text), Cow::Owned(_)),
-        Value::Time(time) => time.as_microsecond() < EARLIEST_US,
-        Value::Null | Value::Integer(_) | Value::Boolean(_) => false,
-    }
-}
-
 /// Bytes of a text once it is stored.
 pub(super) fn kept_bytes(text: &str) -> usize {
     kept(text).len()

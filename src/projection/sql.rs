@@ -251,14 +251,10 @@ impl TableSql {
             let query = postgres::bind_column(postgres::query(Arc::clone(text)), key_type, keys);
             answered(query.execute(&mut *connection)).await?;
         }
-        // A key that is altered may meet the same key in another row, and one statement must not
-        // touch a row twice.
-        let key = |row: &&[Value]| row.get(self.key_at).is_some_and(postgres::is_altered);
-        let (altered, plain): (Vec<_>, Vec<_>) = puts.into_iter().partition(key);
         let Some((_, text)) = self.insert.first() else {
             return Ok(());
         };
-        for rows in plain.chunks(ARRAY).chain(altered.chunks(1)) {
+        for rows in puts.chunks(ARRAY) {
             let columns = self.types.iter().enumerate();
             let query = columns.fold(postgres::query(Arc::clone(text)), |query, (at, column)| {
                 let values = rows.iter().map(|row| row.get(at).unwrap_or(&Value::Null));

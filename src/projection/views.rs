@@ -174,11 +174,7 @@ impl Views {
             let sql = TableSql::new(table, dialect, &build.stored_as(&table.name));
             *known = Some((build.id, sql));
         }
-        let as_stored = |key| match dialect {
-            Dialect::Sqlite => key,
-            Dialect::Postgres => postgres::as_stored(key),
-        };
-        let parse = |key: &&str| parse_key(table, key).map(as_stored);
+        let parse = |key: &&str| parse_key(table, key).map(|key| self.as_stored(key));
         let parsed: Vec<Option<Key>> = keys.iter().map(parse).collect();
         let mut wanted: Vec<Key> = parsed.iter().flatten().cloned().collect();
         wanted.sort_unstable();
@@ -308,6 +304,14 @@ impl Views {
         }
         ViewError::Away {
             reason: Withheld::Rebuilt.reason().to_owned(),
+        }
+    }
+
+    /// A key as it stands in the rows.
+    pub(super) fn as_stored(&self, key: Key) -> Key {
+        match self.dialect() {
+            Dialect::Sqlite => key,
+            Dialect::Postgres => postgres::as_stored(key),
         }
     }
 

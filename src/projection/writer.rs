@@ -10,7 +10,7 @@
 
 mod control;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -60,7 +60,7 @@ pub(crate) struct Writer {
     pub(super) spaces: HashMap<BuildId, Space>,
     receiver: mpsc::Receiver<Work>,
     /// What somebody has asked for during something long.
-    put_off: Option<Control>,
+    put_off: VecDeque<Control>,
     waiting: watch::Receiver<usize>,
     options: WriterOptions,
     pub(super) streams: Arc<dyn Streams>,
@@ -80,7 +80,7 @@ impl Writer {
             store,
             spaces: HashMap::new(),
             receiver,
-            put_off: None,
+            put_off: VecDeque::new(),
             waiting,
             options,
             streams,
@@ -131,24 +131,30 @@ impl Writer {
 
     /// What is to be done next.
     async fn next(&mut self) -> Option<Work> {
-        match self.put_off.take() {
+        match self.put_off.pop_front() {
             Some(control) => Some(Work::Control(control)),
             None => self.receiver.recv().await,
         }
     }
 
-    /// Commits what has been brought during something long. Whoever asks for anything else waits.
+    /// Commits what has been brought during something long, and looks after the connection. Whoever asks for
+    /// anything else waits.
     pub(super) async fn let_others_on(&mut self) {
         let mut batches = Vec::new();
-        while self.put_off.is_none() && batches.len() < MAX_GROUP {
+        let mut ping = None;
+        while self.put_off.len() < MAX_GROUP && batches.len() < MAX_GROUP && ping.is_none() {
             match self.receiver.try_recv() {
                 Ok(Work::Batch(batch)) => batches.push(batch),
-                Ok(Work::Control(control)) => self.put_off = Some(control),
+                Ok(Work::Control(control @ Control::Ping { .. })) => ping = Some(control),
+                Ok(Work::Control(control)) => self.put_off.push_back(control),
                 Err(_) => break,
             }
         }
         if !batches.is_empty() {
             self.commit(batches).await;
+        }
+        if let Some(ping) = ping {
+            Box::pin(self.pen(ping)).await;
         }
     }
 

@@ -114,7 +114,7 @@ impl Asked {
     ) -> ExitCode {
         let answer = match asked {
             Ok(answer) => answer,
-            Err(error) => return refusal::show(&error, &self.url, self.json),
+            Err(error) => return refusal::show(&error, refusal::Asked::Node(&self.url), self.json),
         };
         let read = serde_json::from_slice(&answer)
             .and_then(|value: Value| Ok((T::deserialize(&value)?, value)));

@@ -135,7 +135,9 @@ impl Whom {
                 )
                 .as_bytes(),
             ),
-            Err(WaitError::Ask(error)) => refusal::show(&error, &self.url, self.json),
+            Err(WaitError::Ask(error)) => {
+                refusal::show(&error, refusal::Asked::Node(&self.url), self.json)
+            }
             Err(error) => output::failed(&error),
         }
     }

@@ -72,7 +72,7 @@ impl Arguments {
                 }
                 Err(failed) => {
                     failures += 1;
-                    if failures >= MOST_FAILURES || failed.refusal().is_some() {
+                    if failures >= MOST_FAILURES || !failed.may_pass() {
                         progress.end();
                         return Err(failed);
                     }

@@ -143,7 +143,11 @@ fn an_offset_that_somebody_else_moved_starts_everybody_over() {
     note(&changes, &[(1, 9, 12)], &[(at(1, 11), "b".into(), false)]);
     assert_eq!(changes.read(&mut place, 10), None);
     let mut place = changes.now();
-    assert_eq!(place.positions(), "1:12");
+    assert_eq!(place.positions(), "1:12,0:0");
+    let blank = Changes::new(vec![0; SHARDS as usize], 0);
+    assert_eq!(blank.now().positions(), "0:0");
+    note(&blank, &[(0, 0, 3)], &[(at(0, 2), "a".into(), false)]);
+    assert_eq!(blank.now().positions(), "0:3,1:0");
     changes.attempted();
     assert_eq!(changes.read(&mut place, 10), None, "rows were mended");
     assert_eq!(changes.read(&mut changes.now(), 10), Some(Vec::new()));

@@ -91,7 +91,7 @@ impl Writer {
     }
 
     /// What concerns the pen. Rows in memory are good only while it is held.
-    async fn pen(&mut self, work: Control) {
+    pub(super) async fn pen(&mut self, work: Control) {
         match work {
             Control::TakePen {
                 ends,
@@ -138,6 +138,7 @@ impl Writer {
 
     /// A view must not go back: the new build has to be where the old one is, in every shard.
     async fn swap(&mut self, new: &Build, old: &Build) -> Result<bool, StoreError> {
+        self.store.may_write()?;
         let behind = |(new, old): (&Progress, &Progress)| new.reached() < old.reached();
         if new.shards.iter().zip(&old.shards).any(behind) {
             return Ok(false);
