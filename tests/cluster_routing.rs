@@ -37,12 +37,16 @@ mod tour;
 #[path = "cluster_routing/bench.rs"]
 mod bench;
 
+#[path = "cluster_routing/overload.rs"]
+mod overload;
+
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
 use fixture::{Cluster, SOON};
+use support::client;
 use support::http::Http;
 use support::node::BINARY;
 use support::wait;
@@ -142,4 +146,20 @@ fn the_cluster_can_be_looked_at_from_every_node() {
     });
     assert!(status.contains("NODE  ADDRESS"), "{status}");
     assert!(status.contains("SHARD  LEADER"), "{status}");
+    // What it lacks from now on is counted where its shards are led.
+    let accounts = cluster.open_accounts(16);
+    wait::until("the metrics tell what the lost node lacks", SOON, || {
+        for (id, _) in &accounts {
+            cluster.store_at(1, &client::deposit(id, 1));
+        }
+        let lacks = |node| {
+            let metrics = Http::new(cluster.address(node)).get("/metrics").text();
+            let lag = metrics
+                .lines()
+                .find(|line| line.starts_with("phalanx_replication_lag_entries{peer=\"3\"}"));
+            let lag = lag.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+            lag.is_some_and(|lag| lag >= 1.0)
+        };
+        (lacks(1) && lacks(2)).then_some(())
+    });
 }

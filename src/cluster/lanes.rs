@@ -36,6 +36,9 @@ pub(crate) const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub(crate) const PIECE_BYTES: u32 = 256 * 1024;
 /// Between attempts at a peer that refused: only a person can change that.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// How long a name may take to be looked up that nobody knows yet: resolvers ask the next server after five
+/// seconds.
+const LOOKUP: Duration = Duration::from_secs(12);
 
 /// How a lane stands.
 #[derive(Debug, Clone)]
@@ -87,6 +90,8 @@ pub(crate) struct LaneLink {
     pub(crate) lane: Lane,
     state: Mutex<LaneState>,
     told: Telling,
+    /// What the peer's address meant when somebody last knew.
+    meant: Mutex<Option<(String, Vec<SocketAddr>)>>,
 }
 
 impl LaneLink {
@@ -100,6 +105,7 @@ impl LaneLink {
             lane,
             state: Mutex::new(state),
             told,
+            meant: Mutex::default(),
         }
     }
 
@@ -180,6 +186,28 @@ impl LaneLink {
         };
     }
 
+    /// What an address means. Where that cannot be told in time, a peer is looked for where it was: a name
+    /// server that is away must not part the members.
+    async fn resolve(&self, address: &str, within: Duration) -> std::io::Result<Vec<SocketAddr>> {
+        let mut lookup = std::pin::pin!(tokio::net::lookup_host(address));
+        let known = self.meant.lock().clone();
+        let known = known.filter(|(name, _)| name == address);
+        let within = if known.is_some() { within } else { LOOKUP };
+        let found = tokio::time::timeout(within, &mut lookup).await;
+        match (
+            found.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())),
+            known,
+        ) {
+            (Ok(found), _) => {
+                let found: Vec<SocketAddr> = found.collect();
+                *self.meant.lock() = Some((address.to_owned(), found.clone()));
+                Ok(found)
+            }
+            (Err(_), Some((_, before))) => Ok(before),
+            (Err(error), None) => Err(error),
+        }
+    }
+
     /// Makes a connection and serves it to its end.
     async fn connect(
         &self,
@@ -187,8 +215,12 @@ impl LaneLink {
         address: &str,
         options: &TransportOptions,
     ) -> LaneError {
+        let meant = match self.resolve(address, options.connect_timeout).await {
+            Ok(meant) => meant,
+            Err(error) => return broken(&format!("failed to look {address} up"))(&error),
+        };
         let dialled = tokio::time::timeout(options.connect_timeout, async {
-            let socket = dial(address, options.connect_timeout).await?;
+            let socket = dial(&meant, options.connect_timeout).await?;
             let security = &identity.security;
             security
                 .connect(self.to, &identity.me.cluster, socket)
@@ -377,11 +409,10 @@ async fn open_stream(
     ))
 }
 
-/// Resolves an address and connects to the first of its meanings that answers. Each has its share of
-/// the time: one that is silent does not keep the others from being tried.
-async fn dial(address: &str, within: Duration) -> std::io::Result<TcpStream> {
+/// Connects to the first of these that answers. Each has its share of the time: one that is silent does not
+/// keep the others from being tried.
+async fn dial(found: &[SocketAddr], within: Duration) -> std::io::Result<TcpStream> {
     let mut last = None;
-    let found: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
     let share = within / u32::try_from(found.len()).unwrap_or(u32::MAX).max(1);
     for address in found {
         match tokio::time::timeout(share, TcpStream::connect(address)).await {

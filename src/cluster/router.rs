@@ -170,6 +170,16 @@ impl Router {
         checks
     }
 
+    /// Whether the copies here have what was stored while this node was away. Traffic may wait for that, and
+    /// whoever restarts nodes one after another must: the next one's copies are counted on in its place.
+    ///
+    /// # Errors
+    /// Which shards' copies have not.
+    pub fn caught_up(&self) -> Result<(), String> {
+        let cluster = self.0.cluster.as_ref();
+        cluster.map_or(Ok(()), |at| at.readiness.caught_up(&at.leaders))
+    }
+
     /// Keeps in mind how long the shards have been ready, until it is dropped: whoever asks for
     /// [`Self::readiness`] need not have asked before.
     pub async fn watch_readiness(self) {

@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::codec::EncodeBody;
 use tonic::metadata::GRPC_CONTENT_TYPE;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::NodeId;
 use super::beside::Beside;
@@ -56,6 +56,8 @@ const MOST_TOLD: usize = 64;
 /// What is logged when strangers come faster than they are seen off.
 const CROWD: &str = "connections that no member has opened are closed early, so many are they: \
      only members should reach cluster.listen";
+const TOO_LONG: &str = "a peer sends more than transport.max_message_bytes allows here: it must be the same on \
+     every member";
 /// Characters of a refusal that are logged: whoever is not a peer may have written most of it.
 const MOST_SAID: usize = 1000;
 
@@ -357,6 +359,10 @@ impl Server {
                 }
                 Ok(Some(_)) | Ok(None) => return,
                 Err(status) => {
+                    // Nothing else of what it sends comes through either.
+                    if status.code() == Code::OutOfRange && self.told.is_news(TOO_LONG) {
+                        tracing::error!(peer = from, reason = status.message(), "{TOO_LONG}");
+                    }
                     tracing::debug!(peer = from, reason = status.message(), "a peer is gone");
                     return;
                 }

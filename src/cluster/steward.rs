@@ -78,6 +78,9 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Takes commands of a shard only if its voters have space: most of them have none, or have again.
     fn set_short(&self, shard: ShardId, is_short: bool);
 
+    /// Notes whether the shard can do without the copy here for a while.
+    fn set_dispensable(&self, shard: ShardId, is_dispensable: bool);
+
     /// Stands for no election in a shard from now on, or does again.
     fn stand_aside(&self, shard: ShardId, aside: bool);
 

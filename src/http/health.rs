@@ -1,7 +1,7 @@
 //! `/livez`, `/readyz`, `/startupz` and `/metrics`.
 //!
 //! Live: this process answers. Ready: every check of the node passes. Started: it has been ready
-//! once. A failing check is 503 `not-ready`; `?verbose` lists the checks.
+//! once, whatever its copies lacked. A failing check is 503 `not-ready`; `?verbose` lists the checks.
 
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,8 @@ pub(crate) fn live(parts: &request::Parts) -> Answered {
 /// Whether the node can take requests.
 pub(crate) fn ready(app: &App, parts: &request::Parts) -> Answered {
     let verbose = verbose(parts);
-    let checks = checks(app);
+    let mut checks = checks(app);
+    checks.push(("copies".to_owned(), app.router.caught_up()));
     if checks.iter().all(|(_, result)| result.is_ok()) {
         app.started.store(true, Ordering::Relaxed);
         return Ok(passed("ready", verbose.then_some(checks)));
@@ -32,7 +33,8 @@ pub(crate) fn ready(app: &App, parts: &request::Parts) -> Answered {
     Err(Box::new(failed("the node is not ready", verbose, checks)))
 }
 
-/// Whether the node has been ready once.
+/// Whether the node has been ready once, or would be if its copies had caught up. That may take long, and a
+/// supervisor that loses patience would only prolong it.
 pub(crate) fn started(app: &App, parts: &request::Parts) -> Answered {
     let verbose = verbose(parts);
     let checks = checks(app);

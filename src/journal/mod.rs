@@ -413,6 +413,16 @@ impl Journal {
         self.0.shared.is_full()
     }
 
+    /// Whether the shard should take nothing more here: what is left of the reserve is needed for others, and it
+    /// can do without this copy until there is space again.
+    #[must_use]
+    pub fn must_spare(&self, shard: ShardId) -> bool {
+        let shared = &self.0.shared;
+        let state = shared.shard(shard);
+        shared.fullness.spent.load(Ordering::Relaxed)
+            && state.is_some_and(|state| state.is_replaceable.load(Ordering::Relaxed))
+    }
+
     /// Notes whether most voters of a shard have no space for more of it: commands must be refused then,
     /// whatever there is here.
     pub fn set_short(&self, shard: ShardId, is_short: bool) {
@@ -421,11 +431,13 @@ impl Journal {
         }
     }
 
-    /// Says that other nodes have copies of the shards, so that one of which some cannot be read is better
-    /// refused and built again than kept.
-    pub fn set_replaceable(&self) {
-        for shard in &self.0.shared.shards {
-            shard.is_replaceable.store(true, Ordering::Relaxed);
+    /// Notes whether a shard can do without the copy here, so that it is better refused and built again than
+    /// kept if some of it cannot be read.
+    pub fn set_replaceable(&self, shard: ShardId, is_replaceable: bool) {
+        if let Some(state) = self.0.shared.shard(shard) {
+            state
+                .is_replaceable
+                .store(is_replaceable, Ordering::Relaxed);
         }
     }
 

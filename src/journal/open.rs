@@ -6,7 +6,6 @@
 //! Invariant: a refused shard keeps its mark, so it stays refused after a restart.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
@@ -25,6 +24,7 @@ use super::rocks::RocksDisk;
 use super::rows::{self, AppliedRow, StreamRow, VoteRow};
 use super::shard::{LogEnd, LogState, Placed, Shard};
 use super::shared::Shared;
+use super::space::Fullness;
 use super::types::{Applied, AppliedRecord, JournalOptions, LogPayload, OpenError};
 use super::writer::Writer;
 
@@ -120,7 +120,7 @@ pub(crate) fn build(
         clock,
         shards,
         queue: Queue::default(),
-        full: AtomicBool::new(false),
+        fullness: Fullness::default(),
         reserve_bytes: options.reserve_free_bytes,
         fatal: options.fatal.clone(),
         log_cache_bytes: options.log_cache_bytes_per_shard,

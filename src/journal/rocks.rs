@@ -56,9 +56,15 @@ impl RocksDisk {
                 reason: "a checksum does not fit".to_owned(),
             });
         }
-        let tables = rocks_options::tables(options, clock);
-        let db = DB::open_cf_descriptors(&rocks_options::database(options), &dir, tables)
-            .map_err(|error| open_error(&dir, options.identity.shards, &error))?;
+        let open = || {
+            let tables = rocks_options::tables(options, clock);
+            DB::open_cf_descriptors(&rocks_options::database(options), &dir, tables)
+                .map_err(|error| open_error(&dir, options.identity.shards, &error))
+        };
+        let db = match open() {
+            Err(OpenError::Damaged { .. }) if cut_torn_end(&dir)? => open()?,
+            opened => opened?,
+        };
         let mut logged = WriteOptions::default();
         logged.set_sync(false);
         let mut lazy = WriteOptions::default();
@@ -234,6 +240,25 @@ impl Disk for RocksDisk {
         }
         Ok(())
     }
+}
+
+/// Takes a write off the newest log that a power cut has left without some of its pages; says whether there was
+/// one.
+fn cut_torn_end(dir: &Path) -> Result<bool, OpenError> {
+    let Some((log, end)) = wal::torn_end(dir) else {
+        return Ok(false);
+    };
+    let cut = || {
+        let file = File::options().write(true).open(&log)?;
+        file.set_len(end)?;
+        file.sync_all()
+    };
+    cut().map_err(|error| OpenError::Io {
+        path: log.clone(),
+        source: Arc::new(error),
+    })?;
+    tracing::warn!(log = %log.display(), end, "cut off a write that a crash has left without some of its pages");
+    Ok(true)
 }
 
 fn disk_error(error: rocksdb::Error) -> DiskError {

@@ -32,6 +32,10 @@ const MIN_BLOB_BYTES: u64 = 64;
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// Of tables and of the index table's blocks.
 const BLOCK_BYTES: usize = 4 << 10;
+/// Flushed files of a table that may wait to be merged.
+const MOST_UNMERGED: i32 = 100_000;
+/// The same in bytes.
+const MOST_UNMERGED_BYTES: usize = 1 << 50;
 /// Of the small tables.
 const SMALL_WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// Of the snapshot table.
@@ -47,8 +51,12 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
     db.set_track_and_verify_wals_in_manifest(true);
     db.set_paranoid_checks(true);
     db.set_use_fsync(false);
-    db.set_max_open_files(options.max_open_files.max(64));
-    db.set_max_background_jobs(2);
+    db.set_max_open_files(match options.max_open_files {
+        ..0 => -1,
+        some => some.max(64),
+    });
+    // One merge of the whole index takes minutes once it is large; small ones go on beside it.
+    db.set_max_background_jobs(4);
     db.set_bytes_per_sync(1 << 20);
     // Tables whose rows are not in the write-ahead log, or that are rarely written, would keep
     // old log files alive; past this they are flushed instead.
@@ -81,8 +89,19 @@ pub(crate) fn tables(
     Table::ALL.into_iter().map(table).chain([default]).collect()
 }
 
-fn log(options: &JournalOptions, cache: &Cache) -> Options {
+/// Options of a table that grows with every command. Files that wait to be merged make reads slower, and
+/// never keep anybody from writing: RocksDB would hold up the writes of all tables, votes included.
+fn growing() -> Options {
     let mut cf = Options::default();
+    cf.set_level_zero_slowdown_writes_trigger(MOST_UNMERGED);
+    cf.set_level_zero_stop_writes_trigger(MOST_UNMERGED);
+    cf.set_soft_pending_compaction_bytes_limit(MOST_UNMERGED_BYTES);
+    cf.set_hard_pending_compaction_bytes_limit(MOST_UNMERGED_BYTES);
+    cf
+}
+
+fn log(options: &JournalOptions, cache: &Cache) -> Options {
+    let mut cf = growing();
     cf.set_write_buffer_size(options.write_buffer_bytes);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);
@@ -96,7 +115,7 @@ fn log(options: &JournalOptions, cache: &Cache) -> Options {
 }
 
 fn index(options: &JournalOptions, cache: &Cache, clock: &Arc<dyn Clock>) -> Options {
-    let mut cf = Options::default();
+    let mut cf = growing();
     cf.set_write_buffer_size(options.index_write_buffer_bytes);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);
@@ -131,7 +150,7 @@ fn is_expired(key: &[u8], value: &[u8], now: Timestamp) -> bool {
 }
 
 fn snapshot(cache: &Cache) -> Options {
-    let mut cf = Options::default();
+    let mut cf = growing();
     cf.set_write_buffer_size(SNAPSHOT_WRITE_BUFFER_BYTES);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);

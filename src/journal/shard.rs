@@ -43,7 +43,7 @@ pub(crate) struct Shard {
     refused: RwLock<Option<JournalError>>,
     /// Whether most of its voters have no space for more of it.
     pub(crate) is_short: AtomicBool,
-    /// Whether this copy can be built again from others, if some of it cannot be read.
+    /// Whether the shard can do without this copy until it is built again.
     pub(crate) is_replaceable: AtomicBool,
 }
 

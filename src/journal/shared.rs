@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::{Clock, JournalError};
@@ -13,6 +13,7 @@ use super::disk::{Disk, DiskError};
 use super::entries::Damage;
 use super::queue::{Queue, Taken};
 use super::shard::Shard;
+use super::space::Fullness;
 use super::types::FatalHook;
 use super::wal;
 use super::writer::Writer;
@@ -23,7 +24,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) queue: Queue,
-    pub(crate) full: AtomicBool,
+    pub(crate) fullness: Fullness,
     /// What commands leave free on the disk.
     pub(crate) reserve_bytes: u64,
     pub(crate) fatal: FatalHook,
@@ -66,7 +67,7 @@ impl Shared {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+        self.fullness.full.load(Ordering::Relaxed)
     }
 
     /// Does the writer's work until nothing is queued, unless it has threads for that.
@@ -88,7 +89,7 @@ impl Shared {
 
 impl Shard {
     /// What a failed read means: damage refuses the shard, anything else does not. A sector that the disk
-    /// does not give any more is damage where there are other copies, for then this one is replaced;
+    /// does not give any more is damage where the shard can do without this copy, for then it is replaced;
     /// elsewhere, what lies beside it is better served on.
     pub(crate) fn read_failed(&self, what: impl Into<String>, error: DiskError) -> JournalError {
         let reason = match error {

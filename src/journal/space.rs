@@ -1,7 +1,8 @@
 //! Watches the free space, so that the log never meets a full disk.
 //!
-//! Owns: when to look and when the journal counts as full. Invariant: it turns full while the
-//! reserve is still there, which is what votes, raft's own entries and RocksDB's files live on.
+//! Owns: when to look, when the journal counts as full, and when most of the reserve is used up as well.
+//! Invariant: it turns full while the reserve is still there, which is what votes, raft's own entries and
+//! RocksDB's files live on.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,6 +13,15 @@ const INTERVAL_NS: u64 = 100_000_000;
 /// ... or this many written bytes, or this part of the reserve, whichever comes first.
 const INTERVAL_BYTES: usize = 8 << 20;
 const INTERVAL_OF_RESERVE: u64 = 16;
+
+/// What everybody sees of it.
+#[derive(Debug, Default)]
+pub(crate) struct Fullness {
+    /// Less than the reserve is free.
+    pub(crate) full: AtomicBool,
+    /// Less than a quarter of it is, and not yet half of it again.
+    pub(crate) spent: AtomicBool,
+}
 
 /// See the module.
 #[derive(Debug)]
@@ -35,8 +45,8 @@ impl Space {
         self.bytes_since = self.bytes_since.saturating_add(bytes);
     }
 
-    /// Looks if it is time to, and updates `full`.
-    pub(crate) fn check(&mut self, disk: &dyn Disk, now_ns: u64, full: &AtomicBool) {
+    /// Looks if it is time to, and updates what is known.
+    pub(crate) fn check(&mut self, disk: &dyn Disk, now_ns: u64, known: &Fullness) {
         let due = self
             .checked_ns
             .is_none_or(|at| now_ns.saturating_sub(at) >= INTERVAL_NS);
@@ -54,10 +64,24 @@ impl Space {
                 return;
             }
         };
-        let was_full = full.load(Ordering::Relaxed);
+        let was_spent = known.spent.load(Ordering::Relaxed);
+        let left = self.reserve_bytes / if was_spent { 2 } else { 4 };
+        let is_spent = free < left;
+        if is_spent != was_spent {
+            known.spent.store(is_spent, Ordering::Relaxed);
+            if is_spent {
+                tracing::error!(
+                    free,
+                    "most of the reserve is used up; shards that can do without this copy are not followed"
+                );
+            } else {
+                tracing::info!(free, "there is space again to follow all shards");
+            }
+        }
+        let was_full = known.full.load(Ordering::Relaxed);
         let is_full = free < self.threshold(was_full);
         if is_full != was_full {
-            full.store(is_full, Ordering::Relaxed);
+            known.full.store(is_full, Ordering::Relaxed);
             let reserve = self.reserve_bytes;
             if is_full {
                 tracing::error!(

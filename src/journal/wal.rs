@@ -1,4 +1,5 @@
-//! Names the file behind a damaged database, where RocksDB's own message does not.
+//! Names the file behind a damaged database, where RocksDB's own message does not, and tells a write that a
+//! power cut has torn from damage.
 //!
 //! Owns: reading the frame of RocksDB's log files (write-ahead logs and manifests share it):
 //! blocks of 32 KiB, in them records of `masked crc32c u32, length u16, type u8, payload`. Refuses:
@@ -10,6 +11,8 @@ use std::path::{Path, PathBuf};
 /// Frames do not cross the end of a block.
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
+/// What a file system writes at once.
+const PAGE_BYTES: usize = 4 << 10;
 /// Records of recycled files carry the file's number as well. We write none, but a flipped bit in
 /// the type must not be mistaken for the end.
 const ZERO_TYPE: u8 = 0;
@@ -67,33 +70,103 @@ pub(crate) fn first_damaged(dir: &Path) -> Option<PathBuf> {
         .find(|path| fs::read(path).is_ok_and(|bytes| first_bad_frame(&bytes).is_some()))
 }
 
+/// What stands at an offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Frame {
+    /// A frame, or the rest of a block; the next one begins there.
+    Good(usize),
+    /// One that does not check out, up to there.
+    Bad(usize),
+    /// Zeros instead of one.
+    Blank,
+    /// The end of the file, perhaps within a frame.
+    Cut,
+}
+
+fn frame_at(bytes: &[u8], at: usize) -> Frame {
+    let left = BLOCK_BYTES - at % BLOCK_BYTES;
+    let frame = bytes.get(at..).unwrap_or_default();
+    if left < HEADER_BYTES && frame.len() >= left {
+        return Frame::Good(at + left);
+    }
+    let Some((header, rest)) = frame.split_first_chunk::<HEADER_BYTES>() else {
+        return Frame::Cut;
+    };
+    let [c0, c1, c2, c3, l0, l1, kind] = *header;
+    let length = usize::from(u16::from_le_bytes([l0, l1]));
+    if kind == ZERO_TYPE && length == 0 {
+        return Frame::Blank;
+    }
+    if length > left - HEADER_BYTES {
+        return Frame::Bad(at + left);
+    }
+    let Some(payload) = rest.get(..length) else {
+        return Frame::Cut;
+    };
+    let next = at + HEADER_BYTES + length;
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&[kind]), payload);
+    if masked(crc) == u32::from_le_bytes([c0, c1, c2, c3]) {
+        Frame::Good(next)
+    } else {
+        Frame::Bad(next)
+    }
+}
+
 /// Offset of the first frame whose checksum does not fit. A frame that the end of the file cuts is
 /// not damage: it was never acknowledged.
 pub(crate) fn first_bad_frame(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
-    while at < bytes.len() {
-        let left = BLOCK_BYTES - at % BLOCK_BYTES;
-        if left < HEADER_BYTES {
-            at += left;
-            continue;
+    loop {
+        match frame_at(bytes, at) {
+            Frame::Good(next) => at = next,
+            Frame::Blank => at += BLOCK_BYTES - at % BLOCK_BYTES,
+            Frame::Bad(_) => return Some(at),
+            Frame::Cut => return None,
         }
-        let frame = bytes.get(at..)?;
-        let (header, rest) = frame.split_first_chunk::<HEADER_BYTES>()?;
-        let [c0, c1, c2, c3, l0, l1, kind] = *header;
-        let length = usize::from(u16::from_le_bytes([l0, l1]));
-        if kind == ZERO_TYPE && length == 0 {
-            at += left;
-            continue;
+    }
+}
+
+/// Where the newest log of a database directory ends, if it does so in a write that was never completed: the
+/// file has its new length, and some of the pages behind the last sync have no content yet. RocksDB takes that
+/// for damage. A sync brings all pages before it to the disk, so nothing behind a page without content was ever
+/// acknowledged. An older log that was torn as well stays damaged: what comes after it would not fit.
+pub(crate) fn torn_end(dir: &Path) -> Option<(PathBuf, u64)> {
+    let logs = fs::read_dir(dir).ok()?.filter_map(|entry| {
+        let path = entry.ok()?.path();
+        let number: u64 = path
+            .file_name()?
+            .to_str()?
+            .strip_suffix(".log")?
+            .parse()
+            .ok()?;
+        Some((number, path))
+    });
+    let not_empty = |path: &Path| fs::metadata(path).is_ok_and(|found| found.len() > 0);
+    let (_, newest) = logs.filter(|(_, path)| not_empty(path)).max()?;
+    let end = first_torn_frame(&fs::read(&newest).ok()?)?;
+    Some((newest, u64::try_from(end).ok()?))
+}
+
+/// Offset of the first frame that does not check out, if that is for want of a page.
+fn first_torn_frame(bytes: &[u8]) -> Option<usize> {
+    let mut at = 0;
+    let end = loop {
+        match frame_at(bytes, at) {
+            Frame::Good(next) => at = next,
+            Frame::Bad(end) => break end,
+            Frame::Blank => break at + HEADER_BYTES,
+            Frame::Cut => return None,
         }
-        if length > left - HEADER_BYTES {
+    };
+    // What is left of its first page, and each further page that it touches.
+    let page = |at: usize| (at / PAGE_BYTES + 1) * PAGE_BYTES;
+    let mut from = at;
+    while from < bytes.len() && from < end {
+        let part = bytes.get(from..page(from).min(bytes.len()))?;
+        if part.iter().all(|byte| *byte == 0) {
             return Some(at);
         }
-        let payload = rest.get(..length)?;
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&[kind]), payload);
-        if masked(crc) != u32::from_le_bytes([c0, c1, c2, c3]) {
-            return Some(at);
-        }
-        at += HEADER_BYTES + length;
+        from = page(from);
     }
     None
 }
@@ -126,6 +199,32 @@ mod tests {
         }
         log[18] ^= 4;
         assert_eq!(first_bad_frame(&log), Some(10));
+        assert_eq!(first_torn_frame(&log), None);
+    }
+
+    #[test]
+    fn a_page_that_is_missing_tears_the_frame_that_it_is_of() {
+        let log: Vec<u8> = (0..200_u8).flat_map(|n| frame(&[n | 1; 93])).collect();
+        for page in (0..log.len()).step_by(PAGE_BYTES) {
+            let mut torn = log.clone();
+            let end = (page + PAGE_BYTES).min(torn.len());
+            torn[page..end].fill(0);
+            let at = first_torn_frame(&torn).unwrap();
+            assert!(at <= page && page < at + 100, "{page}: {at}");
+            // What comes before does not hide damage.
+            torn[page / 2] ^= 1;
+            assert!(page == 0 || first_torn_frame(&torn).is_none(), "{page}");
+        }
+        // Only the first bytes of the next header are there.
+        for own in 1..HEADER_BYTES {
+            let first = frame(&vec![7; PAGE_BYTES - HEADER_BYTES - own]);
+            let mut torn = [first, frame(&[9; 90])].concat();
+            torn[PAGE_BYTES..].fill(0);
+            assert_eq!(first_torn_frame(&torn), Some(PAGE_BYTES - own), "{own}");
+        }
+        let end = log.len();
+        let longer = [log, vec![0; 700]].concat();
+        assert_eq!(first_torn_frame(&longer), Some(end));
     }
 
     #[test]

@@ -210,13 +210,13 @@ impl Writer {
     pub(crate) fn look_for_space(&self, shared: &Shared) {
         let now = shared.clock.monotonic_ns();
         let mut writing = self.writing.lock();
-        writing.space.check(&*shared.disk, now, &shared.full);
+        writing.space.check(&*shared.disk, now, &shared.fullness);
     }
 
     /// Writes the log work that was taken; `true` when the caller must sync it.
     fn write_log(&self, shared: &Shared, writing: &mut Writing) -> bool {
         let now = shared.clock.monotonic_ns();
-        writing.space.check(&*shared.disk, now, &shared.full);
+        writing.space.check(&*shared.disk, now, &shared.fullness);
         let mut log = std::mem::take(&mut writing.taken.log);
         writing.wrote_log = !log.is_empty();
         for work in log.drain(..) {
@@ -432,7 +432,7 @@ impl Writer {
         loop {
             match shared.disk.write(batch, durability) {
                 Err(DiskError::NoSpace(reason)) if !shared.queue.is_closed() => {
-                    shared.full.store(true, Ordering::Relaxed);
+                    shared.fullness.full.store(true, Ordering::Relaxed);
                     if !std::mem::replace(&mut waited, true) {
                         tracing::error!(reason, "no space for tables; writes wait for it");
                     }
@@ -447,7 +447,7 @@ impl Writer {
                 Ok(()) => {
                     // With a reserve, whoever looks at the free space says when there is some again.
                     if waited && shared.reserve_bytes == 0 {
-                        shared.full.store(false, Ordering::Relaxed);
+                        shared.fullness.full.store(false, Ordering::Relaxed);
                         tracing::info!("there is space again; commands are accepted");
                     }
                     return Ok(());

@@ -98,6 +98,13 @@ impl Core {
         // Who founds a cluster alone need not ask anybody.
         let alone = members::is_alone(settings, &ground.roster);
         let (consent, consented) = watch::channel(alone);
+        if !alone {
+            // Their voters are not known yet, and starting a group reads old entries. Better a shard that is
+            // refused than a node that cannot start.
+            for shard in 0..settings.cluster.shards {
+                ground.journal.set_replaceable(shard, true);
+            }
+        }
         let starter = GroupStarter::new(settings, &ground.journal, &ground.peers, consented);
         let started = start_shards(settings, &ground, &services, &starter, &placed);
         let started = Box::pin(started).await?;
@@ -140,9 +147,6 @@ impl Core {
             let steward = Arc::clone(&routing.steward);
             let agree = steward.agree_to_found(placed, consent);
             background.push(tokio::spawn(agree));
-            if members::factor(settings) > 2 {
-                ground.journal.set_replaceable();
-            }
             let repair = Repair::new(
                 ground.journal.clone(),
                 starter,

@@ -46,10 +46,10 @@ impl NodeGroups {
         }
     }
 
-    /// Notes which groups lead in vain and which have caught up after the start, and keeps the gauges, until the task is aborted. A leader
-    /// that no majority has answered for `silence` is cut off: whatever it is asked would wait for
-    /// ever. What waits there already is given up after a while, so that it does not keep its share of
-    /// what may be in flight.
+    /// Notes which groups lead in vain and which have caught up after the start, and keeps the gauges, until
+    /// the task is aborted. A leader that no majority has answered for `silence` is cut off: whatever it is
+    /// asked would wait for ever. What waits there already is given up after a while, so that it does not
+    /// keep its share of what may be in flight.
     pub(super) async fn watch(self, silence: Duration) {
         let mut rounds = tokio::time::interval(ROUND);
         let mut lags = Lags::default();
@@ -172,6 +172,10 @@ impl Groups for NodeGroups {
 
     fn set_short(&self, shard: ShardId, is_short: bool) {
         self.journal.set_short(shard, is_short);
+    }
+
+    fn set_dispensable(&self, shard: ShardId, is_dispensable: bool) {
+        self.journal.set_replaceable(shard, is_dispensable);
     }
 
     fn stand_aside(&self, shard: ShardId, aside: bool) {

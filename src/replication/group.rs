@@ -42,6 +42,8 @@ use crate::settings::ReadMode;
 /// How long an answer of a follower may take, in leases. A disk that stalls is no reason to send
 /// everything again; a connection that is dead is found by its keepalive.
 const APPEND_PATIENCE: u32 = 5;
+/// How long a leader waits for the answer of a follower that takes no entries, before it sends them again.
+const FULL_PAUSE: Duration = Duration::from_millis(500);
 
 type ShardRaft = Raft<TypeConfig, ShardIndex>;
 
@@ -375,12 +377,22 @@ impl Group {
     /// Takes entries or a heartbeat from a leader. Its first step hands them to the group.
     pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, String> {
         let request = wire::append_from_bytes(request).map_err(text)?;
-        let committed = request.leader_commit.map_or(0, |last| last.index() + 1);
-        let newer = |told| (told == u64::MAX || told < committed).then_some(committed);
-        // An error is no news.
-        self.told
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, newer)
-            .ok();
+        if !request.entries.is_empty() && self.journal.must_spare(self.shard) {
+            // The leader would send them again at once.
+            tokio::time::sleep(FULL_PAUSE).await;
+            return Err("the disk of this node is full".to_owned());
+        }
+        // Until a new leader has committed something of its own, it does not know how much there is.
+        let term = request.vote.leader_id.term;
+        let known = request.leader_commit;
+        if let Some(last) = known.filter(|last| **last.committed_leader_id() == term) {
+            let committed = last.index() + 1;
+            let newer = |told| (told == u64::MAX || told < committed).then_some(committed);
+            // An error is no news.
+            self.told
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, newer)
+                .ok();
+        }
         let answer = self.raft.append_entries(request).await.map_err(text)?;
         wire::append_answer_to_bytes(&answer).map_err(text)
     }

@@ -171,7 +171,8 @@ impl RaftNetworkV2<TypeConfig> for Way {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let request = wire::vote_ask_to_bytes(self.shard, &rpc);
-        let answer = self.ask(CallKind::Vote, request, option.soft_ttl()).await?;
+        // To the end: a voter whose disk is slow stores its vote first.
+        let answer = self.ask(CallKind::Vote, request, option.hard_ttl()).await?;
         wire::vote_answer_from_bytes(&answer).map_err(unreadable)
     }
 

@@ -14,12 +14,13 @@ pub struct RaftSettings {
     ///
     /// Default 100, range 5 to 10000. Larger saves messages; smaller notices a dead leader sooner.
     pub heartbeat_interval_ms: u64,
-    /// Shortest silence of a leader after which a follower stands for election, in milliseconds.
+    /// After a leader has been silent for `election_timeout_max_ms`, a follower waits at least this much
+    /// longer before it stands for election, in milliseconds.
     ///
     /// Default 400, range 20 to 60000, more than two heartbeats. Larger tolerates pauses and slow
     /// networks; smaller replaces a dead leader sooner.
     pub election_timeout_min_ms: u64,
-    /// Longest silence of a leader after which a follower stands for election, in milliseconds.
+    /// The same: at most this much longer, in milliseconds.
     ///
     /// Default 600, range 20 to 120000, more than `election_timeout_min_ms`. A wider gap makes ties
     /// rarer; a narrower one bounds the time without a leader better. For so long after it has heard of

@@ -24,9 +24,8 @@ const RESERVE_BYTES: u64 = 16 * MIB;
 const SLOW_WRITES: u32 = 5;
 const LASTS: Duration = Duration::from_secs(4);
 const PROGRESS_WITHIN: Duration = Duration::from_secs(6);
-/// What raft goes on with once the disk is full to the last byte is what RocksDB has taken before.
-/// A busy machine takes its time to use that up.
-const ENDS_WITHIN: Duration = Duration::from_secs(180);
+/// How long a disk is full to the last byte.
+const WITHOUT_SPACE: Duration = Duration::from_secs(10);
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 /// What comes about by itself, as long as a busy machine may take.
 const IN_THE_END: Duration = Duration::from_secs(60);
@@ -322,30 +321,49 @@ fn hands_over_what_it_leads(site: &Site, load: &Load, disk: &MemoryDisk, ballast
     });
 }
 
-/// Not even raft can write, and the others go on. If it is the log that finds no space, the process
-/// ends; if it is a table, as long as the log lives on what was set aside for it, writes wait.
+/// Most of the reserve is used up as well: the node keeps the rest, lags, and needs no restart.
+fn spares_what_is_left(site: &mut Site, disk: &MemoryDisk, ballast: &Path) {
+    const LAG: u64 = 50;
+    fill(disk, ballast, RESERVE_BYTES / 8);
+    let at = usize::try_from(ILL - 1).expect("fits");
+    wait::until("the full node stops following", IN_THE_END, || {
+        let ill = site.cluster.nodes[at].as_ref().expect("it runs");
+        let said = "most of the reserve is used up";
+        ill.log().contains(said).then_some(())
+    });
+    wait::until("it lacks what the others store", IN_THE_END, || {
+        let shards = site.shards(1)?;
+        let led_by_1 = shards.iter().filter(|shard| shard["leader"] == 1);
+        let followers =
+            led_by_1.flat_map(|shard| shard["followers"].as_array().into_iter().flatten());
+        let mut lags = followers.filter(|follower| follower["node"] == ILL);
+        lags.any(|follower| follower["lag"].as_u64() >= Some(LAG))
+            .then_some(())
+    });
+    fs::remove_file(ballast).expect("the ballast goes");
+    site.wait_whole();
+    let ill = site.cluster.nodes[at].as_mut().expect("it runs");
+    let ended = ill.wait_end(Duration::ZERO);
+    assert!(ended.is_none(), "{ended:?}: {}", ill.log());
+}
+
+/// Not even raft can write, and the others go on. The node needs little: it may live on what was set aside for
+/// its log, wait for space for its tables, or end.
 fn goes_without_any_space(site: &mut Site, load: &Load, disk: &MemoryDisk, ballast: &Path) {
-    let filled = Instant::now();
-    fill(disk, ballast, 0);
+    let filled = Moment::of(|| fill(disk, ballast, 0));
     let at = usize::try_from(ILL - 1).expect("fits");
     let mut ill = site.cluster.nodes[at].take().expect("it runs");
-    let status = ill.wait_end(ENDS_WITHIN);
-    let ended = Moment::now();
+    let status = ill.wait_end(WITHOUT_SPACE);
     if let Some(status) = status {
         assert_eq!(status.code(), Some(70), "{}", ill.log());
-        measured(
-            "a node without any space ends after",
-            format!("{:?}", ended.done - filled),
-        );
     } else {
-        let log = ill.log();
-        assert!(
-            log.contains("no space for tables; writes wait for it"),
-            "{log}"
-        );
         site.cluster.nodes[at] = Some(ill);
     }
-    let taken_over = site.outages(load, &[LED], &Site::others(ILL), ended);
+    measured(
+        "a node without any space ends",
+        format!("{}", status.is_some()),
+    );
+    let taken_over = site.outages(load, &[LED], &Site::others(ILL), filled);
     assert_short("a member without any space", &taken_over);
     fs::remove_file(ballast).expect("the ballast goes");
     if status.is_some() {
@@ -369,6 +387,8 @@ fn what_a_node_with_a_full_disk_leads_goes_to_those_with_space() {
     wait::let_pass(Duration::from_secs(1));
     let ballast = disk.path().join("ballast");
     hands_over_what_it_leads(&site, &load, &disk, &ballast);
+    load.check();
+    spares_what_is_left(&mut site, &disk, &ballast);
     load.check();
     goes_without_any_space(&mut site, &load, &disk, &ballast);
     load.check();

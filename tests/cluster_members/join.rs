@@ -12,7 +12,8 @@ use crate::support::http::{Http, Request};
 use crate::support::node::NodeSetup;
 use crate::support::{client, measured, ports, seeded, temp_dir, wait};
 use crate::{
-    ACCOUNTS, CLIENTS, SHARDS, accounts, assert_spread, cli, finish, members, newcomer, three,
+    ACCOUNTS, CHANGE, CLIENTS, SHARDS, accounts, assert_spread, cli, finish, members, newcomer,
+    shards, three,
 };
 
 #[test]
@@ -33,7 +34,11 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
     wait::let_pass(Duration::from_millis(500));
     let (id_text, address_text) = (id.to_string(), address.to_string());
     let join = ["join", "--id", &id_text, "--address", &address_text];
-    let told = finish(&cluster, cli(&cluster, 2, &join));
+    let asked = cli(&cluster, 2, &join);
+    wait::until("the node is seen to join", SOON, || {
+        (members(&cluster, 1).get(&id)? == "joining").then_some(())
+    });
+    let told = finish(&cluster, asked);
     assert!(told.contains("node 4 has joined the cluster"), "{told}");
     assert!(
         told.contains("to be moved in the cluster"),
@@ -327,4 +332,30 @@ fn one_founder_that_wants_a_single_copy_does_not_get_its_way() {
     cluster.wait_ready(1);
     wait::let_pass(Duration::from_secs(2));
     assert_spread(&cluster, 2, &[1, 2, 3], 3);
+}
+
+/// With two copies of each shard in two zones, the node that is alone in its zone has one of every shard.
+#[test]
+fn copies_of_a_shard_go_to_different_zones() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| setup.set("CLUSTER__REPLICATION_FACTOR", 2));
+    for (setup, zone) in cluster.setups.iter_mut().zip(["east", "east", "west"]) {
+        *setup = setup.clone().set("NODE__ZONE", zone);
+    }
+    cluster.start_ready();
+    let mut last = String::new();
+    let spread = wait::poll(CHANGE, || {
+        let shards = shards(&cluster, 1)?;
+        last = format!("{shards:?}");
+        let right = |shard: &serde_json::Value| {
+            let voters = shard["voters"].as_array()?;
+            Some(voters.len() == 2 && voters.contains(&json!(3)))
+        };
+        shards
+            .iter()
+            .all(|shard| right(shard) == Some(true))
+            .then_some(())
+    });
+    assert!(spread.is_some(), "{last}");
 }

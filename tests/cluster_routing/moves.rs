@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::fixture::{Cluster, SOON};
-use crate::load::{Load, assert_unharmed, assert_went_on, audit, summary};
+use crate::load::{Load, assert_unharmed, assert_went_on, audit, patient, summary};
 use crate::support::http::{Http, Request, Response};
-use crate::support::{measured, temp_dir, wait};
-use crate::{leaders, patient_cluster, ready_cluster};
+use crate::support::node::NodeSetup;
+use crate::support::{measured, skipped, temp_dir, wait};
+use crate::{leaders, patient_cluster, ready, ready_cluster};
 
 const CLIENTS: i64 = 6;
 const ACCOUNTS: usize = 12;
@@ -176,13 +177,12 @@ fn stop(cluster: &mut Cluster, node: u64) {
     stopped.stop();
 }
 
-#[test]
-fn a_rolling_restart_shows_no_client_an_error() {
-    let directory = temp_dir();
-    let mut cluster = patient_cluster(directory.path());
+/// Restarts one node after the other as these say, under load.
+fn restart_all(what: &str, mut cluster: Cluster, setups: Vec<NodeSetup>) {
     let accounts = accounts(&cluster);
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     let began = Instant::now();
+    cluster.setups = setups;
     for node in 1..=3 {
         load.progress(30);
         stop(&mut cluster, node);
@@ -193,10 +193,33 @@ fn a_rolling_restart_shows_no_client_an_error() {
     load.goes_on();
     let restarted = Instant::now();
     let deposits = load.stop_after(300);
-    measured("rolling restart", summary(&deposits));
+    measured(what, summary(&deposits));
     assert_unharmed(&deposits, 300);
     assert_went_on(&deposits, began, restarted);
     audit(cluster.anywhere(), &deposits);
+}
+
+#[test]
+fn a_rolling_restart_shows_no_client_an_error() {
+    let directory = temp_dir();
+    let cluster = patient_cluster(directory.path());
+    let setups = cluster.setups.clone();
+    restart_all("rolling restart", cluster, setups);
+}
+
+/// Nodes that speak the version before this one's are replaced by those that speak both.
+#[test]
+fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
+    let what = "rolling restart from the protocol before";
+    if cfg!(not(feature = "failpoints")) {
+        return skipped(what, "built without the feature `failpoints`");
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(patient);
+    let todays = cluster.setups.clone();
+    cluster.set_up(|setup| setup.variable("FAILPOINTS", "cluster::protocol=return(1-1)"));
+    restart_all(what, ready(cluster), todays);
 }
 
 /// Says how to make the older build: a node of another release is another program.

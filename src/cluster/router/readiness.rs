@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use crate::cluster::NodeId;
+use crate::cluster::leaders::Leaders;
 
 /// How often the shards are looked at, whether anybody asks or not.
 pub(super) const ROUND: Duration = Duration::from_millis(200);
@@ -74,6 +75,21 @@ impl Readiness {
         });
         judged.collect()
     }
+
+    /// Whether the copies here have what was stored while this node was away; otherwise which have not.
+    pub(super) fn caught_up(&self, leaders: &Leaders) -> Result<(), String> {
+        let count = self.good.lock().len();
+        let shards = (0..).take(count);
+        let behind = shards.filter(|shard: &ShardId| leaders.is_behind(*shard));
+        let behind: Vec<String> = behind.map(|shard| shard.to_string()).collect();
+        if behind.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the copies of shards {} still lack what was stored while this node was away",
+            behind.join(", ")
+        ))
+    }
 }
 
 /// Whom this node reaches.
@@ -113,10 +129,6 @@ impl<'a> Sight<'a> {
             if leaders.is_cut_off(shard) {
                 return passing("this node leads it, but no majority answers".to_owned());
             }
-        }
-        if leaders.is_behind(shard) {
-            let reason = "the copy here still lacks what was stored while this node was away";
-            return Err(Fault::Lasting(reason.to_owned()));
         }
         let voters = leaders.voters(shard);
         let reached = voters.iter().filter(|v| self.reached.contains(v)).count();

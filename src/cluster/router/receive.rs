@@ -137,14 +137,14 @@ impl Router {
     /// and every other call on it.
     fn fitting(&self, mut said: Said, most: usize, spoken: u32) -> Result<Bytes, String> {
         let write = |said: &Said| self.written(said, spoken);
-        let message = write(&said)?;
-        if message.len() <= most {
-            return Ok(message);
-        }
-        let reason = format!(
-            "the answer has {} bytes; transport.max_message_bytes lets {most} go to another node",
-            message.len()
-        );
+        let reason = match write(&said) {
+            Ok(message) if message.len() <= most => return Ok(message),
+            Ok(message) => format!(
+                "the answer has {} bytes; transport.max_message_bytes lets {most} go to another node",
+                message.len()
+            ),
+            Err(reason) => reason,
+        };
         tracing::warn!(%reason, "an answer is too long for another node");
         let Said::Answer(Answer::Accepted(accepted)) = &mut said else {
             return write(&Said::failed(FailureKind::Internal, reason));

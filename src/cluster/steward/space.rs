@@ -9,10 +9,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::names::ShardId;
+
 use super::Steward;
-use super::moves::{HandedOver, Need};
+use super::conduct::leader_view;
+use super::moves::{HandedOver, MOST_LAG, Need};
 use crate::cluster::NodeId;
-use crate::cluster::status::ShardView;
+use crate::cluster::status::{NodeView, ShardView};
 use crate::cluster::transport::PeerState;
 
 /// A voter that is away for longer may be gone for good.
@@ -33,7 +36,7 @@ impl Steward {
         }
     }
 
-    /// Says of each shard whether most of its voters have space. One that is away has none to count on, unless
+    /// Says of each shard whether most of its voters have space, and whether the others do without this node. One that is away has none to count on, unless
     /// it has only just gone: a restart uses up little of what the others have left.
     pub(super) async fn spare_voters(&self) {
         let views = self.views().await;
@@ -51,6 +54,10 @@ impl Steward {
             let is_short =
                 voters.iter().any(|node| full.contains(node)) && 2 * roomy <= voters.len();
             self.groups.set_short(shard, is_short);
+            // Until somebody leads it, what is known stays.
+            if let Some(dispensable) = does_without(&views, shard, self.membership.me) {
+                self.groups.set_dispensable(shard, dispensable);
+            }
         }
     }
 
@@ -75,5 +82,74 @@ impl Steward {
             let (moved, kept) = (moved.len(), kept.len());
             tracing::info!(moved, kept, "handed shards over: no space here");
         }
+    }
+}
+
+/// Whether the voters of a shard that have all of it, or nearly, are a majority without `me`; `None` while nobody
+/// leads it.
+fn does_without(views: &[NodeView], shard: ShardId, me: NodeId) -> Option<bool> {
+    let leads = leader_view(views, shard)?;
+    let is_whole = |voter: &&NodeId| {
+        let view = views.iter().find(|view| view.node == **voter);
+        let at = view.and_then(|view| view.shards.iter().find(|at| at.shard == shard));
+        at.is_some_and(|at| {
+            let last = at.last_log_index.map(|last| last + MOST_LAG);
+            at.refusal.is_none() && last >= leads.last_log_index
+        })
+    };
+    let others = leads.voters.iter().filter(|voter| **voter != me);
+    Some(others.filter(is_whole).count() * 2 > leads.voters.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How a node sees shard 0, which node 1 leads; its log ends there.
+    fn view(node: NodeId, voters: &[NodeId], last: u64) -> NodeView {
+        NodeView {
+            node,
+            incarnation: String::new(),
+            draining: false,
+            shards: vec![ShardView {
+                shard: 0,
+                voters: voters.to_vec(),
+                learners: Vec::new(),
+                becoming: Vec::new(),
+                changing: false,
+                leader: Some(1),
+                term: 7,
+                last_log_index: Some(last),
+                applied_index: Some(last),
+                followers: Vec::new(),
+                serving: node == 1,
+                refusal: None,
+            }],
+            full: false,
+        }
+    }
+
+    #[test]
+    fn a_copy_can_be_spared_while_a_majority_of_the_others_is_whole() {
+        let three = |lasts: [u64; 3]| -> Vec<NodeView> {
+            let nodes = (1..=3).zip(lasts);
+            nodes
+                .map(|(node, last)| view(node, &[1, 2, 3], last))
+                .collect()
+        };
+        let views = three([1000, 10, 990]);
+        assert_eq!(does_without(&views, 0, 2), Some(true));
+        assert_eq!(does_without(&views, 0, 3), Some(false), "node 2 lags");
+        assert_eq!(does_without(&views, 1, 2), None, "no such shard");
+        assert_eq!(
+            does_without(&views[..2], 0, 2),
+            Some(false),
+            "node 3 is away"
+        );
+        let mut damaged = three([1000, 1000, 1000]);
+        damaged[2].shards[0].refusal = Some("damaged".to_owned());
+        assert_eq!(does_without(&damaged, 0, 2), Some(false));
+        let two: Vec<NodeView> = (1..=2).map(|node| view(node, &[1, 2], 5)).collect();
+        assert_eq!(does_without(&two, 0, 2), Some(false));
     }
 }

@@ -220,6 +220,8 @@ impl Groups for Led {
         }
     }
 
+    fn set_dispensable(&self, _shard: ShardId, _is_dispensable: bool) {}
+
     fn stand_aside(&self, shard: ShardId, aside: bool) {
         let mut all = self.aside.lock();
         if aside {

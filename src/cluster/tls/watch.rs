@@ -30,7 +30,7 @@ type Sight = Result<u64, String>;
 #[derive(Debug)]
 struct Watched {
     seen: Sight,
-    /// What is in use, or could not be read.
+    /// What is in use.
     settled: Sight,
     /// Why the files that were seen last cannot be used. They may yet: a certificate whose time has not
     /// come, or a clock that is set right.

@@ -284,3 +284,37 @@ fn a_torn_tail_that_was_never_acknowledged_opens_by_itself() {
         append(&journal, 0, kit::history(30, 2)[20..].to_vec());
     }
 }
+
+/// After a power cut a file may have its new length without all of its new pages.
+#[test]
+fn a_write_that_lacks_some_of_its_pages_was_never_acknowledged_either() {
+    const PAGE: usize = 4096;
+    let bench = Bench::rocks();
+    let journal = bench.open();
+    commit(&journal, 0, history(20, 2));
+    let mark = fs::read(bench.path().join("mark")).unwrap();
+    let log = largest_log(&bench.path());
+    let synced = fs::read(&log).unwrap().len();
+    append(&journal, 0, kit::history(400, 2)[20..].to_vec());
+    bench.crash(journal);
+    fs::write(bench.path().join("mark"), mark).unwrap();
+    let bytes = fs::read(&log).unwrap();
+    assert!(bytes.len() > synced + 4 * PAGE, "{}", bytes.len());
+    let mut from = synced;
+    while from < bytes.len() {
+        let to = (from / PAGE + 1) * PAGE;
+        let mut torn = bytes.clone();
+        torn[from..to.min(bytes.len())].fill(0);
+        let copy = Bench::rocks();
+        copy_dir(&bench.path(), &copy.path());
+        fs::write(copy.path().join("db").join(log.file_name().unwrap()), torn).unwrap();
+        let journal = copy.open();
+        journal.shard_health(0).unwrap();
+        assert_eq!(
+            read_all(&journal, 0),
+            history(20, 2),
+            "without {from}..{to}"
+        );
+        from = to;
+    }
+}

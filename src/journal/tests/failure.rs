@@ -275,7 +275,7 @@ fn a_sector_that_cannot_be_read_is_damage_only_where_there_are_other_copies() {
     disk.fail_reads(true);
     assert!(matches!(read(), Err(JournalError::Io(_))));
     journal.shard_health(0).unwrap();
-    journal.set_replaceable();
+    journal.set_replaceable(0, true);
     assert!(matches!(read(), Err(JournalError::Corrupt { .. })));
     assert!(journal.is_damaged(0) && !journal.is_damaged(1));
 }

@@ -224,6 +224,10 @@ async fn leader(members: &[Member]) -> (usize, u64) {
 }
 
 fn record(position: u64) -> Record {
+    record_with(position, "event")
+}
+
+fn record_with(position: u64, event: &str) -> Record {
     let stream = StreamName::new("account", "a-1").unwrap();
     let head = RecordHead {
         stream: stream.as_str(),
@@ -236,7 +240,7 @@ fn record(position: u64) -> Record {
         flags: 0,
         traceparent: "",
     };
-    let bytes = Draft::new(&head, 1, &["event"]).unwrap().finish(position);
+    let bytes = Draft::new(&head, 1, &[event]).unwrap().finish(position);
     Record::from_stored(bytes).unwrap()
 }
 

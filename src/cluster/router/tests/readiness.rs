@@ -58,12 +58,17 @@ async fn a_leader_that_no_majority_answers_is_not_ready() {
 #[tokio::test(start_paused = true)]
 async fn a_node_is_not_ready_before_it_has_caught_up() {
     let cell = Cell::new().await;
+    let caught_up = |node| cell.router(node).caught_up();
     cell.boards[1].set_behind(0, true);
-    let told = fault(&cell, 2).unwrap();
-    assert!(told.contains("while this node was away"), "{told}");
-    assert_eq!((fault(&cell, 1), fault(&cell, 3)), (None, None));
+    let told = caught_up(2).unwrap_err();
+    assert!(
+        told.starts_with("the copies of shards 0 still lack"),
+        "{told}"
+    );
+    assert_eq!((caught_up(1), caught_up(3)), (Ok(()), Ok(())));
+    assert_eq!(fault(&cell, 2), None, "it has started");
     cell.boards[1].set_behind(0, false);
-    assert_eq!(fault(&cell, 2), None);
+    assert_eq!(caught_up(2), Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

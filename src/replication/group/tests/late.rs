@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
 
 use super::*;
 use crate::cluster::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
+use crate::replication::types::{RaftLogId, RaftVote};
 
 pub(super) const LEASE: Duration = Duration::from_millis(300);
 
@@ -16,6 +17,8 @@ struct Follower {
     calls: Arc<Calls>,
     /// Answers that wait to be let go, once they do.
     held: Mutex<Option<Vec<Frame>>>,
+    /// The lane and the length of each append.
+    appends: Mutex<Vec<(Lane, usize)>>,
 }
 
 impl Follower {
@@ -59,8 +62,11 @@ impl Script {
     pub(super) fn new(ids: impl IntoIterator<Item = NodeId>) -> Self {
         let follower = |id| {
             let (calls, mut outgoing) = Calls::new(id, 256);
-            let held = Mutex::default();
-            let follower = Arc::new(Follower { calls, held });
+            let follower = Arc::new(Follower {
+                calls,
+                held: Mutex::default(),
+                appends: Mutex::default(),
+            });
             let speaks = Arc::clone(&follower);
             tokio::spawn(async move {
                 while let Some(Ok(request)) = outgoing.next().await {
@@ -86,12 +92,16 @@ impl Peers for Script {
     fn begin(
         &self,
         to: NodeId,
-        _lane: Lane,
+        lane: Lane,
         kind: CallKind,
         request: Bytes,
         timeout: Duration,
     ) -> Result<Pending, CallError> {
-        self.0[&to].calls.begin(kind, request, timeout)
+        let follower = &self.0[&to];
+        if kind == CallKind::Append {
+            follower.appends.lock().push((lane, request.len()));
+        }
+        follower.calls.begin(kind, request, timeout)
     }
 }
 
@@ -191,6 +201,68 @@ async fn the_index_is_read_after_an_answer_to_a_later_request() {
         *follower.held.lock() = None;
     }
     wait_until_confirmed(&group, term).await;
+    group.shutdown().await;
+}
+
+/// Heartbeats and small commands of other shards go past what is large.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_entries_take_a_lane_of_their_own() {
+    const LARGE: usize = 256 * 1024;
+    let script = Script::new([2, 3]);
+    let (group, term, _dir) = leader_of(&script, ReadMode::Lease).await;
+    for (position, len) in [(1, 10), (2, LARGE), (3, 10)] {
+        let outcome = Arc::<Mutex<Option<Proposed>>>::default();
+        let told = Arc::clone(&outcome);
+        let records = vec![record_with(position, &"e".repeat(len))].into();
+        let done = Box::new(move |proposed| *told.lock() = Some(proposed));
+        group.propose(term, Batch { records }, done).await;
+        eventually("a commit", || *outcome.lock()).await;
+    }
+    wait_until_confirmed(&group, term).await;
+    for follower in script.0.values() {
+        let appends = follower.appends.lock().clone();
+        assert!(appends.iter().any(|(_, len)| *len > LARGE), "{appends:?}");
+        for (lane, len) in appends {
+            let expected = if len > LARGE { Lane::Bulk } else { Lane::Raft };
+            assert_eq!(lane, expected, "{len} bytes");
+        }
+    }
+    group.shutdown().await;
+}
+
+/// A new leader that has committed nothing yet cannot say how much there is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_is_behind_until_its_leader_knows_what_is_committed() {
+    let (group, term, _dir) = leader_of(&Script::new([2, 3]), ReadMode::Lease).await;
+    group.stand_aside(true);
+    let next = term + 5;
+    let hear = |commit: Option<(u64, u64)>| {
+        let request = AppendEntriesRequest {
+            vote: RaftVote::new_committed(next, 2),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: commit.map(|(term, index)| RaftLogId::new_term_index(term, index)),
+        };
+        let (mut bytes, _) = wire::append_to_bytes(SHARD, &request).unwrap();
+        wire::take_shard(&mut bytes).unwrap();
+        group.append(bytes)
+    };
+    hear(None).await.unwrap();
+    eventually("another leader", || {
+        let metrics = group.raft.metrics();
+        let follows = metrics.borrow_watched().state == ServerState::Follower;
+        follows.then_some(())
+    })
+    .await;
+    assert!(!group.has_caught_up(), "nobody knows");
+    for (commit, caught_up) in [
+        ((term, 1), false),
+        ((next, 1), true),
+        ((next, 90_000), false),
+    ] {
+        hear(Some(commit)).await.unwrap();
+        assert_eq!(group.has_caught_up(), caught_up, "{commit:?}");
+    }
     group.shutdown().await;
 }
 

@@ -16,7 +16,7 @@ use crate::replication::types::{Committed, RaftLogId, RaftVote};
 async fn it_votes_for_nobody_who_lacks_what_came_before_its_end() {
     let (disk, dir) = (MemoryDisk::default(), tempfile::tempdir().unwrap());
     let journal = journal_on(&disk, dir.path());
-    journal.set_replaceable();
+    journal.set_replaceable(SHARD, true);
     disk.fail_reads(true);
     let stream = StreamName::new("account", "a-1").unwrap();
     let read = journal.read_stream(SHARD, &stream, 1, 9);

@@ -1,0 +1,100 @@
+//! More requests than three nodes admit.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::fixture::{Cluster, SOON};
+use crate::ready;
+use crate::support::client;
+use crate::support::http::Http;
+use crate::support::{measured, temp_dir, wait};
+
+const CLIENTS: i64 = 48;
+/// Answers of each kind that there must be.
+const ENOUGH: usize = 50;
+const WITHIN: Duration = Duration::from_secs(120);
+
+/// Every permit comes back, also of requests that were handed on and refused by the other node.
+#[test]
+fn a_crowd_is_refused_and_leaves_nothing_behind() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        setup
+            .set("ACTORS__MAX_IN_FLIGHT", 6)
+            .set("ACTORS__MAX_IN_FLIGHT_PER_SHARD", 4)
+            .set("ACTORS__MAX_IN_FLIGHT_PER_AGGREGATE", 2)
+    });
+    let cluster = ready(cluster);
+    let accounts = cluster.open_accounts(8);
+    let (stored, refused) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let until = Instant::now() + WITHIN;
+    let is_enough = || {
+        let enough = |count: &AtomicUsize| count.load(Ordering::Relaxed) >= ENOUGH;
+        enough(&stored) && enough(&refused) || Instant::now() > until
+    };
+    let told: Vec<(u16, String, i64)> = std::thread::scope(|scope| {
+        let clients: Vec<_> = (1..=CLIENTS)
+            .map(|number| {
+                let (cluster, accounts) = (&cluster, &accounts);
+                let (stored, refused, is_enough) = (&stored, &refused, &is_enough);
+                scope.spawn(move || {
+                    let mut http = Http::new(cluster.address(number as u64 % 3 + 1));
+                    let mut told = Vec::new();
+                    while !is_enough() {
+                        let amount = number * 1_000_000 + told.len() as i64;
+                        let (id, _) = &accounts[told.len() % accounts.len()];
+                        let answer = http.send(&client::deposit(id, amount));
+                        let again = answer.header("Retry-After").is_some();
+                        assert_eq!(answer.status == 503, again, "{}", answer.text());
+                        match answer.status {
+                            200 => stored.fetch_add(1, Ordering::Relaxed),
+                            _ => refused.fetch_add(1, Ordering::Relaxed),
+                        };
+                        told.push((answer.status, id.clone(), amount));
+                    }
+                    told
+                })
+            })
+            .collect();
+        let ended = clients.into_iter().map(std::thread::ScopedJoinHandle::join);
+        ended
+            .flat_map(|told| told.expect("a client ends"))
+            .collect()
+    });
+    let mut statuses: BTreeMap<u16, usize> = BTreeMap::new();
+    for (status, ..) in &told {
+        *statuses.entry(*status).or_default() += 1;
+    }
+    measured("a crowd before three nodes", format!("{statuses:?}"));
+    let count = |status| statuses.get(&status).copied().unwrap_or_default();
+    assert!(count(200) >= ENOUGH && count(503) > 0, "{statuses:?}");
+    assert_eq!(
+        count(200) + count(503) + count(504),
+        told.len(),
+        "{statuses:?}"
+    );
+    let mut http = cluster.anywhere();
+    for (id, _) in &accounts {
+        let history = client::history(&mut http, id).expect("a history");
+        let stored = client::deposits(&history);
+        for (status, _, amount) in told.iter().filter(|(_, of, _)| of == id) {
+            let times = stored.get(amount).map_or(0, Vec::len);
+            match status {
+                200 => assert_eq!(times, 1, "{id} {amount}"),
+                503 => assert_eq!(times, 0, "{id} {amount}"),
+                _ => assert!(times <= 1, "{id} {amount}"),
+            }
+        }
+    }
+    wait::until("nothing is in flight", SOON, || {
+        let rests = |node| {
+            let metrics = Http::new(cluster.address(node)).get("/metrics").text();
+            metrics
+                .lines()
+                .any(|line| line == "phalanx_requests_in_flight 0")
+        };
+        (1..=3).all(rests).then_some(())
+    });
+}
