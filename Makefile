@@ -29,7 +29,7 @@ run: build ## Start one node from config/node.toml
 	$(PHALANX) serve --config $(CONFIG)
 
 .PHONY: test
-test: ## Run every test
+test: ## Run every test of the node
 	@.ci/setup tests
 	.ci/test
 

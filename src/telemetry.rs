@@ -6,8 +6,8 @@
 //!
 //! 1. No header value and no body is ever a field or a part of a message; log names, sizes, ids and
 //!    statuses.
-//! 2. A secret that a struct must keep (a token, a cookie, a password) lives in a [`Redacted`],
-//!    which prints as `[redacted]`, so that a derived `Debug` cannot leak it.
+//! 2. A secret that a struct must keep (a token, a cookie, a password) lives in a type of its own whose
+//!    `Debug` hides it, as that of the settings' `StoreText` does, so that a derived one cannot leak it.
 //! 3. The libraries that parse requests are capped at `info`, whatever `log.level` asks for,
 //!    because their finer levels print what they parse.
 //!
@@ -16,7 +16,5 @@
 mod logging;
 pub mod metrics;
 mod panics;
-mod redacted;
 
 pub use self::logging::{LoggingError, init};
-pub use self::redacted::Redacted;

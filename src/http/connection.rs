@@ -31,6 +31,9 @@ const MAX_STREAMS: u32 = 64;
 /// Bytes that the library may hold of one HTTP/1.1 connection beside the head.
 const READ_BUFFER_BYTES: usize = 256 * 1024;
 
+/// Bytes of one HTTP/2 answer that the library may hold for a socket that takes no more.
+const SEND_BUFFER_BYTES: usize = 16 * 1024;
+
 /// Serves requests until the connection ends, or until `shutdown` is ready and the requests in
 /// progress are answered.
 pub(crate) async fn serve_connection(
@@ -61,6 +64,8 @@ pub(crate) async fn serve_connection(
         let connection = http2::Builder::new(streams)
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(max_header_bytes)
+            // What lies there is counted nowhere.
+            .max_send_buf_size(SEND_BUFFER_BYTES)
             .serve_connection(TokioIo::new(guard), service);
         drive(pin!(connection), shutdown).await;
     } else {

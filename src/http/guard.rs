@@ -54,9 +54,8 @@ pub(crate) struct ConnectionState {
     pub(crate) refusal: Mutex<Option<Refusal>>,
     /// The time limits of the request in progress.
     timer: Mutex<LazyTimer>,
-    /// Answers in progress that may take any time: for each, since when the client has not taken
-    /// the last piece.
-    answers: Mutex<Vec<Weak<Given>>>,
+    /// Answers in progress that may take any time.
+    answers: Mutex<Vec<Weak<()>>>,
 }
 
 /// A connection's timer, which goes back to it in the end.
@@ -97,10 +96,13 @@ impl ConnectionState {
 
     /// As long as it lives, a client that says nothing is not idle: it listens.
     pub(crate) fn answering(&self) -> Answering {
-        let answering = Answering(streams::given());
+        let answering = Answering {
+            listens: Arc::default(),
+            given: streams::given(),
+        };
         let mut answers = self.answers.lock();
         answers.retain(|answer| answer.strong_count() > 0);
-        answers.push(Arc::downgrade(&answering.0));
+        answers.push(Arc::downgrade(&answering.listens));
         answering
     }
 
@@ -113,17 +115,21 @@ impl ConnectionState {
 
 /// See [`ConnectionState::answering`].
 #[derive(Debug)]
-pub(crate) struct Answering(Arc<Given>);
+pub(crate) struct Answering {
+    /// The stream that carries the answer outlives this.
+    listens: Arc<()>,
+    given: Arc<Given>,
+}
 
 impl Answering {
     /// A piece is on its way.
     pub(crate) fn given(&self) {
-        *self.0.lock() = Some(Instant::now());
+        *self.given.lock() = Some(Instant::now());
     }
 
     /// There is room for another piece.
     pub(crate) fn taken(&self) {
-        *self.0.lock() = None;
+        *self.given.lock() = None;
     }
 }
 

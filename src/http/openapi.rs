@@ -167,7 +167,7 @@ fn general(route: Route) -> Value {
         | Route::Docs
         | Route::Problems
         | Route::Problem
-        | Route::Landing
+        | Route::Console
         | Route::None => simple(route),
     }
 }
@@ -248,7 +248,11 @@ fn shown(route: Route) -> Option<Shown> {
         ),
         Route::Live => health("live", "Is the process alive?", &["400"]),
         Route::Ready => health("ready", "Can the node take requests?", &["400", "503"]),
-        Route::Started => health("started", "Has the node been ready once?", &["400", "503"]),
+        Route::Started => health(
+            "started",
+            "Has the node started? Its copies may still have to catch up",
+            &["400", "503"],
+        ),
         Route::Metrics => of(
             "metrics",
             RUN,
@@ -271,7 +275,10 @@ fn shown(route: Route) -> Option<Shown> {
                 &["404"],
             )
         }
-        Route::Landing => page("landing", "Where to look"),
+        Route::Console => page(
+            "console",
+            "What the cluster does, and a place to send commands from",
+        ),
         Route::Command
         | Route::State
         | Route::History

@@ -1,4 +1,4 @@
-//! Pages for people: the landing page, the documentation, and one page per problem code.
+//! Pages for people: the console, the documentation, and one page per problem code.
 //!
 //! They load nothing from elsewhere, so they work offline; the policy header makes browsers hold
 //! them to it.
@@ -16,19 +16,23 @@ use super::response::{Reply, json as json_reply, typed};
 use super::service::Answered;
 
 const STYLE: &str = include_str!("assets/page.css");
+/// What the scripts of both pages share.
+const SCRIPT: &str = include_str!("assets/page.js");
+const CONSOLE: &str = include_str!("assets/console.html");
 const DOCS: &str = include_str!("assets/docs.html");
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
-     connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'",
+     connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \
+     frame-ancestors 'none'",
 );
 
 /// The documentation: a viewer that reads `/openapi.json`.
 pub(crate) fn docs() -> Reply {
-    html(DOCS.replace("/* page.css */", STYLE))
+    html(drawn(DOCS))
 }
 
-/// What this node is and where to look.
-pub(crate) fn landing(app: &App) -> Reply {
+/// The console: what this node and its cluster do, and a place to send commands from.
+pub(crate) fn console(app: &App) -> Reply {
     let mut types = String::new();
     for description in app.router.types().iter() {
         let name = escape(description.name);
@@ -40,25 +44,18 @@ pub(crate) fn landing(app: &App) -> Reply {
         )
         .ok();
     }
-    page(
-        "Phalanx",
-        &format!(
-            "<p>This is node {node} of a command model: aggregates live in memory, their events \
-             are on disk before a command is answered.</p>\
-             <h2>Aggregate types</h2><ul>{types}</ul>\
-             <h2>Where to look</h2><ul>\
-             <li><a href=\"/docs\">/docs</a> every route, with its schemas</li>\
-             <li><a href=\"/openapi.json\">/openapi.json</a> the same for programs</li>\
-             <li><a href=\"/v1/types\">/v1/types</a> commands, events, states, justifications</li>\
-             <li><a href=\"/problems\">/problems</a> what can go wrong, and what to do</li>\
-             <li><a href=\"/v1/cluster\">/v1/cluster</a>, <a href=\"/v1/shards\">/v1/shards</a> \
-             members, and who leads what</li>\
-             <li><a href=\"/metrics\">/metrics</a> for Prometheus</li>\
-             <li><a href=\"/livez?verbose\">/livez</a>, <a href=\"/readyz?verbose\">/readyz</a>, \
-             <a href=\"/startupz?verbose\">/startupz</a> health</li></ul>",
-            node = app.node_id,
-        ),
+    let node = app.node_id.to_string();
+    html(
+        drawn(CONSOLE)
+            .replace("{node}", &node)
+            .replace("{types}", &types),
     )
+}
+
+/// A page with a script of its own, complete.
+fn drawn(page: &str) -> String {
+    page.replace("/* page.css */", STYLE)
+        .replace("/* page.js */", SCRIPT)
 }
 
 /// All problem codes.
@@ -205,12 +202,16 @@ mod tests {
 
     #[test]
     fn pages_load_nothing_from_elsewhere() {
-        for text in [DOCS, STYLE] {
+        for text in [DOCS, CONSOLE, SCRIPT, STYLE] {
             for foreign in ["http://", "https://", "//cdn", "@import", "url("] {
                 assert!(!text.contains(foreign), "{foreign}");
             }
         }
-        assert!(DOCS.contains("/* page.css */") && DOCS.contains("/openapi.json"));
+        assert!(DOCS.contains("/openapi.json"));
+        for page in [DOCS, CONSOLE] {
+            let drawn = drawn(page);
+            assert!(!drawn.contains("/* page.") && drawn.contains("function make("));
+        }
     }
 
     #[test]

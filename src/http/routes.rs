@@ -74,7 +74,7 @@ pub(crate) enum Route {
     Live,
     /// Can it take requests?
     Ready,
-    /// Has it ever been ready?
+    /// Has it started?
     Started,
     /// Prometheus metrics.
     Metrics,
@@ -86,8 +86,8 @@ pub(crate) enum Route {
     Problems,
     /// One problem code.
     Problem,
-    /// The landing page.
-    Landing,
+    /// The console.
+    Console,
     /// No route matched. Not a route; it gives such requests a label in the metrics.
     None,
 }
@@ -139,7 +139,7 @@ impl Route {
         Self::Docs,
         Self::Problems,
         Self::Problem,
-        Self::Landing,
+        Self::Console,
         Self::None,
     ];
 
@@ -181,7 +181,7 @@ impl Route {
             Self::Docs => "/docs",
             Self::Problems => "/problems",
             Self::Problem => "/problems/{code}",
-            Self::Landing => "/",
+            Self::Console => "/",
             Self::None => "none",
         }
     }
@@ -243,7 +243,7 @@ impl Route {
             | Self::Docs
             | Self::Problems
             | Self::Problem
-            | Self::Landing
+            | Self::Console
             | Self::None => GET,
         }
     }

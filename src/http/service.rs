@@ -380,7 +380,7 @@ async fn other(
         Route::Docs if reads => Ok(pages::docs()),
         Route::Problems if reads => Ok(pages::problems(parts)),
         Route::Problem if reads => pages::problem(parts, first),
-        Route::Landing if reads => Ok(pages::landing(app)),
+        Route::Console if reads => Ok(pages::console(app)),
         Route::None if parts.method == Method::OPTIONS && parts.uri.path() == "*" => {
             Ok(options("GET, HEAD, POST, DELETE, OPTIONS"))
         }

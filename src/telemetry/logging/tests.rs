@@ -117,24 +117,6 @@ fn libraries_that_see_requests_never_log_finer_than_info() {
 }
 
 #[test]
-fn a_redacted_field_is_not_shown_in_either_form() {
-    for style in [HUMAN, JSON] {
-        let token = crate::telemetry::Redacted::new("s3cret");
-
-        let text = logged(
-            "trace",
-            style,
-            || tracing::info!(%token, again = ?token, "signed in"),
-        );
-
-        assert!(
-            text.contains("[redacted]") && !text.contains("s3cret"),
-            "{text}"
-        );
-    }
-}
-
-#[test]
 fn a_text_from_outside_cannot_steer_the_terminal_or_forge_a_line() {
     let id = "a\u{1b}[2Jb\nERROR forged";
 
