@@ -7,6 +7,7 @@
 
 use std::fmt;
 use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -243,13 +244,20 @@ impl Disk for RocksDisk {
 }
 
 /// Takes a write off the newest log that a power cut has left without some of its pages; says whether there was
-/// one.
+/// one. What is cut off stays beside the log: a disk that has lost a page long after its sync looks the same here,
+/// and when the high-water mark then refuses the shards, these may be the only bytes of their events.
 fn cut_torn_end(dir: &Path) -> Result<bool, OpenError> {
     let Some((log, end)) = wal::torn_end(dir) else {
         return Ok(false);
     };
+    let kept = log.with_extension(format!("from-{end}.torn"));
     let cut = || {
-        let file = File::options().write(true).open(&log)?;
+        let mut file = File::options().read(true).write(true).open(&log)?;
+        let mut copy = File::create(&kept)?;
+        file.seek(SeekFrom::Start(end))?;
+        io::copy(&mut file, &mut copy)?;
+        copy.sync_all()?;
+        File::open(dir)?.sync_all()?;
         file.set_len(end)?;
         file.sync_all()
     };
@@ -257,7 +265,7 @@ fn cut_torn_end(dir: &Path) -> Result<bool, OpenError> {
         path: log.clone(),
         source: Arc::new(error),
     })?;
-    tracing::warn!(log = %log.display(), end, "cut off a write that a crash has left without some of its pages");
+    tracing::warn!(kept = %kept.display(), "cut off a write that a crash has left without some of its pages");
     Ok(true)
 }
 

@@ -285,10 +285,11 @@ fn a_torn_tail_that_was_never_acknowledged_opens_by_itself() {
     }
 }
 
+const PAGE: usize = 4096;
+
 /// After a power cut a file may have its new length without all of its new pages.
 #[test]
 fn a_write_that_lacks_some_of_its_pages_was_never_acknowledged_either() {
-    const PAGE: usize = 4096;
     let bench = Bench::rocks();
     let journal = bench.open();
     commit(&journal, 0, history(20, 2));
@@ -317,4 +318,21 @@ fn a_write_that_lacks_some_of_its_pages_was_never_acknowledged_either() {
         );
         from = to;
     }
+}
+
+/// It looks like a torn write, and only the high-water mark tells that it is none.
+#[test]
+fn a_lost_page_of_what_was_acknowledged_refuses_the_shard_and_destroys_nothing() {
+    let bench = Bench::rocks();
+    let journal = bench.open();
+    commit(&journal, 0, history(400, 2));
+    let log = largest_log(&bench.path());
+    bench.crash(journal);
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[PAGE..2 * PAGE].fill(0);
+    fs::write(&log, &bytes).unwrap();
+    assert!(bench.open().is_damaged(0));
+    let mut files = fs::read_dir(bench.path().join("db")).unwrap();
+    let behind = &bytes[PAGE..];
+    assert!(files.any(|file| fs::read(file.unwrap().path()).unwrap().ends_with(behind)));
 }
