@@ -109,8 +109,11 @@ fn whoever_comes_back_and_finds_its_place_taken_by_a_copy_ends() {
         });
     }
     let mut twin = twin.spawn();
-    twin.wait_ready(SOON)
-        .unwrap_or_else(|why| panic!("{why:?}\n{}", twin.log()));
+    // Ready it never is: leaders send their entries to the address in their files.
+    wait::until("the copy is let in", SOON, || {
+        let started = twin.client().try_send(&Request::get("/startupz")).ok()?;
+        (started.status == 200).then_some(())
+    });
     cluster.node(3).signal(Signal::CONT);
     ends(cluster.nodes[2].as_mut().expect("it was started"));
     let mut http = cluster.anywhere();

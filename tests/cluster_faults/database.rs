@@ -22,7 +22,7 @@ use crate::support::client;
 use crate::support::http::{Http, Request};
 use crate::support::postgres::{self, Postgres};
 use crate::support::scratch_disk::LoopDisk;
-use crate::support::{measured, ports, skipped, temp_dir, wait};
+use crate::support::{measured, ports, skipped, wait};
 
 #[path = "database_changes.rs"]
 mod changes;
@@ -383,7 +383,8 @@ fn a_node_without_a_way_to_the_database_hands_writing_over_and_comes_back() {
 #[test]
 fn a_full_disk_under_the_database_holds_up_no_command_and_is_caught_up_with() {
     let name = "full disk under the database";
-    let directory = temp_dir();
+    // Not beside the build, where the server's user may not be let in.
+    let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let open = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(directory.path(), open).expect("it can be opened");
     let disk = match LoopDisk::create(directory.path(), DISK_BYTES) {

@@ -36,8 +36,9 @@ impl Steward {
         }
     }
 
-    /// Says of each shard whether most of its voters have space, and whether the others do without this node. One that is away has none to count on, unless
-    /// it has only just gone: a restart uses up little of what the others have left.
+    /// Says of each shard whether most of its voters have space, and whether the others do without this node. One
+    /// that is away has none to count on, unless it has only just gone: a restart uses up little of what
+    /// the others have left.
     pub(super) async fn spare_voters(&self) {
         let views = self.views().await;
         let mut full = self.full.lock();

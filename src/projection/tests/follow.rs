@@ -60,7 +60,7 @@ async fn rows_that_come_and_go_are_told_with_the_event_that_did_it() {
     let mut follower = views.follow("filled", &[], None).unwrap();
     let begin = follower.told(100);
     assert!(
-        matches!(&begin, Told::Reset { reason: Reset::Begin, positions, .. } if positions.is_empty()),
+        matches!(&begin, Told::Reset { reason: Reset::Begin, positions, .. } if positions == "0:0"),
         "{begin:?}"
     );
     world.open("a", "ada", "EUR");
