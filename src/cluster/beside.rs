@@ -63,28 +63,30 @@ impl Wake for Bell {
 }
 
 impl Bell {
-    /// Looks until nobody has rung since the last look began.
-    fn look<T>(
-        &self,
-        context: &Context<'_>,
-        inner: &mut Context<'_>,
-        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
-    ) -> Poll<T> {
-        self.task.register(context.waker());
+    /// Looks until nobody has rung since the last look began, or others should have their turn.
+    fn look<T>(&self, mut poll: impl FnMut() -> Poll<T>) -> Poll<T> {
         for _ in 0..MOST_LOOKS {
             self.state.swap(LOOKING, Ordering::AcqRel);
-            if let Poll::Ready(done) = poll(inner) {
+            if let Poll::Ready(done) = poll() {
                 return Poll::Ready(done);
             }
             let quiet =
                 self.state
                     .compare_exchange(LOOKING, ASLEEP, Ordering::AcqRel, Ordering::Acquire);
             if quiet.is_ok() {
-                return Poll::Pending;
+                break;
             }
         }
-        context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Ready once somebody has rung since the last look began.
+    fn poll_rung(&self, context: &Context<'_>) -> Poll<()> {
+        self.task.register(context.waker());
+        match self.state.load(Ordering::Acquire) {
+            RUNG => Poll::Ready(()),
+            _ => Poll::Pending,
+        }
     }
 }
 
@@ -114,16 +116,26 @@ impl Crew {
         let mut lead = Box::pin(lead);
         let bell = Arc::<Bell>::default();
         let waker = Waker::from(Arc::clone(&bell));
-        poll_fn(move |context| {
-            bell.look(context, &mut Context::from_waker(&waker), |context| {
-                while let Poll::Ready(Some(work)) = self.new.poll_recv(context) {
-                    self.working.push(work);
+        let mut work = move || {
+            let context = &mut Context::from_waker(&waker);
+            while let Poll::Ready(Some(work)) = self.new.poll_recv(context) {
+                self.working.push(work);
+            }
+            self.working
+                .retain_mut(|work| work.as_mut().poll(context).is_pending());
+            lead.as_mut().poll(context)
+        };
+        async move {
+            loop {
+                if let Poll::Ready(done) = bell.look(&mut work) {
+                    return done;
                 }
-                self.working
-                    .retain_mut(|work| work.as_mut().poll(context).is_pending());
-                lead.as_mut().poll(context)
-            })
-        })
+                poll_fn(|context| bell.poll_rung(context)).await;
+                // The runtime runs a task right after the one that woke it, which would make a write of each
+                // frame. Whoever else is ready brings theirs first.
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }
 
@@ -209,6 +221,21 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(20), slept)
             .await
             .unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn what_tasks_bring_that_are_ready_together_is_found_together() {
+        const CALLERS: usize = 20;
+        let (_beside, crew) = Beside::new();
+        let lead = async {
+            let (call, mut calls) = mpsc::channel(CALLERS);
+            for _ in 0..CALLERS {
+                let call = call.clone();
+                tokio::spawn(async move { call.send(()).await });
+            }
+            calls.recv_many(&mut Vec::new(), CALLERS).await
+        };
+        assert_eq!(tokio::spawn(crew.follow(lead)).await.unwrap(), CALLERS);
     }
 
     /// Rings from other threads, at any moment of a look.
