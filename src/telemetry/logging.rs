@@ -70,8 +70,9 @@ pub fn init(settings: &LogSettings) -> Result<(), LoggingError> {
 }
 
 /// Every shard's raft group tells each step of an election at `info`, and each message to a node
-/// that is away at `warn`; what matters of both is logged by this crate.
-const QUIET: &str = "openraft=error";
+/// that is away at `warn`; what matters of both is logged by this crate. At `info`, ractor keeps a span for
+/// each aggregate in memory and enters it for each message, to say nothing but the actor's number.
+const QUIET: &str = "openraft=error,ractor=warn";
 /// What holds where only directives for modules are set: whoever wants to see more of one part still has
 /// to hear why the node stops.
 const LEAST: &str = "error";

@@ -57,6 +57,16 @@ fn json_is_one_object_a_line_with_the_fields_of_the_event() {
 }
 
 #[test]
+fn an_actor_costs_no_span_unless_that_is_asked_for() {
+    for (level, is_kept) in [("info", false), ("info,ractor=info", true)] {
+        let text = logged(level, HUMAN, || {
+            tracing::info_span!(target: "ractor::actor", "Actor").in_scope(|| tracing::info!("hi"));
+        });
+        assert_eq!(text.contains("Actor"), is_kept, "{text}");
+    }
+}
+
+#[test]
 fn a_human_line_has_level_message_and_fields() {
     let text = logged("info", HUMAN, || {
         tracing::info!(shard = 3, "leader elected")
