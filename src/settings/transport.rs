@@ -26,7 +26,7 @@ pub struct TransportSettings {
     pub keepalive_interval_ms: u64,
     /// Silence after a sign of life that ends the connection, in milliseconds.
     ///
-    /// Default 1500, range 50 to 60000. Larger tolerates pauses; smaller notices a cut sooner.
+    /// Default 1000, range 50 to 60000. Larger tolerates pauses; smaller notices a cut sooner.
     pub keepalive_timeout_ms: u64,
     /// Most calls to one member that wait for an answer, for each of the three lanes.
     ///
@@ -88,7 +88,7 @@ impl Default for TransportSettings {
             connect_timeout_ms: 500,
             reconnect_max_ms: 150,
             keepalive_interval_ms: 500,
-            keepalive_timeout_ms: 1500,
+            keepalive_timeout_ms: 1000,
             max_calls_in_flight: 4096,
             max_message_bytes: 16 * 1024 * 1024,
             tls: TlsSettings::default(),

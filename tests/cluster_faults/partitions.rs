@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::net::{Harm, NODES};
 use super::sentries::{Said, Seen};
-use super::site::{Load, Moment, SHARDS, Site, assert_short, assert_within, percentile, spread};
+use super::site::{Load, Moment, SHARDS, Site, assert_short, percentile, spread};
 use crate::support::{measured, skipped, wait};
 
 /// Until a node that is cut off knows it and says so to everybody.
@@ -12,8 +12,6 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 /// From then on it refuses each request this soon, as a rule and at most.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 const REFUSED_AT_MOST: Duration = Duration::from_secs(3);
-/// Until a node that cannot reach a leader has found the way round.
-const ROUND_WITHIN: Duration = Duration::from_secs(6);
 const LASTS: Duration = Duration::from_secs(4);
 
 #[test]
@@ -122,11 +120,7 @@ fn two_nodes_that_cannot_talk_use_the_third_as_a_bridge() {
         assert_short(&format!("{what}, through any node"), &outages);
         for node in NODES {
             let outages = site.outages(&load, &all, &[node], cut);
-            assert_within(
-                &format!("{what}, through node {node}"),
-                &outages,
-                ROUND_WITHIN,
-            );
+            assert_short(&format!("{what}, through node {node}"), &outages);
         }
         wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
         load.check();

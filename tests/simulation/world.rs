@@ -507,6 +507,8 @@ fn settings(
         if members.len() == 5 {
             settings.cluster.replication_factor = 5;
         }
+        // Plots hold a lane up for 1.6 s, which a connection has to outlast.
+        settings.transport.keepalive_timeout_ms = 1500;
         // Much comes and goes, and snapshots are taken often.
         settings.actors.max_resident = resident;
         settings.actors.idle_timeout_s = 1;
