@@ -9,6 +9,7 @@ pub mod group;
 pub mod heartbeat;
 pub mod log_store;
 mod network;
+pub mod pace;
 mod pipeline;
 mod promises;
 pub mod responder;

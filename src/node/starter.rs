@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use tokio::sync::watch;
@@ -13,6 +14,7 @@ use crate::cluster::NodeId;
 use crate::cluster::peers::Peers;
 use crate::journal::Journal;
 use crate::replication::group::{Group, GroupOptions};
+use crate::replication::pace::Pace;
 use crate::settings::Settings;
 
 /// See the file's description.
@@ -33,6 +35,7 @@ impl GroupStarter {
         peers: &Arc<dyn Peers>,
         consent: watch::Receiver<bool>,
     ) -> Self {
+        let rest = Duration::from_millis(settings.raft.follower_rest_ms);
         let options = GroupOptions {
             node_id: settings.node.id,
             voters: BTreeSet::new(),
@@ -41,6 +44,7 @@ impl GroupStarter {
             election_timeout_min_ms: settings.raft.election_timeout_min_ms,
             election_timeout_max_ms: settings.raft.election_timeout_max_ms,
             reads: settings.cluster.reads,
+            pace: Arc::new(Pace::new(rest)),
             bootstrap: None,
         };
         Self {

@@ -28,6 +28,7 @@ use self::candidacy::Candidacy;
 use super::fence;
 use super::log_store::ShardLog;
 use super::network::Network;
+use super::pace::Pace;
 use super::promises::{Promise, Promises};
 use super::responder::ProposalResponder;
 use super::state_machine::ShardIndex;
@@ -64,6 +65,8 @@ pub struct GroupOptions {
     pub election_timeout_max_ms: u64,
     /// How reads make sure of leadership.
     pub reads: ReadMode,
+    /// Which follower may wait for its entries; shared by the groups of a node.
+    pub pace: Arc<Pace>,
     /// Says when an empty log may be initialized. Only founders with a copy of the shard have it, who have to
     /// agree on the voters; any other node waits for a leader to send it something.
     pub bootstrap: Option<watch::Receiver<bool>>,
@@ -142,7 +145,8 @@ impl Group {
             .map_err(|source| GroupError::Storage { shard, source })?;
         let lease = Duration::from_millis(options.election_timeout_max_ms);
         let promises = Arc::<Promises>::default();
-        let network = Network::new(shard, peers, Arc::clone(&promises), lease * APPEND_PATIENCE);
+        let (pace, patience) = (Arc::clone(&options.pace), lease * APPEND_PATIENCE);
+        let network = Network::new(shard, peers, Arc::clone(&promises), pace, patience);
         let raft = ShardRaft::new(options.node_id, Arc::new(config), network, log, index)
             .await
             .map_err(|error| failed(error.to_string()))?;

@@ -22,6 +22,7 @@ use phalanx_actors::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
+use super::pace::Pace;
 use super::pipeline::Pipeline;
 use super::promises::{Promise, Promises};
 use super::types::{NodeId, RaftVote, TypeConfig};
@@ -40,6 +41,7 @@ pub(crate) struct Network {
     shard: ShardId,
     peers: Arc<dyn Peers>,
     promises: Arc<Promises>,
+    pace: Arc<Pace>,
     patience: Duration,
 }
 
@@ -49,12 +51,14 @@ impl Network {
         shard: ShardId,
         peers: Arc<dyn Peers>,
         promises: Arc<Promises>,
+        pace: Arc<Pace>,
         patience: Duration,
     ) -> Self {
         Self {
             shard,
             peers,
             promises,
+            pace,
             patience,
         }
     }
@@ -69,6 +73,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target,
             peers: Arc::clone(&self.peers),
             promises: Arc::clone(&self.promises),
+            pace: Arc::clone(&self.pace),
             patience: self.patience,
         }
     }
@@ -81,6 +86,7 @@ pub(crate) struct Way {
     pub(crate) target: NodeId,
     pub(crate) peers: Arc<dyn Peers>,
     promises: Arc<Promises>,
+    pub(crate) pace: Arc<Pace>,
     pub(crate) patience: Duration,
 }
 

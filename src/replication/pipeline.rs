@@ -9,6 +9,8 @@
 //! to all before it. And entries bring the news of a commit along only so often, for a follower does as much
 //! to apply one entry as to apply several.
 //!
+//! While its follower rests (`pace.rs`), no request is read, so that the next one holds all that has come since.
+//!
 //! Invariants: at most [`DEPTH`] requests and about [`DEPTH_BYTES`] are on their way, and those of one lane have their answers before one
 //! takes another lane, so that a follower never sees entries overtake each other.
 
@@ -37,11 +39,13 @@ const BULK_BYTES: usize = 256 * 1024;
 /// A message with entries that were committed this many entries ago catches up as well: nobody waits
 /// for it, and behind it come thousands like it.
 const OLD_ENTRIES: u64 = 256;
-/// How long the news of a commit waits for entries to go with. Followers apply that much later;
-/// nobody waits for them.
+/// How long after the news before it the news of a commit waits for entries to go with. Followers apply that
+/// much later; nobody waits for them.
 const NEWS_WAIT: Duration = Duration::from_millis(20);
 /// How often entries bring news of commits along.
 const NEWS_EVERY: Duration = Duration::from_millis(10);
+/// A message of this size is worth its cost: no rest follows it.
+const FULL_BYTES: usize = 64 * 1024;
 /// What catching up may take, in multiples of the patience with new entries.
 const BULK_PATIENCE: u32 = 10;
 
@@ -79,12 +83,14 @@ pub(crate) struct Pipeline<S> {
     news: Option<News>,
     /// The commit that the follower was told of last, and when.
     told: Option<(Option<RaftLogId>, Instant)>,
+    /// The last entry that the follower has confirmed.
+    confirmed: Option<RaftLogId>,
+    /// Until when no request is read.
+    rest: Option<Instant>,
     held: Option<Ready>,
     lane: Lane,
     sent: VecDeque<Sent>,
     sent_bytes: usize,
-    /// Whether anything was sent: the first request is always wanted at once.
-    began: bool,
     items: VecDeque<Item>,
     broken: bool,
 }
@@ -99,11 +105,12 @@ where
             input: Some(input),
             news: None,
             told: None,
+            confirmed: None,
+            rest: None,
             held: None,
             lane: Lane::Raft,
             sent: VecDeque::new(),
             sent_bytes: 0,
-            began: false,
             items: VecDeque::new(),
             broken: false,
         }
@@ -147,7 +154,7 @@ where
             let oldest = self.sent.front_mut();
             let outcome = tokio::select! {
                 biased;
-                request = read(&mut self.input), if reading => match request {
+                request = read(&mut self.input), if reading && self.rest.is_none() => match request {
                     Some(request) => self.take_in(request),
                     None => {
                         self.input = None;
@@ -156,6 +163,10 @@ where
                 },
                 answer = answered(oldest) => {
                     self.take(answer);
+                    Ok(())
+                }
+                () = self.way.pace.rested(self.rest) => {
+                    self.rest = None;
                     Ok(())
                 }
                 () = until(due) => self.send_news(),
@@ -171,18 +182,32 @@ where
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), RPCError<TypeConfig>> {
-        if self.began && request.entries.is_empty() {
-            let due = match self.news.take() {
-                Some(older) => older.due,
-                None => Instant::now() + NEWS_WAIT,
-            };
+        let committed = request.leader_commit;
+        // The first request is always wanted at once.
+        if let Some((_, told_at)) = self.told
+            && request.entries.is_empty()
+        {
+            let due = told_at + NEWS_WAIT;
             self.news = Some(News { request, due });
+            self.rest_if_overtaken(committed);
             return Ok(());
         }
         self.news = None;
-        self.began = true;
-        self.held = Some(self.encode(request)?);
+        let ready = self.encode(request)?;
+        // Whoever catches up has no time to lose.
+        if ready.last >= committed && ready.bytes.len() < FULL_BYTES {
+            self.rest_if_overtaken(committed);
+        }
+        self.held = Some(ready);
         Ok(())
+    }
+
+    /// Lets the follower rest if something was committed without it. One that has not answered yet is being
+    /// probed, or sent a heartbeat.
+    fn rest_if_overtaken(&mut self, committed: Option<RaftLogId>) {
+        if self.confirmed.is_some() && self.confirmed < committed {
+            self.rest = self.way.pace.rest(self.way.target, Instant::now());
+        }
     }
 
     /// Lets the news go by themselves.
@@ -288,11 +313,16 @@ where
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
         };
         self.broken = !whole;
+        self.confirmed = sent.last.filter(|_| whole);
         self.items
             .push_back(Ok(answer.into_stream_result(sent.prev, sent.last)));
     }
 
     fn end(&mut self, error: RPCError<TypeConfig>) -> Item {
+        if self.confirmed.is_some() {
+            // Commits may have counted on this follower.
+            self.way.pace.rouse();
+        }
         self.broken = true;
         Err(error)
     }

@@ -41,6 +41,11 @@ pub struct RaftSettings {
     /// Default 2, range 1 to 64. Larger hides the time of disk and network; smaller makes fuller
     /// batches and fewer writes.
     pub proposals_in_flight: usize,
+    /// How long entries are gathered for a follower that commits do not need, in milliseconds.
+    ///
+    /// Default 20, range 0 to 25; 0 sends everything to everybody at once. Larger saves messages and syncs;
+    /// smaller shortens the wait of commands when the quicker follower stalls.
+    pub follower_rest_ms: u64,
 }
 
 impl Default for RaftSettings {
@@ -52,6 +57,7 @@ impl Default for RaftSettings {
             max_batch_commands: 1024,
             max_batch_bytes: 1024 * 1024,
             proposals_in_flight: 2,
+            follower_rest_ms: 20,
         }
     }
 }

@@ -75,6 +75,7 @@ pub(super) const RANGES: &[(&str, i128, i128)] = &[
     ("raft.max_batch_commands", 1, 65_536),
     ("raft.max_batch_bytes", 4096, 67_108_864),
     ("raft.proposals_in_flight", 1, 64),
+    ("raft.follower_rest_ms", 0, 25),
     ("journal.reserve_free_bytes", 0, 1_099_511_627_776),
     ("journal.write_buffer_bytes", 1_048_576, 4_294_967_296),
     ("journal.index_write_buffer_bytes", 1_048_576, 4_294_967_296),

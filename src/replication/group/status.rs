@@ -132,6 +132,8 @@ impl Group {
     /// # Errors
     /// When the group has stopped.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), String> {
+        // Nobody serves the shard until the successor has the whole log.
+        self.options.pace.rouse();
         let handed = self.raft.trigger().transfer_leader(to).await;
         handed.map_err(|error| error.to_string())
     }

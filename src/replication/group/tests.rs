@@ -1,6 +1,7 @@
 //! Three groups of one shard, each with a transport and a simulated disk of its own.
 
 mod late;
+mod rests;
 mod thrown;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -145,6 +146,7 @@ async fn member(id: NodeId, listener: TcpListener, addresses: BTreeMap<NodeId, S
         election_timeout_min_ms: 200,
         election_timeout_max_ms: 300,
         reads: ReadMode::Lease,
+        pace: Arc::new(Pace::new(Duration::from_millis(20))),
         bootstrap: Some(tokio::sync::watch::channel(true).1),
     };
     let group = Group::start(SHARD, journal.clone(), Arc::new(transport.clone()), options)

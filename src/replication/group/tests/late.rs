@@ -13,12 +13,12 @@ pub(super) const LEASE: Duration = Duration::from_millis(300);
 
 /// One follower: it votes for whoever asks, and has everything at once.
 #[derive(Debug)]
-struct Follower {
-    calls: Arc<Calls>,
+pub(super) struct Follower {
+    pub(super) calls: Arc<Calls>,
     /// Answers that wait to be let go, once they do.
     held: Mutex<Option<Vec<Frame>>>,
     /// The lane and the length of each append.
-    appends: Mutex<Vec<(Lane, usize)>>,
+    pub(super) appends: Mutex<Vec<(Lane, usize)>>,
 }
 
 impl Follower {
@@ -27,6 +27,9 @@ impl Follower {
         assert_eq!(wire::take_shard(&mut payload).unwrap(), SHARD);
         if request.kind == CallKind::Append as u8 {
             return wire::append_answer_to_bytes(&AppendEntriesResponse::Success).unwrap();
+        }
+        if request.kind == CallKind::TakeOver as u8 {
+            return wire::take_over_answer_to_bytes(None).unwrap();
         }
         let asked = wire::vote_ask_from_bytes(&payload).unwrap();
         let granted = VoteResponse::new(asked.vote, asked.last_log_id, true);
@@ -40,8 +43,15 @@ impl Follower {
         }
     }
 
-    fn hold(&self) {
+    pub(super) fn hold(&self) {
         *self.held.lock() = Some(Vec::new());
+    }
+
+    /// Lets all answers go, and holds no more.
+    pub(super) fn let_all_go(&self) {
+        for answer in self.held.lock().take().unwrap_or_default() {
+            self.calls.answered(answer);
+        }
     }
 
     /// Lets the oldest answer go, once there is one.
@@ -56,7 +66,7 @@ impl Follower {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Script(BTreeMap<NodeId, Arc<Follower>>);
+pub(super) struct Script(pub(super) BTreeMap<NodeId, Arc<Follower>>);
 
 impl Script {
     pub(super) fn new(ids: impl IntoIterator<Item = NodeId>) -> Self {
@@ -129,14 +139,21 @@ pub(super) fn first_of_three(reads: ReadMode) -> GroupOptions {
         election_timeout_min_ms: 200,
         election_timeout_max_ms: u64::try_from(LEASE.as_millis()).unwrap(),
         reads,
+        pace: Arc::new(Pace::new(Duration::ZERO)),
         bootstrap: Some(tokio::sync::watch::channel(true).1),
     }
 }
 
 async fn leader_of(script: &Script, reads: ReadMode) -> (Arc<Group>, u64, tempfile::TempDir) {
+    leader_with(script, first_of_three(reads)).await
+}
+
+pub(super) async fn leader_with(
+    script: &Script,
+    options: GroupOptions,
+) -> (Arc<Group>, u64, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let journal = journal_on(&MemoryDisk::default(), dir.path());
-    let options = first_of_three(reads);
     let group = Group::start(SHARD, journal, Arc::new(script.clone()), options);
     let group = group.await.unwrap();
     let term = eventually("a leader", || {
@@ -177,11 +194,8 @@ async fn a_late_answer_renews_no_lease() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     // Whoever is heard again promises again.
-    for follower in [second, third] {
-        let held = follower.held.lock().take().unwrap_or_default();
-        held.into_iter()
-            .for_each(|answer| follower.calls.answered(answer));
-    }
+    second.let_all_go();
+    third.let_all_go();
     wait_until_confirmed(&group, term).await;
     group.shutdown().await;
 }

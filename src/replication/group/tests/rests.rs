@@ -1,0 +1,112 @@
+//! A leader with a follower that rests: node 3, which node 2 has overtaken.
+
+use super::late::{Script, first_of_three, leader_with};
+use super::*;
+
+/// Longer than a test waits for anything.
+const ENDLESS: Duration = Duration::from_secs(3600);
+/// Entries that are committed while node 3 rests.
+const MISSED: u64 = 10;
+
+struct Scene {
+    script: Script,
+    group: Arc<Group>,
+    term: u64,
+    position: u64,
+    _dir: tempfile::TempDir,
+}
+
+impl Scene {
+    async fn new(rest: Duration) -> Self {
+        let script = Script::new([2, 3]);
+        let pace = Arc::new(Pace::new(rest));
+        // Taken beforehand, so that node 2 does not get it by losing a race.
+        pace.rest(3, Instant::now());
+        let options = GroupOptions {
+            pace,
+            // No heartbeats are sent here, and the lease must outlast a slow machine.
+            election_timeout_max_ms: 60_000,
+            ..first_of_three(ReadMode::Lease)
+        };
+        let (group, term, _dir) = leader_with(&script, options).await;
+        let mut scene = Self {
+            script,
+            group,
+            term,
+            position: 0,
+            _dir,
+        };
+        // A rest begins once the follower has answered in a stream, and is overtaken after that.
+        while scene.lacks() < Some(MISSED) {
+            assert!(scene.position < 500, "node 3 does not rest");
+            scene.script.0[&3].hold();
+            scene.commit().await;
+            scene.commit().await;
+            scene.script.0[&3].let_all_go();
+        }
+        scene
+    }
+
+    async fn commit(&mut self) {
+        self.position += 1;
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let records = vec![record(self.position)].into();
+        let done = Box::new(move |proposed| tell.send(proposed).unwrap());
+        self.group.propose(self.term, Batch { records }, done).await;
+        let told = tokio::time::timeout(LONG, told).await;
+        assert!(matches!(told, Ok(Ok(Proposed::Committed))), "{told:?}");
+    }
+
+    /// Entries that node 3 has not confirmed.
+    fn lacks(&self) -> Option<u64> {
+        let metrics = self.group.raft.metrics();
+        let now = metrics.borrow_watched();
+        let has = (*now.replication.as_ref()?.get(&3)?)?;
+        Some(now.last_log_index? - has.index())
+    }
+
+    async fn caught_up(&self) {
+        eventually("node 3 has everything", || {
+            self.lacks().filter(|lacks| *lacks == 0)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_successor_gets_what_it_lacks_at_once_and_together() {
+    let scene = Scene::new(ENDLESS).await;
+    let third = &scene.script.0[&3];
+    third.appends.lock().clear();
+    scene.group.hand_over(3).await.unwrap();
+    scene.caught_up().await;
+    let missed = record(1).bytes.len() * usize::try_from(MISSED / 2).unwrap();
+    let appends = third.appends.lock().clone();
+    assert!(appends.iter().any(|(_, len)| *len > missed), "{appends:?}");
+    scene.group.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_rest_ends_when_the_other_follower_is_lost() {
+    let mut scene = Scene::new(ENDLESS).await;
+    scene.script.0[&2].calls.end("reset");
+    scene.commit().await;
+    scene.group.shutdown().await;
+}
+
+#[tokio::test]
+async fn commits_go_on_when_the_other_follower_falls_silent() {
+    let mut scene = Scene::new(Duration::from_millis(500)).await;
+    scene.script.0[&2].hold();
+    for _ in 0..MISSED {
+        scene.commit().await;
+    }
+    scene.group.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_last_entries_arrive_though_nothing_follows_them() {
+    let scene = Scene::new(Duration::from_millis(500)).await;
+    scene.caught_up().await;
+    scene.group.shutdown().await;
+}
