@@ -164,7 +164,7 @@ pub struct ProjectionGround {
 pub struct Projections {
     views: Views,
     writer: WriterHandle,
-    /// Looks after the store, a file's [`Warden`] or a server's [`Keeper`](keeper::Keeper), and begins
+    /// Looks after the store, a file's [`Warden`] or a server's [`Keeper`], and begins
     /// builds, so it ends first.
     caretaker: Option<JoinHandle<()>>,
     tasks: [JoinHandle<()>; 2],
