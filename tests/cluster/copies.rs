@@ -67,20 +67,27 @@ impl Cluster {
     ) {
         let mut first: Option<Vec<Vec<Entry>>> = None;
         for node in NODES {
-            let told = wait::until("a node leads all while it is asked", SOON, || {
-                for shard in 0..shards {
-                    self.transfer(shard, node);
-                }
-                let mut http = Http::new(self.address(node));
-                let histories = accounts.clone().map(|id| client::history(&mut http, id));
-                let told: Result<Vec<_>, _> = histories.collect();
-                let seen = self.shards(node)?;
-                let led = seen.len() == shards && seen.iter().all(|s| s["serving"] == true);
-                led.then_some(told.ok()).flatten()
-            });
+            let told = accounts
+                .clone()
+                .map(|id| self.own_history(node, shards, id));
+            let told: Vec<_> = told.collect();
             let first = first.get_or_insert_with(|| told.clone());
             assert!(*first == told, "the copy of node {node} differs");
         }
+    }
+
+    /// An account as a node tells it while it leads all shards. One at a time: the node soon gives some shards
+    /// back, sooner than all histories of a long run are read.
+    fn own_history(&self, node: u64, shards: usize, id: &str) -> Vec<Entry> {
+        wait::until("a node leads all while it is asked", SOON, || {
+            for shard in 0..shards {
+                self.transfer(shard, node);
+            }
+            let told = client::history(&mut Http::new(self.address(node)), id).ok()?;
+            let seen = self.shards(node)?;
+            let led = seen.len() == shards && seen.iter().all(|s| s["serving"] == true);
+            led.then_some(told)
+        })
     }
 
     /// What every node wrote, for a failure's message.
