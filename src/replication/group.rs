@@ -11,12 +11,13 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
+use openraft::raft::AppendEntriesResponse;
 use openraft::{BasicNode, Config, Raft, ReadPolicy, ServerState, SnapshotPolicy};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::{Batch, BoxFuture, ProposedCallback, Replicator};
@@ -110,6 +111,8 @@ pub struct Group {
     reshaping: tokio::sync::Mutex<()>,
     /// Entries that leaders have said to be committed; `u64::MAX` until one has spoken.
     told: AtomicU64,
+    /// Whether a leader whom this node follows has spoken since the last beat.
+    heard: AtomicBool,
 }
 
 impl fmt::Debug for Group {
@@ -165,6 +168,7 @@ impl Group {
             candidacy,
             reshaping: tokio::sync::Mutex::default(),
             told: AtomicU64::new(u64::MAX),
+            heard: AtomicBool::new(false),
         });
         group.begin(initialized, lease).await?;
         Ok(group)
@@ -367,12 +371,17 @@ impl Group {
     }
 
     /// Tells the followers that this node still leads, if it does.
+    ///
+    /// The group's clock serves elections alone, so it stands still while there is a leader. It runs again at most
+    /// two beats after the leader's last word, which is before any election is due.
     pub(crate) async fn heartbeat(&self) {
         let leads = {
             let metrics = self.raft.server_metrics();
             let now = metrics.borrow_watched();
             now.state == ServerState::Leader
         };
+        let heard = self.heard.swap(false, Ordering::Relaxed);
+        self.raft.runtime_config().tick(!leads && !heard);
         if leads && let Err(error) = self.raft.trigger().heartbeat().await {
             tracing::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
         }
@@ -398,6 +407,9 @@ impl Group {
                 .ok();
         }
         let answer = self.raft.append_entries(request).await.map_err(text)?;
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.heard.store(true, Ordering::Relaxed);
+        }
         wire::append_answer_to_bytes(&answer).map_err(text)
     }
 

@@ -1,7 +1,7 @@
 //! Tokio for openraft, with clocks of all groups that strike together.
 //!
-//! Each group looks at its clock about twelve times a second, at a moment of its own. With many groups
-//! nearly each look would wake up a processor for itself. Here moments to wait for are put off to the
+//! A group that hears no leader looks at its clock twelve times a second, at a moment of its own. With many
+//! of them nearly each look would wake up a processor for itself. Here moments to wait for are put off to the
 //! next line of a grid that all groups of the process share, so that one wake-up serves many groups.
 //! openraft also waits for a microsecond, to take what was written shortly after one another together:
 //! that is no time at all, and on the grid it would hold up a shard's commits for many times what a sync

@@ -250,17 +250,7 @@ async fn a_copy_is_behind_until_its_leader_knows_what_is_committed() {
     let (group, term, _dir) = leader_of(&Script::new([2, 3]), ReadMode::Lease).await;
     group.stand_aside(true);
     let next = term + 5;
-    let hear = |commit: Option<(u64, u64)>| {
-        let request = AppendEntriesRequest {
-            vote: RaftVote::new_committed(next, 2),
-            prev_log_id: None,
-            entries: Vec::new(),
-            leader_commit: commit.map(|(term, index)| RaftLogId::new_term_index(term, index)),
-        };
-        let (mut bytes, _) = wire::append_to_bytes(SHARD, &request).unwrap();
-        wire::take_shard(&mut bytes).unwrap();
-        group.append(bytes)
-    };
+    let hear = |commit| group.append(heartbeat_of_second(next, commit));
     hear(None).await.unwrap();
     eventually("another leader", || {
         let metrics = group.raft.metrics();
@@ -278,6 +268,37 @@ async fn a_copy_is_behind_until_its_leader_knows_what_is_committed() {
         assert_eq!(group.has_caught_up(), caught_up, "{commit:?}");
     }
     group.shutdown().await;
+}
+
+/// Its words must not stop the clock by which the silence of its successor is noticed.
+#[tokio::test]
+async fn a_deposed_leader_that_talks_on_keeps_nobody_from_an_election() {
+    let (group, term, _dir) = leader_of(&Script::new([2, 3]), ReadMode::Lease).await;
+    let (deposed, dead) = (term + 1, term + 2);
+    group.append(heartbeat_of_second(dead, None)).await.unwrap();
+    let elected = tokio::time::timeout(LONG, async {
+        while group.raft.metrics().borrow_watched().current_term <= dead {
+            let stale = heartbeat_of_second(deposed, None);
+            group.append(stale).await.unwrap();
+            group.heartbeat().await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    elected.await.expect("an election");
+    group.shutdown().await;
+}
+
+/// What node 2 sends as the leader of a term; `commit` is a term and an index.
+fn heartbeat_of_second(term: u64, commit: Option<(u64, u64)>) -> Bytes {
+    let request = AppendEntriesRequest {
+        vote: RaftVote::new_committed(term, 2),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: commit.map(|(term, index)| RaftLogId::new_term_index(term, index)),
+    };
+    let (mut bytes, _) = wire::append_to_bytes(SHARD, &request).unwrap();
+    wire::take_shard(&mut bytes).unwrap();
+    bytes
 }
 
 async fn wait_until_confirmed(group: &Group, term: u64) {

@@ -1,7 +1,14 @@
 //! A leader with a follower that rests: node 3, which node 2 has overtaken.
 
+use futures_util::{StreamExt as _, stream};
+use openraft::entry::RaftEntry as _;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{EntryPayload, RaftNetworkFactory as _};
+
 use super::late::{Script, first_of_three, leader_with};
 use super::*;
+use crate::replication::pipeline::Pipeline;
+use crate::replication::types::{RaftEntry, RaftVote};
 
 /// Longer than a test waits for anything.
 const ENDLESS: Duration = Duration::from_secs(3600);
@@ -109,4 +116,22 @@ async fn the_last_entries_arrive_though_nothing_follows_them() {
     let scene = Scene::new(Duration::from_millis(500)).await;
     scene.caught_up().await;
     scene.group.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_rests_only_once_it_has_caught_up() {
+    const COMMITTED: u64 = 100;
+    let at = |index| RaftLogId::new_term_index(1, index);
+    let requests = stream::iter(1..=2 * COMMITTED).map(move |index| AppendEntriesRequest {
+        vote: RaftVote::new_committed(1, 1),
+        prev_log_id: Some(at(index - 1)),
+        entries: vec![RaftEntry::new(at(index), EntryPayload::Blank)],
+        leader_commit: Some(at(COMMITTED)),
+    });
+    let (peers, pace) = (Arc::new(Script::new([3])), Arc::new(Pace::new(ENDLESS)));
+    let mut network = Network::new(SHARD, peers, Arc::default(), pace, LONG);
+    let way = network.new_client(3, &BasicNode::default()).await;
+    let answers = Pipeline::new(way, requests).into_stream();
+    let answered = answers.take_until(tokio::time::sleep(LONG)).count().await;
+    assert_eq!(answered as u64, COMMITTED);
 }
