@@ -13,9 +13,11 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 
+use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
+use futures_util::{FutureExt, StreamExt};
 use hyper::rt::Executor;
 use tokio::sync::mpsc;
 
@@ -29,11 +31,7 @@ const MOST_LOOKS: usize = 8;
 pub(crate) struct Beside(mpsc::UnboundedSender<Work>);
 
 /// The work that was taken.
-pub(crate) struct Crew {
-    new: mpsc::UnboundedReceiver<Work>,
-    /// One or two pieces: a connection has one stream.
-    working: Vec<Work>,
-}
+pub(crate) struct Crew(mpsc::UnboundedReceiver<Work>);
 
 /// Nobody looks: whoever rings wakes the task.
 const ASLEEP: u8 = 0;
@@ -104,26 +102,29 @@ impl Beside {
     /// Whoever takes work, and who does it.
     pub(crate) fn new() -> (Self, Crew) {
         let (sender, new) = mpsc::unbounded_channel();
-        let working = Vec::new();
-        (Self(sender), Crew { new, working })
+        (Self(sender), Crew(new))
     }
 }
 
 impl Crew {
     /// Works until `lead` is done.
     pub(crate) fn follow<T>(mut self, lead: impl Future<Output = T>) -> impl Future<Output = T> {
-        // On the heap, so that whoever waits for it stays small.
-        let mut lead = Box::pin(lead);
+        // Only parts that were woken are looked at: HTTP/2 takes long to find that it has nothing to do.
+        let mut parts = FuturesUnordered::new();
+        parts.push(Box::pin(lead).map(Some).left_future());
         let bell = Arc::<Bell>::default();
         let waker = Waker::from(Arc::clone(&bell));
         let mut work = move || {
             let context = &mut Context::from_waker(&waker);
-            while let Poll::Ready(Some(work)) = self.new.poll_recv(context) {
-                self.working.push(work);
+            while let Poll::Ready(Some(work)) = self.0.poll_recv(context) {
+                parts.push(work.map(|()| None).right_future());
             }
-            self.working
-                .retain_mut(|work| work.as_mut().poll(context).is_pending());
-            lead.as_mut().poll(context)
+            // The lead is among them until it is done, so they never run out.
+            loop {
+                if let Some(Some(done)) = ready!(parts.poll_next_unpin(context)) {
+                    return Poll::Ready(done);
+                }
+            }
         };
         async move {
             loop {
@@ -236,6 +237,24 @@ mod tests {
             calls.recv_many(&mut Vec::new(), CALLERS).await
         };
         assert_eq!(tokio::spawn(crew.follow(lead)).await.unwrap(), CALLERS);
+    }
+
+    #[tokio::test]
+    async fn a_part_that_nobody_wakes_is_left_alone() {
+        let (beside, crew) = Beside::new();
+        let looks = Arc::<AtomicUsize>::default();
+        let counted = Arc::clone(&looks);
+        beside.execute(poll_fn(move |_| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            Poll::Pending
+        }));
+        let lead = async {
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
+        };
+        crew.follow(lead).await;
+        assert_eq!(looks.load(Ordering::Relaxed), 1);
     }
 
     /// Rings from other threads, at any moment of a look.

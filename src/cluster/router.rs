@@ -429,7 +429,8 @@ impl Router {
         }
     }
 
-    /// Answers from this node, a command only in `term` if one is given.
+    /// Answers from this node, a command only in `term` if one is given. What looks into the past is boxed, so
+    /// that commands and reads stay small.
     async fn here(&self, stream: &StreamName, question: Question<'_>, term: Option<u64>) -> Said {
         let model = &self.0.model;
         match question {
@@ -441,23 +442,22 @@ impl Router {
             Question::History {
                 from_sequence,
                 limit,
-            } => match model
-                .history(stream, from_sequence, limit, PAGE_BYTES)
-                .await
-            {
+            } => match Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES)).await {
                 Ok(page) => Said::History(cut(page)),
                 Err(failure) => Said::Answer(Answer::Failed(failure)),
             },
-            Question::Past(at) => Said::Answer(match model.state_at(stream, at).await {
+            Question::Past(at) => Said::Answer(match Box::pin(model.state_at(stream, at)).await {
                 Ok(Some(view)) => Answer::State(view),
                 Ok(None) => Answer::NotFound,
                 Err(failure) => Answer::Failed(failure),
             }),
-            Question::Compare(comparison) => match model.compare(stream, comparison).await {
-                Ok(Some(compared)) => Said::Compared(compared),
-                Ok(None) => Said::Answer(Answer::NotFound),
-                Err(failure) => Said::Answer(Answer::Failed(failure)),
-            },
+            Question::Compare(comparison) => {
+                match Box::pin(model.compare(stream, comparison)).await {
+                    Ok(Some(compared)) => Said::Compared(compared),
+                    Ok(None) => Said::Answer(Answer::NotFound),
+                    Err(failure) => Said::Answer(Answer::Failed(failure)),
+                }
+            }
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct Course<'a> {
     /// Where the last attempt went.
     sent: Sent,
     /// Why the last attempt came to nothing.
-    last: Failure,
+    last: Option<String>,
     leaderless_since: Option<Instant>,
     isolated_since: Option<Instant>,
     pause: Duration,
@@ -132,7 +132,7 @@ impl<'a> Course<'a> {
             permit: None,
             unresolved: Unresolved::default(),
             sent: Sent::default(),
-            last: no_leader(shard),
+            last: None,
             leaderless_since: None,
             isolated_since: None,
             pause: SHORTEST_PAUSE,
@@ -174,11 +174,11 @@ impl<'a> Course<'a> {
                 Step::News => continue,
                 Step::Nobody(reason) => {
                     self.leaderless_since.get_or_insert_with(Instant::now);
-                    self.last = Failure::new(FailureKind::NoLeader, reason);
+                    self.last = Some(reason);
                 }
                 Step::Unknown(reason) => {
                     self.unknown_outcome();
-                    self.last = Failure::new(FailureKind::NoLeader, reason);
+                    self.last = Some(reason);
                 }
             }
             if let Some(failure) = self.give_up() {
@@ -200,7 +200,8 @@ impl<'a> Course<'a> {
                 term,
                 indirect: false,
             };
-            let said = self.router.here(self.stream, self.question, None).await;
+            // Boxed, so that the way to another node stays small.
+            let said = Box::pin(self.router.here(self.stream, self.question, None)).await;
             return Step::Said(said, me);
         }
         if self.attempts == 1 && !self.unresolved.any() && model.is_stopping() {
@@ -213,7 +214,7 @@ impl<'a> Course<'a> {
             }
         }
         match known.led() {
-            Some(led) if led.node == me => self.begin(led, news).await,
+            Some(led) if led.node == me => Box::pin(self.begin(led, news)).await,
             Some(led) if self.cluster.peers.is_connected(led.node) => {
                 self.ask(led.node, led.term, 0, news).await
             }
@@ -224,7 +225,7 @@ impl<'a> Course<'a> {
                         "node {} leads shard {}, and this node has no connection to it",
                         led.node, self.shard
                     ),
-                    None => no_leader(self.shard).detail,
+                    None => no_leader(self.shard),
                 }),
             },
         }
@@ -314,8 +315,10 @@ impl<'a> Course<'a> {
     ) -> Result<Bytes, CallError> {
         let (lane, kind) = (self.question.lane(), self.question.kind());
         let started = Instant::now();
+        let left = self.deadline.saturating_duration_since(started);
         let answered = tokio::select! {
-            answered = self.cluster.peers.call(to, lane, kind, message, self.left()) => answered,
+            biased;
+            answered = self.cluster.peers.call(to, lane, kind, message, left) => answered,
             // Whoever leads now can say what became of it.
             () = superseded(term, news) => Err(CallError::Unknown {
                 to,
@@ -353,10 +356,8 @@ impl<'a> Course<'a> {
         let here = node == self.router.node_id();
         if self.question.stores() && stores_nothing(&said) && self.unresolved.may_follow(self.sent)
         {
-            self.last = Failure::new(
-                FailureKind::OutcomeUnknown,
-                "it has no effect now, and an attempt before may be on its way",
-            );
+            let reason = "it has no effect now, and an attempt before may be on its way";
+            self.last = Some(reason.to_owned());
             return None;
         }
         match said {
@@ -380,12 +381,12 @@ impl<'a> Course<'a> {
                 | FailureKind::ShuttingDown
                 | FailureKind::NotReady
                 | FailureKind::Overloaded => {
-                    self.last = failure;
+                    self.last = Some(failure.detail);
                     None
                 }
                 FailureKind::OutcomeUnknown => {
                     self.unknown_outcome();
-                    self.last = failure;
+                    self.last = Some(failure.detail);
                     None
                 }
                 // These may come without a look at the key, so they say nothing about attempts before.
@@ -396,7 +397,7 @@ impl<'a> Course<'a> {
                 | FailureKind::UnknownCommand
                     if self.unresolved.any() =>
                 {
-                    Some(Said::Answer(Answer::Failed(unknown(&failure))))
+                    Some(Said::Answer(Answer::Failed(unknown(&failure.detail))))
                 }
                 FailureKind::Internal
                 | FailureKind::Quarantined
@@ -410,7 +411,7 @@ impl<'a> Course<'a> {
                 if let Some(led) = leader {
                     self.cluster.leaders.hear(self.shard, led);
                 }
-                self.last = Failure::new(FailureKind::NoLeader, reason);
+                self.last = Some(reason);
                 None
             }
             other @ (Said::Answer(_) | Said::History(_) | Said::Compared(_)) => Some(other),
@@ -441,15 +442,13 @@ impl<'a> Course<'a> {
 
     /// The failure to end with: what is certain of the attempts so far.
     fn ending(&self) -> Failure {
+        let last = self.last.clone().unwrap_or_else(|| no_leader(self.shard));
         if self.unresolved.any() {
-            unknown(&self.last)
+            unknown(&last)
         } else if let Some(reason) = self.router.0.model.refusal(self.shard) {
             Failure::new(FailureKind::NotReady, reason)
         } else {
-            Failure::new(
-                FailureKind::NoLeader,
-                format!("{}; nothing was stored", self.last.detail),
-            )
+            Failure::new(FailureKind::NoLeader, format!("{last}; nothing was stored"))
         }
     }
 
@@ -548,18 +547,16 @@ pub(super) fn too_old(cluster: &Cluster, to: NodeId, question: Question<'_>) -> 
     })
 }
 
-fn no_leader(shard: ShardId) -> Failure {
-    let detail = format!("no leader of shard {shard} is known");
-    Failure::new(FailureKind::NoLeader, detail)
+fn no_leader(shard: ShardId) -> String {
+    format!("no leader of shard {shard} is known")
 }
 
-fn unknown(last: &Failure) -> Failure {
+fn unknown(last: &str) -> Failure {
     Failure::new(
         FailureKind::OutcomeUnknown,
         format!(
-            "the command was handed to a leader, and no leader could say what became of it ({}); \
-             retry with the same idempotency key",
-            last.detail
+            "the command was handed to a leader, and no leader could say what became of it ({last}); \
+             retry with the same idempotency key"
         ),
     )
 }

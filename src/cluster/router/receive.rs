@@ -97,7 +97,7 @@ enum Way {
 }
 
 impl Router {
-    /// Answers a question of another node.
+    /// Answers a question of another node. The transport drops it when nobody waits for the answer any more.
     pub(super) async fn receive(&self, from: NodeId, request: Bytes) -> Result<Bytes, String> {
         let (heading, asked) = wire::read_question(&request).map_err(|error| error.to_string())?;
         let Some(cluster) = &self.0.cluster else {
@@ -108,8 +108,7 @@ impl Router {
         let shard = heading.stream.shard(self.shards());
         let mut way = self.way(cluster, from, shard, &heading, &asked);
         if matches!(way, Way::Soon) {
-            self.wait_until_serving(cluster, shard, &heading, &asked)
-                .await;
+            Box::pin(self.wait_until_serving(cluster, shard, &heading, &asked)).await;
             // A later attempt at a command may have come in meanwhile and have been decided: this one is
             // sent once more instead, behind it.
             way = if asked.question().stores() {
@@ -118,15 +117,17 @@ impl Router {
                 self.way(cluster, from, shard, &heading, &asked)
             };
         }
-        let left = deadline.saturating_duration_since(Instant::now());
         let said = match way {
-            Way::Here => self.answer_here(&heading, &asked, left).await,
+            Way::Here => {
+                let question = asked.question();
+                let term = question.stores().then_some(heading.term);
+                self.here(&heading.stream, question, term).await
+            }
             Way::On(node) => {
                 let stream = heading.stream.clone();
-                let bytes = self
-                    .hand_on(cluster, spoken, node, heading, &asked, left)
-                    .await?;
-                return in_version(spoken, &stream, bytes);
+                let left = deadline.saturating_duration_since(Instant::now());
+                let handed = self.hand_on(cluster, spoken, node, heading, &asked, left);
+                return in_version(spoken, &stream, Box::pin(handed).await?);
             }
             Way::Soon | Way::None => not_here(cluster, shard),
         };
@@ -217,20 +218,6 @@ impl Router {
             () = superseded(term, &mut news) => {}
             () = tokio::time::sleep(heading.time_left.min(BEGIN_WAIT)) => {}
         }
-    }
-
-    async fn answer_here(&self, heading: &Heading, asked: &Asked, left: Duration) -> Said {
-        let question = asked.question();
-        let term = question.stores().then_some(heading.term);
-        let here = self.here(&heading.stream, question, term);
-        tokio::time::timeout(left, here).await.unwrap_or_else(|_| {
-            let kind = if question.stores() {
-                FailureKind::OutcomeUnknown
-            } else {
-                FailureKind::NoLeader
-            };
-            Said::failed(kind, "the leader did not answer in time")
-        })
     }
 
     /// Hands a question to the leader on behalf of a node that cannot reach it.
