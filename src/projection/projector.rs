@@ -214,7 +214,8 @@ impl ProjectorState {
         }
         // A batch ends with whole entries, so a full one may be somewhat short of the bound.
         let is_full = bytes >= context.batch_bytes / 2;
-        Ok(if is_full {
+        // What has come since the turn began would make a small transaction of its own.
+        Ok(if is_full && to < self.goal {
             Pulled::More
         } else {
             Pulled::Nothing

@@ -145,7 +145,6 @@ impl Space {
             let rows = self.read(store, &blind).await?;
             self.workspace.settle(rows);
         }
-        self.workspace.compare();
         let most = self.workspace.changed();
         let room = |_: &TableSql| Vec::with_capacity(most);
         let mut by_table: Vec<Vec<Change<'_>>> = self.sql.iter().map(room).collect();

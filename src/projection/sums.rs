@@ -57,7 +57,7 @@ pub(super) fn stored(sum: u64) -> Value {
 
 /// The sum of values one after the other.
 pub(super) fn sum(seed: u64, values: &[Value]) -> u64 {
-    let mut bytes = Vec::with_capacity(128);
+    let mut bytes = Vec::with_capacity(512);
     for value in values {
         match value {
             Value::Null => bytes.push(0),

@@ -165,17 +165,17 @@ impl Table {
                 return Err(self.misfit(unknown, "there is no such column"));
             }
         }
-        let values = self.columns.iter().map(|column| {
+        let mut values = Vec::with_capacity(self.columns.len());
+        for column in &self.columns {
             let value = row
                 .take(&column.name)
                 .ok_or_else(|| self.misfit(&column.name, "it is missing"))?;
-            if column.fits(&value) {
-                Ok(value)
-            } else {
-                Err(self.misfit(&column.name, &format!("it cannot hold {value:?}")))
+            if !column.fits(&value) {
+                return Err(self.misfit(&column.name, &format!("it cannot hold {value:?}")));
             }
-        });
-        values.collect()
+            values.push(value);
+        }
+        Ok(values)
     }
 
     fn misfit(&self, column: &str, why: &str) -> HandlerError {

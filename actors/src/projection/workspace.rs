@@ -91,21 +91,58 @@ pub enum Run {
 
 #[derive(Debug)]
 struct Slot {
-    known: Known,
-    /// What was changed since it was stored, if anything was.
-    changed: Option<Changed>,
+    row: Held,
     /// The generation in which it was last used.
     used: u64,
 }
 
 #[derive(Debug)]
+enum Held {
+    AsStored(Known),
+    /// Its place among the rows that were changed.
+    Changed(usize),
+}
+
+/// A row that was changed since it was stored.
+#[derive(Debug)]
 struct Changed {
+    table: usize,
+    key: Key,
+    values: Known,
     /// The last event that changed it.
     position: Position,
     /// What is stored; `None` when nobody has looked.
     stored: Option<Known>,
-    /// Where that differs, once it was compared.
-    columns: Option<Columns>,
+    /// Where that differs from the values.
+    columns: Columns,
+}
+
+impl Changed {
+    /// Gives it other values; returns those before, and their event.
+    fn replace(&mut self, values: Known, position: Position) -> (Known, Position) {
+        self.columns = differing(self.stored.as_ref(), &values);
+        (
+            std::mem::replace(&mut self.values, values),
+            std::mem::replace(&mut self.position, position),
+        )
+    }
+
+    /// `None` when it has come to be as it is stored.
+    fn change(&self, position: Position) -> Option<Change<'_>> {
+        let stored = match &self.stored {
+            None => Stored::Unknown,
+            Some(None) => Stored::Absent,
+            Some(Some(stored)) => Stored::Row(stored),
+        };
+        (!self.columns.is_empty()).then_some(Change {
+            table: self.table,
+            key: &self.key,
+            values: self.values.as_deref(),
+            stored,
+            columns: self.columns,
+            position,
+        })
+    }
 }
 
 /// What a store makes of values. Rows in memory are as they are stored, so that one that is read is found
@@ -123,13 +160,14 @@ pub struct StoredForm {
 pub struct Workspace {
     pub(super) tables: Arc<[Table]>,
     slots: Vec<HashMap<Key, Slot>>,
-    changed: Vec<(usize, Key)>,
+    /// In the order of their first changes. A commit goes through them several times, without a look-up.
+    changed: Vec<Changed>,
     undo: Vec<Undo>,
     wanted: Vec<(usize, Key)>,
     capacity: usize,
     stored_form: Option<StoredForm>,
-    /// Rows that were changed before as well, by events of another shard, and the last of those.
-    earlier: Vec<(usize, Key, Position)>,
+    /// Places of rows that were changed before as well, by events of another shard, and the last of those.
+    earlier: Vec<(usize, Position)>,
     /// The event that is at work.
     event: Position,
     generation: u64,
@@ -137,23 +175,13 @@ pub struct Workspace {
     fresh: usize,
 }
 
-/// A row that an event changed.
+/// What an event did to a row.
 #[derive(Debug)]
-struct Undo {
-    table: usize,
-    key: Key,
-    before: Before,
-}
-
-/// How a row was before an event changed it.
-#[derive(Debug)]
-enum Before {
-    /// Nothing was known of it.
-    Unknown,
-    /// It was as it is stored, which the slot has kept.
-    AsStored,
-    /// It had been changed already.
-    Changed(Known, Position),
+enum Undo {
+    /// Its first change, which put it at the end of those that were changed.
+    First,
+    /// A further one: the row's place, its values before, and their event.
+    Further(usize, Known, Position),
 }
 
 impl Workspace {
@@ -258,37 +286,33 @@ impl Workspace {
     }
 
     fn undo_event(&mut self) {
-        while let Some(Undo { table, key, before }) = self.undo.pop() {
-            let Some(rows) = self.slots.get_mut(table) else {
-                continue;
-            };
-            match before {
-                Before::Unknown => {
-                    rows.remove(&key);
-                }
-                Before::AsStored => {
-                    if let Some(slot) = rows.get_mut(&key)
-                        && let Some(stored) = slot.changed.take().and_then(|c| c.stored)
-                    {
-                        slot.known = stored;
+        while let Some(undo) = self.undo.pop() {
+            match undo {
+                Undo::First => {
+                    if let Some(row) = self.changed.pop() {
+                        self.put_back(row.table, &row.key, row.stored);
                     }
                 }
-                Before::Changed(known, position) => {
+                Undo::Further(at, values, position) => {
                     if position.shard != self.event.shard {
                         self.earlier.pop();
                     }
-                    if let Some(slot) = rows.get_mut(&key) {
-                        slot.known = known;
-                        if let Some(changed) = &mut slot.changed {
-                            changed.position = position;
-                            changed.columns = None;
-                        }
+                    if let Some(row) = self.changed.get_mut(at) {
+                        row.replace(values, position);
                     }
-                    continue;
                 }
             }
-            // The first change of a row is noted when it is made, so the last note is this one.
-            self.changed.pop();
+        }
+    }
+
+    /// Has a row that was changed be as it is stored; forgets it where that is not known.
+    fn put_back(&mut self, table: usize, key: &Key, stored: Option<Known>) {
+        let Some(slots) = self.slots.get_mut(table) else {
+            return;
+        };
+        match (stored, slots.get_mut(key)) {
+            (Some(stored), Some(slot)) => slot.row = Held::AsStored(stored),
+            _ => drop(slots.remove(key)),
         }
     }
 
@@ -299,7 +323,10 @@ impl Workspace {
         match known {
             Some(slot) => {
                 slot.used = generation;
-                Some(&slot.known)
+                match &slot.row {
+                    Held::AsStored(known) => Some(known),
+                    Held::Changed(at) => self.changed.get(*at).map(|row| &row.values),
+                }
             }
             None => {
                 self.wanted.push((table, key.clone()));
@@ -313,50 +340,46 @@ impl Workspace {
         let Some(rows) = self.slots.get_mut(table) else {
             return;
         };
-        let known = values.map(Arc::from);
+        let values = values.map(Arc::from);
         let (used, position) = (self.generation, self.event);
-        let before = match rows.entry(key.clone()) {
-            Entry::Occupied(mut entry) => {
-                let slot = entry.get_mut();
+        let row = Held::Changed(self.changed.len());
+        let stored = match rows.entry(key.clone()) {
+            Entry::Occupied(entry) => {
+                let slot = entry.into_mut();
                 slot.used = used;
-                let before = std::mem::replace(&mut slot.known, known);
-                match &mut slot.changed {
-                    Some(changed) => {
-                        let last = std::mem::replace(&mut changed.position, position);
-                        changed.columns = None;
-                        if last.shard != position.shard {
-                            self.earlier.push((table, key.clone(), last));
-                        }
-                        Before::Changed(before, last)
-                    }
-                    None => {
-                        slot.changed = Some(Changed {
-                            position,
-                            stored: Some(before),
-                            columns: None,
-                        });
-                        Before::AsStored
-                    }
-                }
+                let stored = match &mut slot.row {
+                    &mut Held::Changed(at) => return self.change_further(at, values),
+                    Held::AsStored(stored) => stored.take(),
+                };
+                slot.row = row;
+                Some(stored)
             }
             Entry::Vacant(entry) => {
-                entry.insert(Slot {
-                    known,
-                    changed: Some(Changed {
-                        position,
-                        stored: None,
-                        columns: None,
-                    }),
-                    used,
-                });
+                entry.insert(Slot { row, used });
                 self.fresh += 1;
-                Before::Unknown
+                None
             }
         };
-        if !matches!(before, Before::Changed(..)) {
-            self.changed.push((table, key.clone()));
+        self.changed.push(Changed {
+            columns: differing(stored.as_ref(), &values),
+            table,
+            key,
+            values,
+            position,
+            stored,
+        });
+        self.undo.push(Undo::First);
+    }
+
+    fn change_further(&mut self, at: usize, values: Known) {
+        let Some(row) = self.changed.get_mut(at) else {
+            return;
+        };
+        let (before, last) = row.replace(values, self.event);
+        if last.shard != self.event.shard {
+            self.earlier.push((at, last));
         }
-        self.undo.push(Undo { table, key, before });
+        self.undo.push(Undo::Further(at, before, last));
     }
 
     /// Takes in rows that were read.
@@ -366,8 +389,7 @@ impl Workspace {
             if let Some(slots) = self.slots.get_mut(row.table) {
                 self.fresh += 1;
                 slots.entry(row.key).or_insert(Slot {
-                    known: row.values.map(Arc::from),
-                    changed: None,
+                    row: Held::AsStored(row.values.map(Arc::from)),
                     used: generation,
                 });
             }
@@ -377,13 +399,13 @@ impl Workspace {
     /// Takes in what is stored under the keys of [`Workspace::blind`].
     pub fn settle(&mut self, rows: impl IntoIterator<Item = Loaded>) {
         for row in rows {
-            let slots = self.slots.get_mut(row.table);
-            let slot = slots.and_then(|slots| slots.get_mut(&row.key));
-            if let Some(changed) = slot.and_then(|slot| slot.changed.as_mut())
+            let slot = self.slots.get(row.table).and_then(|all| all.get(&row.key));
+            if let Some(Held::Changed(at)) = slot.map(|slot| &slot.row)
+                && let Some(changed) = self.changed.get_mut(*at)
                 && changed.stored.is_none()
             {
                 changed.stored = Some(row.values.map(Arc::from));
-                changed.columns = None;
+                changed.columns = differing(changed.stored.as_ref(), &changed.values);
             }
         }
     }
@@ -391,68 +413,24 @@ impl Workspace {
     /// The rows that were changed without knowing what is stored under their keys, sorted.
     #[must_use]
     pub fn blind(&self) -> Vec<(usize, Key)> {
-        let blind = self.changed.iter().filter(|(table, key)| {
-            let changed = self
-                .slot(*table, key)
-                .and_then(|slot| slot.changed.as_ref());
-            changed.is_some_and(|changed| changed.stored.is_none())
-        });
-        let mut blind: Vec<_> = blind.cloned().collect();
+        let blind = self.changed.iter().filter(|row| row.stored.is_none());
+        let mut blind: Vec<_> = blind.map(|row| (row.table, row.key.clone())).collect();
         blind.sort_unstable();
         blind
-    }
-
-    /// Compares the rows that were changed with what is stored, so that nobody has to do it again.
-    pub fn compare(&mut self) {
-        for (table, key) in &self.changed {
-            let slots = self.slots.get_mut(*table);
-            if let Some(slot) = slots.and_then(|slots| slots.get_mut(key))
-                && let Some(changed) = &mut slot.changed
-            {
-                changed.columns = Some(differing(changed, slot.known.as_deref()));
-            }
-        }
     }
 
     /// The rows that differ from what is stored, or may, each once.
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         let changed = self.changed.iter();
-        changed.filter_map(|(table, key)| self.change_of(*table, key))
+        changed.filter_map(|row| row.change(row.position))
     }
 
     /// The same for whoever follows the rows, and has perhaps seen events of one shard and not of another:
     /// with the last event of each shard that changed a row.
     pub fn changes_by_shard(&self) -> impl Iterator<Item = Change<'_>> {
-        let earlier = self.earlier.iter().filter_map(|(table, key, position)| {
-            let change = self.change_of(*table, key)?;
-            Some(Change {
-                position: *position,
-                ..change
-            })
-        });
+        let earlier = self.earlier.iter();
+        let earlier = earlier.filter_map(|(at, position)| self.changed.get(*at)?.change(*position));
         self.changes().chain(earlier)
-    }
-
-    fn change_of<'a>(&'a self, table: usize, key: &'a Key) -> Option<Change<'a>> {
-        let slot = self.slot(table, key)?;
-        let changed = slot.changed.as_ref()?;
-        let values = slot.known.as_deref();
-        let columns = changed
-            .columns
-            .unwrap_or_else(|| differing(changed, values));
-        let stored = match &changed.stored {
-            None => Stored::Unknown,
-            Some(None) => Stored::Absent,
-            Some(Some(stored)) => Stored::Row(stored),
-        };
-        (!columns.is_empty()).then_some(Change {
-            table,
-            key,
-            values,
-            stored,
-            columns,
-            position: changed.position,
-        })
     }
 
     /// Rows that were changed, at most.
@@ -461,22 +439,12 @@ impl Workspace {
         self.changed.len()
     }
 
-    fn slot(&self, table: usize, key: &Key) -> Option<&Slot> {
-        self.slots.get(table)?.get(key)
-    }
-
     /// Notes that the changes are stored, and forgets rows that were not used lately when many came
     /// in.
     pub fn stored(&mut self) {
         self.earlier.clear();
-        for (table, key) in std::mem::take(&mut self.changed) {
-            if let Some(slot) = self
-                .slots
-                .get_mut(table)
-                .and_then(|rows| rows.get_mut(&key))
-            {
-                slot.changed = None;
-            }
+        for row in std::mem::take(&mut self.changed) {
+            self.put_back(row.table, &row.key, Some(row.values));
         }
         if self.fresh <= self.capacity / 2 {
             return;
@@ -510,8 +478,8 @@ impl Workspace {
 }
 
 /// Where the values of a row differ from what is stored: nowhere, everywhere, or in some columns.
-fn differing(changed: &Changed, values: Option<&[Value]>) -> Columns {
-    match (&changed.stored, values) {
+fn differing(stored: Option<&Known>, values: &Known) -> Columns {
+    match (stored, values) {
         (Some(None), None) => Columns::NONE,
         (Some(Some(stored)), Some(values)) => Columns::differing(stored, values),
         _ => Columns::ALL,
