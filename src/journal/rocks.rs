@@ -15,7 +15,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use phalanx_actors::ports::Clock;
 use rocksdb::{
-    ColumnFamily, DB, DBRawIterator, ErrorKind, FlushOptions, ReadOptions, WriteBatch, WriteOptions,
+    ColumnFamily, DB, DBRawIterator, DBRecoveryMode, ErrorKind, FlushOptions, ReadOptions,
+    WriteBatch, WriteOptions,
 };
 
 use super::disk::{Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit};
@@ -97,6 +98,12 @@ impl RocksDisk {
         let mut database = rocks_options::database(options);
         database.create_if_missing(false);
         database.create_missing_column_families(false);
+        // A node would cut it off. The high-water mark tells here as there whether anything of it was acknowledged.
+        if wal::torn_end(&dir)
+            .is_some_and(|(log, _)| wal::first_damaged(&dir).is_none_or(|first| first == log))
+        {
+            database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        }
         let tables = rocks_options::tables(options, clock);
         let db = DB::open_cf_descriptors_read_only(&database, &dir, tables, false)
             .map_err(|error| open_error(&dir, options.identity.shards, &error))?;

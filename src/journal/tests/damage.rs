@@ -309,6 +309,9 @@ fn a_write_that_lacks_some_of_its_pages_was_never_acknowledged_either() {
         let copy = Bench::rocks();
         copy_dir(&bench.path(), &copy.path());
         fs::write(copy.path().join("db").join(log.file_name().unwrap()), torn).unwrap();
+        let (looked_at, _) = Journal::open_read_only(&copy.path()).unwrap();
+        assert_eq!(read_all(&looked_at, 0), history(20, 2));
+        drop(looked_at);
         let journal = copy.open();
         journal.shard_health(0).unwrap();
         assert_eq!(
@@ -331,6 +334,10 @@ fn a_lost_page_of_what_was_acknowledged_refuses_the_shard_and_destroys_nothing()
     let mut bytes = fs::read(&log).unwrap();
     bytes[PAGE..2 * PAGE].fill(0);
     fs::write(&log, &bytes).unwrap();
+    let (looked_at, _) = Journal::open_read_only(&bench.path()).unwrap();
+    assert!(looked_at.is_damaged(0));
+    drop(looked_at);
+    assert_eq!(fs::read(&log).unwrap(), bytes);
     assert!(bench.open().is_damaged(0));
     let mut files = fs::read_dir(bench.path().join("db")).unwrap();
     let behind = &bytes[PAGE..];
