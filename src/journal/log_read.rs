@@ -43,7 +43,7 @@ impl Shared {
         let shard = self.readable(shard)?;
         let (cached_from, cached, first, truncations) = {
             let log = shard.log.lock();
-            let (from, cached) = log.cached(&range);
+            let (from, cached) = log.cached(&range, max_bytes);
             (from, cached, log.first_index, log.truncations)
         };
         let start = range.start.max(first.unwrap_or(u64::MAX));

@@ -16,7 +16,7 @@ use super::shard::{LogEnd, Placed};
 use super::types::{Applied, AppliedRecord, Done, Kept};
 
 /// How long index work may wait for more of it.
-const INDEX_DELAY: Duration = Duration::from_millis(5);
+const INDEX_DELAY: Duration = Duration::from_millis(40);
 /// Records that are indexed without waiting for more.
 const INDEX_RECORDS: usize = 512;
 
@@ -103,6 +103,8 @@ struct State {
     writer: Writer,
     /// Number of those who wait for the index.
     waiting: usize,
+    /// When the last of them came.
+    hurried: Option<Instant>,
     closed: bool,
     /// An inline writer is at it further up the stack.
     draining: bool,
@@ -198,12 +200,19 @@ impl Queue {
     pub(crate) fn hurry(&self) -> Hurry<'_> {
         let mut state = self.state.lock();
         state.waiting += 1;
+        state.hurried = Some(Instant::now());
         let idle = std::mem::take(&mut state.writer) != Writer::Busy;
         drop(state);
         if idle {
             self.wake.notify_one();
         }
         Hurry { queue: self }
+    }
+
+    /// Whether anybody has begun to wait for the index within this time.
+    pub(crate) fn was_hurried(&self, within: Duration) -> bool {
+        let hurried = self.state.lock().hurried;
+        hurried.is_some_and(|at| at.elapsed() < within)
     }
 
     /// Takes no more work; what is queued is still done.

@@ -240,8 +240,9 @@ impl LogState {
         }
     }
 
-    /// The entries of a range that are in memory, and the index from which on they are.
-    pub(crate) fn cached(&self, range: &Range<u64>) -> (u64, Vec<LogEntry>) {
+    /// The entries of a range that are in memory, until they weigh more than `max_bytes`, and the index from which
+    /// on they are.
+    pub(crate) fn cached(&self, range: &Range<u64>, max_bytes: usize) -> (u64, Vec<LogEntry>) {
         let log_end = self.end.as_ref().map_or(0, |end| end.index + 1);
         let end = range.end.min(log_end);
         let first = self
@@ -252,6 +253,12 @@ impl LogState {
         let skip = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
         let take = usize::try_from(end.saturating_sub(from)).unwrap_or(usize::MAX);
         let entries = self.cache.iter().skip(skip).take(take);
+        let mut bytes = 0;
+        let entries = entries.take_while(|placed| {
+            let is_wanted = bytes <= max_bytes;
+            bytes += placed.entry.weight();
+            is_wanted
+        });
         (
             first.min(end),
             entries.map(|placed| placed.entry.clone()).collect(),

@@ -11,7 +11,7 @@
 //! write. Invariant: `done` is called after the fsync that covers the work and in the order of the
 //! queue, index rows are written after the log entries they point to were synced (only committed
 //! records are indexed), and the mark never runs ahead of either. Lock order: the role of writing,
-//! then the list of what is written, then the mark.
+//! then the list of what is written, then the mark or the queue.
 
 mod discard;
 
@@ -41,7 +41,11 @@ const STALL_POLL: Duration = Duration::from_millis(50);
 const MARK_SYNC: Duration = Duration::from_secs(2);
 
 /// A sync that takes longer does not keep others from writing.
-const LONG_SYNC: Duration = Duration::from_millis(1);
+const LONG_SYNC: Duration = Duration::from_millis(10);
+/// The same while aggregates are being loaded: they wait for index rows, which need no sync.
+const HURRIED_SYNC: Duration = Duration::from_millis(1);
+/// How long that holds after anybody has waited for the index.
+const HURRIED_FOR: Duration = Duration::from_millis(200);
 /// How long after a sync the second thread watches for the next one without being woken.
 const WATCH: Duration = Duration::from_millis(20);
 
@@ -129,17 +133,19 @@ impl Writer {
 
     /// The second thread: works while a sync takes long.
     pub(crate) fn stand_in(&self, shared: &Shared) {
-        while self.wait_for_long_sync() && self.turn(shared, Some(LONG_SYNC)) {}
+        while self.wait_for_long_sync(shared) && self.turn(shared, Some(HURRIED_SYNC)) {}
     }
 
     /// `false` when the first thread has ended.
-    fn wait_for_long_sync(&self) -> bool {
+    fn wait_for_long_sync(&self, shared: &Shared) -> bool {
         let mut written = self.written.lock();
         let mut last_seen = Instant::now();
         while !written.ended {
             let now = Instant::now();
+            let hurried = shared.queue.was_hurried(HURRIED_FOR);
+            let long = if hurried { HURRIED_SYNC } else { LONG_SYNC };
             if let Some(since) = written.syncing {
-                let left = LONG_SYNC.saturating_sub(now.duration_since(since));
+                let left = long.saturating_sub(now.duration_since(since));
                 if left.is_zero() {
                     return true;
                 }
@@ -147,7 +153,7 @@ impl Writer {
                 self.watched.wait_for(&mut written, left);
             } else if now.duration_since(last_seen) < WATCH {
                 // Being woken for each sync would cost more than looking now and then.
-                self.watched.wait_for(&mut written, LONG_SYNC);
+                self.watched.wait_for(&mut written, long);
             } else {
                 written.asleep = true;
                 self.watched.wait(&mut written);

@@ -513,7 +513,8 @@ fn old_entries_leave_memory_only_when_written_and_applied() {
         append(&journal, 0, entries.clone());
         let cached = |journal: &super::super::Journal| {
             let shard = journal.0.shared.shard(0).unwrap();
-            let (from, _) = shard.log.lock().cached(&(0..u64::MAX));
+            let (from, taken) = shard.log.lock().cached(&(0..u64::MAX), 0);
+            assert!(taken.len() <= 1, "no more is copied than was asked for");
             from
         };
         assert_eq!(cached(&journal), 0, "nothing is applied");
