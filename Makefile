@@ -5,7 +5,9 @@
 
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-PHALANX := $(TARGET)/release/phalanx
+# PROFILE=dist makes build, run, cluster, bench and compare use a faster node that takes longer to compile.
+PROFILE := release
+PHALANX := $(TARGET)/$(PROFILE)/phalanx
 CONFIG ?= config/node.toml
 COMPARE_ARGS ?=
 BENCH_ARGS ?= http://127.0.0.1:8080
@@ -21,8 +23,8 @@ setup: ## Check for (and on Debian as root install) what RocksDB needs to compil
 	@.ci/setup
 
 .PHONY: build
-build: setup ## Compile the node
-	$(CARGO) build --release
+build: setup ## Compile the node; for production: make build PROFILE=dist
+	$(CARGO) build --profile $(PROFILE)
 
 .PHONY: run
 run: build ## Start one node from config/node.toml
@@ -49,7 +51,7 @@ upgrade: setup ## Rolling upgrade of three nodes from an older build: make upgra
 	rm -rf $(OLDER) && git worktree prune && git worktree add --detach $(OLDER) $(FROM)
 	$(CARGO) build --release --manifest-path $(OLDER)/Cargo.toml --target-dir $(TARGET) \
 		--features phalanx/failpoints --bin phalanx
-	cp $(PHALANX) $(TARGET)/phalanx-older && git worktree remove --force $(OLDER)
+	cp $(TARGET)/release/phalanx $(TARGET)/phalanx-older && git worktree remove --force $(OLDER)
 	PHALANX_OLDER=$(abspath $(TARGET))/phalanx-older $(CARGO) tests \
 		--test cluster_routing rolling_upgrade -- --ignored --nocapture
 
@@ -83,8 +85,8 @@ microbench: setup ## The criterion benches of the parts
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
 .PHONY: compare
 compare: setup ## Measure one and three nodes beside PostgreSQL, etcd, Redis and others
-	$(CARGO) build --release --package phalanx
-	$(CARGO) build --release --package phalanx-peers
-	$(TARGET)/release/phalanx-peers compare \
+	$(CARGO) build --profile $(PROFILE) --package phalanx
+	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
+	$(TARGET)/$(PROFILE)/phalanx-peers compare \
 		--phalanx $(PHALANX) \
 		--json $(TARGET)/compare.json $(COMPARE_ARGS)
