@@ -7,7 +7,8 @@
 //! that is no time at all, and on the grid it would hold up a shard's commits for many times what a sync
 //! takes. Refuses to change anything else: every other part is the stock runtime's.
 //!
-//! Invariant: a wait ends at most [`INSTANT`] before its moment and at most [`GRID`] after it.
+//! Invariant: a wait ends at most [`GRID`] after its moment, and never before it: a group whose wait ends early
+//! asks for the same moment again, without a pause.
 
 use std::future::Future;
 use std::sync::LazyLock;
@@ -23,8 +24,10 @@ type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 /// that is a fiftieth of a second late is within its random part.
 const GRID: Duration = Duration::from_millis(20);
 
-/// What is shorter is not waited for.
+/// What is shorter is not put off.
 const INSTANT: Duration = Duration::from_micros(100);
+/// Looks at the clock that take more than a microsecond. The runtime's shortest wait is a thousand of those.
+const LOOKS: usize = 100;
 
 /// The first line.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -34,10 +37,11 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 pub struct GridRuntime(TokioRuntime);
 
 /// The first line of the grid that is not before `moment`; the origin, which has passed, where there is
-/// nothing to wait for.
-fn line_behind(origin: Instant, now: Instant, moment: Instant) -> Instant {
-    if moment.saturating_duration_since(now) < INSTANT {
-        return origin;
+/// nothing to wait for; the moment itself where it is about to come.
+fn line_behind(origin: Instant, now: impl Fn() -> Instant, moment: Instant) -> Instant {
+    if moment.saturating_duration_since(now()) < INSTANT {
+        let has_come = (0..LOOKS).any(|_| now() >= moment);
+        return if has_come { origin } else { moment };
     }
     // A moment before the origin has passed.
     let since = moment.saturating_duration_since(origin);
@@ -75,7 +79,7 @@ impl AsyncRuntime for GridRuntime {
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(line_behind(*ORIGIN, Instant::now(), deadline))
+        TokioRuntime::sleep_until(line_behind(*ORIGIN, Instant::now, deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -121,7 +125,7 @@ mod tests {
         let origin = Instant::now();
         for micros in [100, 999, 19_999, 20_000, 20_001, 81_000, 99_999, 1_000_003] {
             let moment = origin + Duration::from_micros(micros);
-            let line = line_behind(origin, origin, moment);
+            let line = line_behind(origin, || origin, moment);
             let since = line.saturating_duration_since(origin);
             assert!(line >= moment && line < moment + GRID, "{micros}");
             assert_eq!(since.as_micros() % GRID.as_micros(), 0, "{micros}");
@@ -133,7 +137,17 @@ mod tests {
         let origin = Instant::now();
         let now = origin + Duration::from_secs(5);
         for behind in [Duration::ZERO, Duration::from_secs(4)] {
-            assert_eq!(line_behind(origin, now, origin + behind), origin);
+            assert_eq!(line_behind(origin, || now, origin + behind), origin);
+        }
+    }
+
+    /// As when a group's clock begins to run again just before it strikes.
+    #[test]
+    fn a_moment_that_is_about_to_come_is_waited_for() {
+        let origin = Instant::now();
+        for nanos in [1, 1_000, 99_999] {
+            let moment = origin + Duration::from_nanos(nanos);
+            assert_eq!(line_behind(origin, || origin, moment), moment);
         }
     }
 
