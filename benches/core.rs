@@ -138,6 +138,7 @@ fn command(name: &str, body: &'static str) -> CommandRequest {
         body: Bytes::from_static(body.as_bytes()),
         idempotency_key: None,
         key_is_new: false,
+        request_id: None,
         precondition: Precondition::Any,
         representation: false,
         dry_run: false,

@@ -82,6 +82,7 @@ pub use self::operate::DeadLetter;
 pub use self::retry::Retried;
 pub use self::standing::{Part, Stand};
 pub use self::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
+pub(crate) use self::views::COPY_LEFT;
 pub use self::views::{FoundRow, Freshness, Page, Pairs, Views};
 
 use self::audience::Audience;

@@ -17,6 +17,9 @@ mod fixture;
 #[path = "cluster_routing/load.rs"]
 mod load;
 
+#[path = "cluster_members/haste.rs"]
+mod haste;
+
 #[path = "cluster_members/join.rs"]
 mod join;
 

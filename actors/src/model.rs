@@ -147,13 +147,6 @@ impl CommandModel {
         serving.map_or(0, |i| i.sequencer().released_position())
     }
 
-    /// Position number up to which this node knows a shard's events to be stored; 0 when it holds no copy.
-    #[must_use]
-    pub fn stored_position(&self, shard: ShardId) -> u64 {
-        let indexed = self.0.services.journal.indexed_position(shard);
-        indexed.max(self.released_position(shard))
-    }
-
     /// Waits until this node serves a shard in this term or a later one.
     pub async fn began(&self, shard: ShardId, term: u64) {
         match self.shard(shard) {
@@ -220,8 +213,8 @@ impl CommandModel {
             Err(failure) => return Answer::Failed(failure),
         };
         let key = match request.idempotency_key.take() {
-            Some(key) => Key::new(key, request.key_is_new, true),
-            None => Key::new(self.generate_key(), true, false),
+            Some(key) => Key::new(key, request.key_is_new, true, request.request_id),
+            None => Key::new(self.generate_key(), true, false, None),
         };
         let receiver = admitted.enter(|erased, incarnation, reply| {
             erased.command(incarnation, &stream, request, key, reply);
@@ -366,6 +359,14 @@ impl CommandModel {
     pub fn generate_key(&self) -> String {
         let number = self.0.next_key.fetch_add(1, Ordering::Relaxed);
         format!("~{:x} {number:x}", self.0.key_seed)
+    }
+
+    /// A [request id](CommandRequest::request_id). Two are the same by a chance of 2^-64.
+    #[must_use]
+    pub fn generate_request_id(&self) -> u64 {
+        let number = self.0.next_key.fetch_add(1, Ordering::Relaxed);
+        let unique = [self.node_id(), self.0.key_seed, number].map(u64::to_le_bytes);
+        xxhash_rust::xxh3::xxh3_64(unique.as_flattened())
     }
 
     /// A stream's events from `from_sequence` on: at most `limit`, and no more once their records

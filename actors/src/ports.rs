@@ -216,6 +216,12 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// Waits until there is something to read behind `beyond`. Costs nothing while it waits.
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()>;
 
+    /// Asks other nodes, if there are any, so that [`Feed::committed_position`] covers what they have
+    /// acknowledged by now. Those that do not answer soon are left out.
+    fn look_around(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// The shards whose newest events can be had from nowhere at the moment.
     fn unreadable_shards(&self) -> Vec<ShardId> {
         Vec::new()

@@ -5,13 +5,13 @@
 //!
 //! ```text
 //! | envelope (13) | first position u64 LE | head (bincode) | length, event (bincode) | ...
-//!                                                  ... | length, circumstances (bincode) | state hash |
+//!                              ... | length, circumstances (bincode) | request id u64 LE | state hash |
 //! ```
 //! The envelope's schema version is that of all events, if they are of the same: one event seldom comes
 //! with others. If not, it is [`MIXED`], and each event begins with its own (u16 LE, counted in the
-//! length). The circumstances are there if [`FLAG_CIRCUMSTANCES`] is set, the hash of the state that the
-//! events led to if [`FLAG_STATE_HASH`] is. Both stand where a reader that knows nothing of them finds
-//! everything else all the same.
+//! length). The circumstances are there if [`FLAG_CIRCUMSTANCES`] is set, the request id if
+//! [`FLAG_REQUEST_ID`] is, the hash of the state that the events led to if [`FLAG_STATE_HASH`] is. Each
+//! stands where a reader that knows nothing of it finds everything else all the same.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -33,6 +33,8 @@ pub const FLAG_GENERATED_KEY: u8 = 4;
 pub const FLAG_STATE_HASH: u8 = 8;
 /// Set when [`Circumstances`] stand behind the events.
 pub const FLAG_CIRCUMSTANCES: u8 = 16;
+/// Set when a [request id](crate::request::CommandRequest::request_id) stands behind the events.
+pub const FLAG_REQUEST_ID: u8 = 32;
 
 /// In place of a schema version: each event says its own.
 pub const MIXED: u16 = u16::MAX;
@@ -92,8 +94,25 @@ impl Circumstances<'_> {
 pub struct Behind<'a> {
     /// Under which circumstances they happened.
     pub circumstances: Circumstances<'a>,
+    /// The request that stored them.
+    pub request_id: Option<u64>,
     /// The state that they led to.
     pub state: Option<StateHash>,
+}
+
+impl Behind<'_> {
+    /// The flags that announce it.
+    #[must_use]
+    pub fn flags(&self) -> u8 {
+        flag_if(!self.circumstances.is_empty(), FLAG_CIRCUMSTANCES)
+            | flag_if(self.request_id.is_some(), FLAG_REQUEST_ID)
+            | flag_if(self.state.is_some(), FLAG_STATE_HASH)
+    }
+}
+
+/// A flag, or none.
+pub(crate) fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
 }
 
 /// A sealed record together with what the index needs of it. Cheap to clone.
@@ -219,17 +238,20 @@ impl Draft {
     ) -> Result<Self, CodecError> {
         let Behind {
             circumstances,
+            request_id,
             state,
         } = behind;
-        let announced = |flag: u8| head.flags & flag != 0;
-        debug_assert_eq!(state.is_some(), announced(FLAG_STATE_HASH));
-        debug_assert_eq!(!circumstances.is_empty(), announced(FLAG_CIRCUMSTANCES));
+        let announced = head.flags & (FLAG_CIRCUMSTANCES | FLAG_REQUEST_ID | FLAG_STATE_HASH);
+        debug_assert_eq!(behind.flags(), announced);
         let bytes = codec::draft(ValueType::Record, version, 256, |out| {
             out.extend_from_slice(&[0; 8]);
             codec::append(out, head)?;
             events.iter().try_for_each(|event| append(out, event))?;
             if !circumstances.is_empty() {
                 codec::append_sized_behind(out, &[], &circumstances)?;
+            }
+            if let Some(id) = request_id {
+                out.extend_from_slice(&id.to_le_bytes());
             }
             if let Some(state) = state {
                 state.append(out);
@@ -309,12 +331,34 @@ impl<'a> RecordView<'a> {
         if self.head.flags & FLAG_CIRCUMSTANCES == 0 {
             return Ok(Circumstances::default());
         }
+        let (section, _) = codec::take_sized(self.behind_events()?)?;
+        Ok(codec::take_borrowed(section)?.0)
+    }
+
+    /// The id of the request that stored the events, if it had one.
+    ///
+    /// # Errors
+    /// When it should be there and is not.
+    pub fn request_id(&self) -> Result<Option<u64>, CodecError> {
+        if self.head.flags & FLAG_REQUEST_ID == 0 {
+            return Ok(None);
+        }
+        let mut rest = self.behind_events()?;
+        if self.head.flags & FLAG_CIRCUMSTANCES != 0 {
+            (_, rest) = codec::take_sized(rest)?;
+        }
+        let id = rest
+            .first_chunk()
+            .ok_or(CodecError::Short { len: rest.len() })?;
+        Ok(Some(u64::from_le_bytes(*id)))
+    }
+
+    fn behind_events(&self) -> Result<&'a [u8], CodecError> {
         let mut rest = self.events;
         for _ in 0..self.head.event_count {
             (_, rest) = codec::take_sized(rest)?;
         }
-        let (section, _) = codec::take_sized(rest)?;
-        Ok(codec::take_borrowed(section)?.0)
+        Ok(rest)
     }
 
     /// The encoded events, in order.
@@ -360,6 +404,10 @@ mod tests {
         draft.unwrap().finish(99)
     }
 
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|b| format!("{b:02x}")).collect()
+    }
+
     const ADA: Circumstances<'static> = Circumstances {
         principal: "ada",
         occurred_at_us: Some(1_600_000_000_000_007),
@@ -375,15 +423,15 @@ mod tests {
         let state = Some(STATE);
         let with = Behind {
             circumstances: ADA,
+            request_id: None,
             state,
         };
         let without = Behind {
-            circumstances: Circumstances::default(),
             state,
+            ..Behind::default()
         };
         let with = sealed(&head(flags | FLAG_CIRCUMSTANCES), with);
         let without = sealed(&head(flags), without);
-        let hex = |bytes: &[u8]| -> String { bytes.iter().map(|b| format!("{b:02x}")).collect() };
         assert_eq!(hex(&without), WITHOUT);
         assert_eq!(hex(&with), WITH);
         let view = RecordView::open(&with).unwrap();
@@ -404,6 +452,26 @@ mod tests {
          0a803c3048140c00074465706f736974016b070707070707070707070707070707071900\
          04000000036f6e65040000000374776f0e0000000361646101fd0e00480f625e0b000200\
          0807060504030201";
+
+    #[test]
+    fn a_request_id_stands_between_circumstances_and_state_hash() {
+        for circumstances in [ADA, Circumstances::default()] {
+            for (state, end) in [(None, ""), (Some(STATE), "02000807060504030201")] {
+                let request_id = Some(0x1112_1314_1516_1718);
+                let behind = Behind {
+                    circumstances,
+                    request_id,
+                    state,
+                };
+                let bytes = sealed(&head(behind.flags()), behind);
+                assert!(hex(&bytes).ends_with(&format!("1817161514131211{end}")));
+                let view = RecordView::open(&bytes).unwrap();
+                assert_eq!(view.request_id().unwrap(), request_id);
+                assert_eq!(view.circumstances().unwrap(), circumstances);
+                assert_eq!(view.state_hash(), state);
+            }
+        }
+    }
 
     #[test]
     fn what_a_later_release_says_besides_is_passed_over() {

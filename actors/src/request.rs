@@ -26,6 +26,9 @@ pub struct CommandRequest {
     /// Nobody can have used this key before, so it need not be looked up in the journal. Only
     /// whoever made it up may say so, and only for its first attempt.
     pub key_is_new: bool,
+    /// The same in all attempts that a router makes for one request of a client, and stored with the events. An
+    /// attempt that finds its own there is answered as the first one would have been, not as a replay.
+    pub request_id: Option<u64>,
     /// What must hold for the command to run.
     pub precondition: Precondition,
     /// Whether the reply carries the events' data.
@@ -90,7 +93,7 @@ pub struct Accepted {
     pub position: Position,
     /// Whether this command created the aggregate.
     pub created: bool,
-    /// Whether this is the stored reply of an earlier attempt.
+    /// Whether this is the stored reply of an earlier request.
     pub replayed: bool,
     /// The events, in order.
     pub events: Arc<[EventView]>,

@@ -247,3 +247,27 @@ async fn time_never_runs_backwards_within_an_aggregate() {
     let times: Vec<i64> = world.journal.log().iter().map(|r| r.time_us).collect();
     assert_eq!(times, [5_000; 3]);
 }
+
+#[tokio::test]
+async fn a_reply_is_a_replay_to_all_but_the_request_that_stored_it() {
+    let world = World::new(Options::default()).await;
+    let by = |request_id| {
+        let request = CommandRequest {
+            request_id,
+            ..with_key("k", add(1))
+        };
+        world.send("a", request)
+    };
+    world.replicator.hold();
+    let in_flight = [Some(7), Some(7), Some(8), None].map(by);
+    settle().await;
+    world.replicator.let_go();
+    for (answer, is_replay) in in_flight.into_iter().zip([false, false, true, true]) {
+        assert_eq!(accepted(soon(answer).await).replayed, is_replay);
+    }
+    world.step_down().await;
+    world.lead(9).await;
+    for (request_id, is_replay) in [(Some(7), false), (Some(8), true), (None, true)] {
+        assert_eq!(accepted(soon(by(request_id)).await).replayed, is_replay);
+    }
+}

@@ -56,6 +56,8 @@ pub enum Copy {
     Damaged,
     /// One that is being built, and may be far behind.
     Building,
+    /// One that counts, and hears nothing of the majority: others may have more.
+    Stranded,
     /// One that counts.
     Full,
 }
@@ -67,8 +69,13 @@ impl Copy {
     }
 
     /// Whether other members may rely on it.
-    fn serves_others(self) -> bool {
-        matches!(self, Self::Building | Self::Full)
+    pub(super) fn serves_others(self) -> bool {
+        self == Self::Building || self.counts()
+    }
+
+    /// Whether it will do when nobody else can be asked.
+    pub(super) fn counts(self) -> bool {
+        matches!(self, Self::Stranded | Self::Full)
     }
 }
 
@@ -76,6 +83,11 @@ impl Copy {
 pub trait Copies: Debug + Send + Sync + 'static {
     /// What this node has of a shard. Asked often: it should cost little.
     fn copy(&self, shard: ShardId) -> Copy;
+
+    /// The newest position that a reply of this node has told of, which its copy shows a moment later.
+    fn released_position(&self, _shard: ShardId) -> u64 {
+        0
+    }
 }
 
 /// See the file's description. Cheap to clone.
@@ -277,10 +289,14 @@ impl Feed for ClusterFeed {
         })
     }
 
+    fn look_around(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.look_around())
+    }
+
     fn unreadable_shards(&self) -> Vec<ShardId> {
         let lacks = |shard: &ShardId| {
             let nobody = |remote: &Remote| remote.state.lock().heads.is_empty();
-            self.0.copies.copy(*shard) != Copy::Full && self.0.remote(*shard).is_none_or(nobody)
+            !self.0.copies.copy(*shard).counts() && self.0.remote(*shard).is_none_or(nobody)
         };
         let shards = u32::try_from(self.0.shards.len()).unwrap_or(u32::MAX);
         (0..shards).filter(lacks).collect()

@@ -30,7 +30,7 @@ mod refusal;
 pub const PROTOCOL_MIN: u32 = 1;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
-pub const PROTOCOL_MAX: u32 = 2;
+pub const PROTOCOL_MAX: u32 = 3;
 /// The first version in which a node says whether it has space.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -40,6 +40,8 @@ pub const PROTOCOL_WITH_FEEDS: u32 = 2;
 /// The first version in which a drain can be taken back
 /// ([`CallKind::Undrain`](super::transport::CallKind::Undrain)).
 pub const PROTOCOL_WITH_UNDRAIN: u32 = 2;
+/// The first version in which nodes ping one another ([`CallKind::Ping`](super::transport::CallKind::Ping)).
+pub const PROTOCOL_WITH_PINGS: u32 = 3;
 
 /// The oldest and the newest version that this process speaks. Tests make it an older or a newer
 /// release: `FAILPOINTS='cluster::protocol=return(1-2)'`.

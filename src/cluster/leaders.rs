@@ -1,9 +1,10 @@
-//! What this node knows of each shard's leader.
+//! What this node knows of each shard's leader, and which nodes it is no use to ask.
 //!
 //! The raft groups of this node report here, and so do the answers of other nodes. It refuses to go
 //! back: news of an older term are no news. Invariant: a leader that is named was one in the term
 //! beside it; whether it still is, only that node's raft group knows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -24,6 +25,12 @@ pub struct Known {
 }
 
 impl Known {
+    /// Whether it names a leader of a later term.
+    #[must_use]
+    pub fn is_after(self, term: u64) -> bool {
+        self.term > term && self.leader.is_some()
+    }
+
     /// The leader with its term.
     #[must_use]
     pub fn led(self) -> Option<Led> {
@@ -36,6 +43,9 @@ impl Known {
 #[derive(Debug)]
 pub struct Leaders {
     shards: Vec<Slot>,
+    silent: RwLock<BTreeSet<NodeId>>,
+    /// Counts the news of all shards.
+    news: AtomicU64,
     changes: metrics::Counter,
 }
 
@@ -44,6 +54,8 @@ struct Slot {
     known: watch::Sender<Known>,
     /// The leader once more, for a look without a lock; 0 for none.
     leader: AtomicU64,
+    /// The number of the news that named the leader.
+    since: AtomicU64,
     /// The newest term of which this node's own raft group has named the leader.
     own: AtomicU64,
     voters: RwLock<Arc<[NodeId]>>,
@@ -60,6 +72,7 @@ impl Leaders {
         let slot = |voters: Vec<NodeId>| Slot {
             known: watch::Sender::new(Known::default()),
             leader: AtomicU64::new(0),
+            since: AtomicU64::new(0),
             own: AtomicU64::new(0),
             voters: RwLock::new(voters.into()),
             cut_off: AtomicBool::new(false),
@@ -67,6 +80,8 @@ impl Leaders {
         };
         Self {
             shards: voters.into_iter().map(slot).collect(),
+            silent: RwLock::default(),
+            news: AtomicU64::new(0),
             changes: super::metrics::leader_changes(),
         }
     }
@@ -90,7 +105,7 @@ impl Leaders {
             .is_some_and(|slot| slot.leader.load(Ordering::Acquire) == node)
     }
 
-    /// Tells of every change from now on.
+    /// Tells of every change from now on, those of [`Self::is_cut_off`] and [`Self::is_silent`] included.
     #[must_use]
     pub fn watch(&self, shard: ShardId) -> Option<watch::Receiver<Known>> {
         self.slot(shard).map(|slot| slot.known.subscribe())
@@ -149,6 +164,8 @@ impl Leaders {
                 self.changes.increment(1);
             }
             *known = new;
+            let number = self.news.fetch_add(1, Ordering::Relaxed);
+            slot.since.store(number, Ordering::Relaxed);
             slot.leader
                 .store(new.leader.unwrap_or_default(), Ordering::Release);
             true
@@ -183,7 +200,25 @@ impl Leaders {
     /// Sets what [`Self::is_cut_off`] says.
     pub fn set_cut_off(&self, shard: ShardId, cut_off: bool) {
         if let Some(slot) = self.slot(shard) {
-            slot.cut_off.store(cut_off, Ordering::Relaxed);
+            let changed = |_: &mut Known| slot.cut_off.swap(cut_off, Ordering::Relaxed) != cut_off;
+            slot.known.send_if_modified(changed);
+        }
+    }
+
+    /// Whether a node has not answered for a lease, though its connections are not yet given up.
+    #[must_use]
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.silent.read().contains(&node)
+    }
+
+    /// Sets what [`Self::is_silent`] says.
+    pub fn set_silent(&self, nodes: BTreeSet<NodeId>) {
+        if *self.silent.read() == nodes {
+            return;
+        }
+        *self.silent.write() = nodes;
+        for slot in &self.shards {
+            slot.known.send_modify(|_| {});
         }
     }
 
@@ -201,12 +236,14 @@ impl Leaders {
         }
     }
 
-    /// The shards that `node` leads as far as is known.
+    /// The shards that `node` leads as far as is known, in the order in which it got them.
     #[must_use]
     pub fn led_by(&self, node: NodeId) -> Vec<ShardId> {
         let shards = (0..).zip(&self.shards);
         let led = shards.filter(|(_, slot)| slot.leader.load(Ordering::Acquire) == node);
-        led.map(|(shard, _)| shard).collect()
+        let mut led: Vec<_> = led.collect();
+        led.sort_by_cached_key(|(_, slot)| slot.since.load(Ordering::Relaxed));
+        led.into_iter().map(|(shard, _)| shard).collect()
     }
 }
 

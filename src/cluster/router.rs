@@ -28,12 +28,11 @@ use phalanx_actors::CommandModel;
 use phalanx_actors::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::model::shutting_down;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, StateView};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, FailureKind, StateView};
 use phalanx_actors::types::TypeRegistry;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use self::course::Course;
+use self::course::{Course, Span, until};
 use self::readiness::Readiness;
 pub use self::receive::Receiver;
 use super::NodeId;
@@ -227,14 +226,15 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return model.command(stream.clone(), request.clone()).await;
         };
-        let deadline = Instant::now() + within;
+        let span = Span::from_now(within);
         let mut keyed = request.clone();
-        if keyed.idempotency_key.is_none() && !keyed.dry_run {
+        if keyed.idempotency_key.is_some() {
+            keyed.request_id = Some(model.generate_request_id());
+        } else if !keyed.dry_run {
             keyed.idempotency_key = Some(model.generate_key());
             keyed.key_is_new = true;
         }
         let shard = stream.shard(model.shards());
-        let stored_before = model.stored_position(shard);
         let mut unknown_in = None;
         if let Some(term) = cluster.served_here(model, shard) {
             let sent = model.command_in(Some(term), stream.clone(), keyed.clone());
@@ -248,13 +248,20 @@ impl Router {
         }
         keyed.key_is_new = false;
         let question = Question::Command(&keyed);
-        let mut course = Course::new(self, cluster, stream, question, deadline);
+        let mut course = Course::new(self, cluster, stream, question, span);
         if let Some(term) = unknown_in {
-            course = course.after(term, stored_before);
+            course = course.after(term);
         }
         let may_be_stored = unknown_in.is_some();
         let (said, _) = self.follow(course, question, may_be_stored).await;
         match said {
+            // Nobody but this request has had the key.
+            Said::Answer(Answer::Accepted(accepted)) if request.idempotency_key.is_none() => {
+                Answer::Accepted(Accepted {
+                    replayed: false,
+                    ..accepted
+                })
+            }
             Said::Answer(answer) => answer,
             Said::History(_) | Said::Compared(_) | Said::NotHere { .. } => {
                 Answer::Failed(mixed_up())
@@ -269,15 +276,20 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return (model.read(stream.clone()).await, model.node_id());
         };
-        let deadline = Instant::now() + within;
-        if cluster.is_here(model, stream.shard(model.shards())) {
-            let answer = model.read(stream.clone()).await;
+        let span = Span::from_now(within);
+        let shard = stream.shard(model.shards());
+        if cluster.is_here(model, shard) {
+            let answer = tokio::select! {
+                biased;
+                answer = model.read(stream.clone()) => answer,
+                failure = cluster.cut_off(shard) => Answer::Failed(failure),
+            };
             let passes = [FailureKind::NoLeader, FailureKind::NotReady];
             if !failed(&answer).is_some_and(|kind| passes.contains(&kind)) {
                 return (answer, model.node_id());
             }
         }
-        self.answer_elsewhere(cluster, stream, Question::Read, deadline)
+        self.answer_elsewhere(cluster, stream, Question::Read, span)
             .await
     }
 
@@ -298,7 +310,7 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return model.history(stream, from_sequence, limit, max_bytes).await;
         };
-        let deadline = Instant::now() + within;
+        let span = Span::from_now(within);
         let mut all = HistoryPage::default();
         let mut bytes = 0;
         let mut from_sequence = from_sequence.max(1);
@@ -307,7 +319,7 @@ impl Router {
                 from_sequence,
                 limit: limit - all.events.len(),
             };
-            let course = Course::new(self, cluster, stream, question, deadline);
+            let course = Course::new(self, cluster, stream, question, span);
             let page = match self.follow(course, question, false).await {
                 (Said::History(page), _) => page,
                 (Said::Answer(Answer::Failed(failure)), _) => return Err(failure),
@@ -344,12 +356,9 @@ impl Router {
             let view = model.state_at(stream, at).await?;
             return Ok((view, model.node_id()));
         };
-        let deadline = Instant::now() + within;
+        let span = Span::from_now(within);
         let question = Question::Past(at);
-        match self
-            .answer_elsewhere(cluster, stream, question, deadline)
-            .await
-        {
+        match self.answer_elsewhere(cluster, stream, question, span).await {
             (Answer::State(view), node) => Ok((Some(view), node)),
             (Answer::NotFound, node) => Ok((None, node)),
             (Answer::Failed(failure), _) => Err(failure),
@@ -374,9 +383,9 @@ impl Router {
             let found = model.compare(stream, comparison).await?;
             return Ok((found, model.node_id()));
         };
-        let deadline = Instant::now() + within;
+        let span = Span::from_now(within);
         let question = Question::Compare(comparison);
-        let course = Course::new(self, cluster, stream, question, deadline);
+        let course = Course::new(self, cluster, stream, question, span);
         match self.follow(course, question, false).await {
             (Said::Compared(compared), node) => Ok((Some(compared), node)),
             (Said::Answer(Answer::NotFound), node) => Ok((None, node)),
@@ -390,9 +399,9 @@ impl Router {
         cluster: &Cluster,
         stream: &StreamName,
         question: Question<'_>,
-        deadline: Instant,
+        span: Span,
     ) -> (Answer, NodeId) {
-        let course = Course::new(self, cluster, stream, question, deadline);
+        let course = Course::new(self, cluster, stream, question, span);
         match self.follow(course, question, false).await {
             (Said::Answer(answer), node) => (answer, node),
             (Said::History(_) | Said::Compared(_) | Said::NotHere { .. }, node) => {
@@ -426,6 +435,28 @@ impl Router {
             }
             // Boxed, so that the way to an answer of this node stays small.
             outcome = Box::pin(course.run()) => outcome,
+        }
+    }
+
+    /// As [`Self::here`], but what stores nothing ends when this node is cut off: it may wait behind a command
+    /// that will not be committed.
+    async fn here_while_heard(
+        &self,
+        cluster: &Cluster,
+        stream: &StreamName,
+        question: Question<'_>,
+        term: Option<u64>,
+    ) -> Said {
+        if question.stores() {
+            // Commands are admitted in the order of their first polls, and `select!` may yield before it polls.
+            return self.here(stream, question, term).await;
+        }
+        tokio::select! {
+            biased;
+            said = self.here(stream, question, term) => said,
+            failure = cluster.cut_off(stream.shard(self.shards())) => {
+                Said::Answer(Answer::Failed(failure))
+            }
         }
     }
 
@@ -463,6 +494,22 @@ impl Router {
 }
 
 impl Cluster {
+    /// Whether a peer is connected and answers.
+    fn reaches(&self, peer: NodeId) -> bool {
+        self.peers.is_connected(peer) && !self.leaders.is_silent(peer)
+    }
+
+    /// Ready, with what to say then, once no majority answers this node as the leader of a shard.
+    async fn cut_off(&self, shard: ShardId) -> Failure {
+        if let Some(mut news) = self.leaders.watch(shard) {
+            until(&mut news, |_| self.leaders.is_cut_off(shard)).await;
+        }
+        let reason = format!(
+            "this node leads shard {shard} and has no connection to a majority of its voters"
+        );
+        Failure::new(FailureKind::NoLeader, reason)
+    }
+
     /// Whether this node should answer for a shard: it leads, and is not cut off from the others.
     fn is_here(&self, model: &CommandModel, shard: ShardId) -> bool {
         self.leaders.is_leader(shard, model.node_id()) && !self.leaders.is_cut_off(shard)

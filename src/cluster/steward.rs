@@ -8,7 +8,7 @@
 //!
 //! `found` agrees with the other founders; `moves`, `drain`, `balance` and `space` move leaders; `follow` learns
 //! who the members are, `conduct` moves copies accordingly, in the order of `turns`, `change` is asked to add and
-//! remove members, `release` says when a damaged copy may go.
+//! remove members, `release` says when a damaged copy may go, `ping` who is silent.
 
 mod balance;
 mod change;
@@ -17,6 +17,7 @@ mod drain;
 mod follow;
 mod found;
 mod moves;
+mod ping;
 mod release;
 mod space;
 mod turns;
@@ -131,6 +132,8 @@ pub struct Steward {
     away: Mutex<drain::Reasons>,
     /// Held while everything is handed over, once.
     handing: tokio::sync::Mutex<()>,
+    /// What it has handed over since it began to stop.
+    bequeathed: Mutex<BTreeSet<ShardId>>,
     /// Shards in which this node stands for no election; see [`Groups::retire`].
     retired: Mutex<BTreeSet<ShardId>>,
     /// Which steps of moving copies come first.
@@ -165,6 +168,7 @@ impl Steward {
             groups,
             away: Mutex::default(),
             handing: tokio::sync::Mutex::default(),
+            bequeathed: Mutex::default(),
             retired: Mutex::default(),
             turns: Mutex::default(),
             asked: Mutex::default(),
@@ -180,6 +184,12 @@ impl Steward {
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.membership.me
+    }
+
+    /// Whether a node is this one, or is connected and answers.
+    #[must_use]
+    pub fn reaches(&self, node: NodeId) -> bool {
+        node == self.me() || self.peers.is_connected(node) && !self.leaders.is_silent(node)
     }
 
     /// What this node says of itself.
@@ -202,7 +212,13 @@ impl Steward {
             if shard.refusal.is_some() {
                 Copy::None
             } else if shard.voters.contains(&me) {
-                Copy::Full
+                let leader = self.leaders.known(shard.shard).leader;
+                let is_away = leader.is_some_and(|leader| !self.reaches(leader));
+                if is_away || self.leaders.is_cut_off(shard.shard) {
+                    Copy::Stranded
+                } else {
+                    Copy::Full
+                }
             } else if shard.learners.contains(&me) {
                 Copy::Building
             } else {
@@ -231,8 +247,22 @@ impl Steward {
         views
     }
 
+    /// The same for a person, who may have moved a leader or changed the members at another node a moment ago: this
+    /// node takes up what the others know of both.
+    async fn look_around(&self) -> Vec<NodeView> {
+        let (views, ()) = tokio::join!(self.views(), self.ask_for_members());
+        for view in views.iter().filter(|view| view.node != self.me()) {
+            let node = view.node;
+            for led in view.shards.iter().filter(|at| at.leader == Some(node)) {
+                let term = led.term;
+                self.leaders.hear(led.shard, wire::Led { node, term });
+            }
+        }
+        views
+    }
+
     async fn ask_view(&self, peer: NodeId, request: Bytes) -> Option<NodeView> {
-        if !self.peers.is_connected(peer) {
+        if !self.reaches(peer) {
             return None;
         }
         let call = self
@@ -244,7 +274,7 @@ impl Steward {
 
     /// The members, as this node sees them.
     pub async fn cluster(&self) -> ClusterView {
-        let views = self.views().await;
+        let views = self.look_around().await;
         let own = self.groups.shards();
         let survey = self.survey(&views);
         let factor = self.copies_wanted(&views);
@@ -318,7 +348,7 @@ impl Steward {
 
     /// The shards as this node sees them; how far the copies are comes from each shard's leader.
     pub async fn shards(&self) -> Vec<ShardView> {
-        let views = self.views().await;
+        let views = self.look_around().await;
         let mut shards = self.groups.shards();
         for shard in &mut shards {
             let Some(leader) = shard.leader.filter(|l| *l != self.membership.me) else {
@@ -363,6 +393,7 @@ impl Steward {
                 };
                 wire::housekeeping(&outcome)
             }
+            CallKind::Ping => self.answer_ping(request),
             CallKind::Drain => wire::housekeeping(&self.drain_this().await),
             CallKind::Undrain => wire::housekeeping(&self.undrain_this()),
             CallKind::Reshape => {

@@ -16,7 +16,7 @@ use phalanx_actors::ports::{BoxFuture, Journal, Streams};
 use phalanx_actors::record::Record;
 
 use super::NodeId;
-use super::feed::{Copies, Copy};
+use super::feed::Copies;
 use super::peers::Peers;
 use super::transport::{CallKind, Lane};
 use super::wire::{self, RecordsAnswer, STREAMS_SINCE, StreamQuestion};
@@ -87,7 +87,7 @@ impl Streams for ClusterStreams {
 impl Inner {
     async fn read(&self, question: &StreamQuestion) -> Result<Vec<Record>, String> {
         let mut why = Vec::new();
-        if self.copies.copy(question.shard) == Copy::Full {
+        if self.copies.copy(question.shard).counts() {
             match self.read_here(question).await {
                 Ok(records) => return Ok(records),
                 Err(reason) => why.push(reason),
@@ -121,7 +121,7 @@ impl Inner {
             ..
         } = *question;
         let stream = stream_of(question)?;
-        if !matches!(self.copies.copy(shard), Copy::Building | Copy::Full) {
+        if !self.copies.copy(shard).serves_others() {
             return Err(format!("no copy of shard {shard} is kept here"));
         }
         let indexed = self.journal.wait_indexed(shard, until);

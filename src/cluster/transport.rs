@@ -36,7 +36,7 @@ use super::tls::Security;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Lane {
-    /// Votes, heartbeats and new log entries.
+    /// Votes, heartbeats, pings and new log entries.
     Raft = 1,
     /// Commands and reads on their way to a leader, and the cluster's housekeeping.
     Command = 2,
@@ -74,6 +74,8 @@ pub enum CallKind {
     Stream = 12,
     /// Ask a node to lead again after a drain.
     Undrain = 13,
+    /// Whether a node answers at all, and the members if it has newer news of them.
+    Ping = 14,
     /// Raft: a vote.
     Vote = 32,
     /// Raft: whether a vote would be given.
@@ -102,6 +104,7 @@ impl CallKind {
             Self::Query,
             Self::Stream,
             Self::Undrain,
+            Self::Ping,
             Self::Vote,
             Self::PreVote,
             Self::Append,

@@ -49,6 +49,9 @@ const COMPARISONS_SINCE: u32 = 2;
 /// and the names of commands.
 pub const CIRCUMSTANCES_SINCE: u32 = 2;
 
+/// The version with which commands carry their [request id](CommandRequest::request_id).
+const REQUEST_IDS_SINCE: u32 = 3;
+
 /// The longest message: the largest body that the settings admit, and room for the rest.
 pub const MAX_BYTES: usize = 65 * 1024 * 1024;
 
@@ -238,12 +241,17 @@ impl Said {
     }
 }
 
-/// Writes a question.
+/// Writes a question for a peer that speaks this version of the protocol between nodes. To one that does not know
+/// request ids, a command goes without.
 ///
 /// # Errors
 /// When it is longer than a message can be.
-pub fn question(heading: &Heading, question: Question<'_>) -> Result<Bytes, WireError> {
-    question::encode(heading, question)
+pub fn question(
+    heading: &Heading,
+    question: Question<'_>,
+    protocol: u32,
+) -> Result<Bytes, WireError> {
+    question::encode(heading, question, protocol)
 }
 
 /// Reads a question. A command's body stays where it is in the message.

@@ -65,6 +65,7 @@ pub(crate) async fn answer(
             body: body?,
             idempotency_key: headers.idempotency_key,
             key_is_new: false,
+            request_id: None,
             precondition: headers.condition.first,
             representation: prefer == Some(Return::Representation),
             dry_run,

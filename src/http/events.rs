@@ -26,13 +26,14 @@ use super::problem::Problem;
 use super::query;
 use super::render::put_number;
 use super::sse::{self, Ticket, Woken};
+use crate::projection::COPY_LEFT;
 /// Stored bytes that are read of a shard before the next one has its turn.
 const READ_BYTES: usize = 64 << 10;
 /// Bytes that are sent as one piece.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Answers with a stream.
-pub(crate) fn answer(
+pub(crate) async fn answer(
     app: &Arc<App>,
     connection: &Arc<ConnectionState>,
     parts: &request::Parts,
@@ -53,10 +54,15 @@ pub(crate) fn answer(
             id.and_then(|id| seen(app, &*feed, id))
                 .ok_or_else(|| sse::bad_event_id(FORM))?
         }
-        None => seen(app, &*feed, after.as_deref().unwrap_or("start"))
-            .ok_or_else(|| Problem::query("after", FORM))?,
+        None => {
+            let after = after.as_deref().unwrap_or("start");
+            if after == "now" {
+                feed.look_around().await;
+            }
+            seen(app, &*feed, after).ok_or_else(|| Problem::query("after", FORM))?
+        }
     };
-    let unreadable = feed.unreadable_shards();
+    let unreadable = unreadable(&*feed, |_| true).await;
     if !unreadable.is_empty() {
         return Err(Box::new(not_here(&unreadable)));
     }
@@ -83,6 +89,23 @@ const FORM: &str = "positions are `start`, `now` or a list such as 0:17,3:204, e
 
 pub(crate) fn nothing_to_read() -> Problem {
     Problem::new(Code::NotReady, "this node has no events to show")
+}
+
+/// Those of the shards that matter whose events can be had from nowhere, even after the moment that it takes to find a
+/// copy that has just moved.
+pub(crate) async fn unreadable(
+    feed: &dyn Feed,
+    matters: impl Fn(&ShardId) -> bool,
+) -> Vec<ShardId> {
+    let began = tokio::time::Instant::now();
+    loop {
+        let mut shards = feed.unreadable_shards();
+        shards.retain(&matters);
+        if shards.is_empty() || began.elapsed() >= COPY_LEFT {
+            return shards;
+        }
+        tokio::time::sleep(COPY_LEFT / 15).await;
+    }
 }
 
 /// The refusal of a stream that would need these shards.
@@ -204,7 +227,7 @@ impl sse::Reader for Reader {
         }
         while !self.ended && !self.ticket.is_over() {
             if self.ticket.beats() {
-                return self.beat();
+                return self.beat().await;
             }
             let mut piece = BytesMut::new();
             let moved = self.read(&mut piece);
@@ -218,7 +241,7 @@ impl sse::Reader for Reader {
             }
             let more = more(&*self.feed, &self.cursors);
             if self.ticket.wait(more).await == Woken::Beat {
-                return self.beat();
+                return self.beat().await;
             }
         }
         None
@@ -357,8 +380,8 @@ impl Reader {
     }
 
     /// Says that the stream lives, unless it could not hear of new events: another node may.
-    fn beat(&self) -> Option<Bytes> {
-        let hears = self.feed.unreadable_shards().is_empty();
+    async fn beat(&self) -> Option<Bytes> {
+        let hears = unreadable(&*self.feed, |_| true).await.is_empty();
         hears.then(|| self.heartbeat())
     }
 

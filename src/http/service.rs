@@ -15,6 +15,7 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Versi
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
+use phalanx_actors::model::shutting_down;
 use phalanx_actors::names::StreamName;
 use tower_service::Service as _;
 
@@ -167,6 +168,25 @@ fn without_content(parts: &request::Parts, mut response: Outgoing) -> Outgoing {
     response.map(|_| Either::Left(Full::default()))
 }
 
+/// Ends a query with 503 when the node stops before its answer: it holds no permit that a shutdown would wait for.
+/// A member that has handed one on asks another member when this one is gone.
+async fn until_closed(
+    app: &App,
+    parts: &request::Parts,
+    query: impl Future<Output = Answered>,
+) -> Answered {
+    let closed = async {
+        // The sender lives as long as `app`.
+        drop(app.farewell.subscribe().wait_for(|over| *over).await);
+        tokio::time::sleep(app.limits.shutdown_linger()).await;
+    };
+    tokio::select! {
+        biased;
+        answered = query => answered,
+        () = closed, if !elsewhere::is_handed_on(parts) => Err(Box::new(shutting_down().into())),
+    }
+}
+
 /// Opens a stream that axum has found.
 async fn open(
     app: &Arc<App>,
@@ -176,7 +196,7 @@ async fn open(
     whom: Option<Whom>,
 ) -> Result<Response<Body>, Box<Problem>> {
     if route == Route::Events {
-        return events::answer(app, connection, parts);
+        return events::answer(app, connection, parts).await;
     }
     let [view, ..] = route.parameters(parts.uri.path());
     changes::answer(app, connection, parts, view, whom).await
@@ -345,7 +365,12 @@ async fn other(
         parts.version == Version::HTTP_2 && matches!(route, Route::RetryLetter | Route::SkipLetter);
     let _answering = attempts.then(|| connection.answering());
     if let Some(whom) = whom {
-        return elsewhere::answer(app, parts, route, whom).await;
+        let answer = Box::pin(elsewhere::answer(app, parts, route, whom));
+        return if reads {
+            until_closed(app, parts, answer).await
+        } else {
+            answer.await
+        };
     }
     match route {
         Route::Transfer if posts => cluster::transfer(app, connection, parts, first, body).await,
@@ -360,10 +385,14 @@ async fn other(
         Route::EventSchema if reads => types::event_schema(app, first, second, third),
         Route::Cluster if reads => cluster::members(app, parts).await,
         Route::Shards if reads => cluster::shards(app, parts).await,
-        Route::View if reads => views::list(app, parts, first).await,
+        Route::View if reads => {
+            until_closed(app, parts, Box::pin(views::list(app, parts, first))).await
+        }
         // As a stream it has been opened already.
         Route::ViewChanges if reads => changes::page(app, parts, first).await,
-        Route::ViewRow if reads => views::row(app, parts, first, second).await,
+        Route::ViewRow if reads => {
+            until_closed(app, parts, Box::pin(views::row(app, parts, first, second))).await
+        }
         Route::Projections if reads => projections::all(app, parts),
         Route::Projection if reads => projections::one(app, parts, first),
         Route::PauseProjection if posts => act(app, parts, first, Action::Pause).await,

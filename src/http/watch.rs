@@ -23,7 +23,7 @@ pub(crate) use self::hub::Hub;
 use self::hub::Subscription;
 use super::answers::{not_found, timed_out};
 use super::app::App;
-use super::events::{not_here, nothing_to_read};
+use super::events::{not_here, nothing_to_read, unreadable};
 use super::guard::ConnectionState;
 use super::problem::Problem;
 use super::query;
@@ -58,7 +58,7 @@ pub(crate) async fn answer(
         .transpose()?;
     let hub = app.hub.as_ref().ok_or_else(nothing_to_read)?;
     let shard = stream.shard(app.router.shards());
-    if is_unreadable(app, shard) {
+    if is_unreadable(app, shard).await {
         return Err(Box::new(not_here(&[shard])));
     }
     let ticket = Ticket::take(app, connection)?;
@@ -88,9 +88,11 @@ pub(crate) async fn answer(
 }
 
 /// Whether nothing that happens in the shard is heard of on this node.
-fn is_unreadable(app: &App, shard: ShardId) -> bool {
-    let feed = app.feed.as_ref();
-    feed.is_some_and(|feed| feed.unreadable_shards().contains(&shard))
+async fn is_unreadable(app: &App, shard: ShardId) -> bool {
+    let Some(feed) = app.feed.as_deref() else {
+        return false;
+    };
+    !unreadable(feed, |found| *found == shard).await.is_empty()
 }
 
 fn sequence_number(id: &HeaderValue) -> Result<u64, Problem> {
@@ -186,7 +188,7 @@ impl sse::Reader for Watcher {
         }
         while !self.ended && !self.ticket.is_over() {
             if self.ticket.beats() {
-                return self.beat();
+                return self.beat().await;
             }
             if self.is_due() {
                 let (app, stream, seen) = (Arc::clone(&self.app), self.stream.clone(), self.seen);
@@ -198,7 +200,7 @@ impl sse::Reader for Watcher {
                 continue;
             }
             if self.wait().await == Woken::Beat {
-                return self.beat();
+                return self.beat().await;
             }
         }
         None
@@ -238,9 +240,9 @@ impl Watcher {
 
     /// A sign of life, unless this node can reach no copy of the shard and would never hear of
     /// anything: the client finds another node.
-    fn beat(&self) -> Option<Bytes> {
+    async fn beat(&self) -> Option<Bytes> {
         let shard = self.stream.shard(self.app.router.shards());
-        let here = !is_unreadable(&self.app, shard);
+        let here = !is_unreadable(&self.app, shard).await;
         here.then(|| sse::heartbeat(None))
     }
 

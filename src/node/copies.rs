@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
+use super::routing::Routing;
 use crate::cluster::feed::{Copies, Copy};
+use crate::cluster::router::Router;
 use crate::cluster::steward::Steward;
 use crate::journal::Journal;
 
@@ -20,15 +22,17 @@ const FRESH: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct NodeCopies {
     steward: Arc<Steward>,
+    router: Router,
     journal: Journal,
     seen: Mutex<Option<(Instant, Vec<Copy>)>>,
 }
 
 impl NodeCopies {
-    pub(super) fn new(steward: Arc<Steward>, journal: Journal) -> Self {
+    pub(super) fn new(routing: &Routing, journal: Journal) -> Self {
         let seen = Mutex::default();
         Self {
-            steward,
+            steward: Arc::clone(&routing.steward),
+            router: routing.router.clone(),
             journal,
             seen,
         }
@@ -55,5 +59,9 @@ impl Copies for NodeCopies {
         }
         let copy = seen.as_ref().and_then(|(_, copies)| copies.get(at));
         copy.copied().unwrap_or(Copy::None)
+    }
+
+    fn released_position(&self, shard: ShardId) -> u64 {
+        self.router.released_position(shard)
     }
 }

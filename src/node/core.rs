@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt as _, join};
 use phalanx_actors::admission::{Admission, AdmissionLimits};
 use phalanx_actors::incarnation::{ResidencyLimits, Services};
 use phalanx_actors::ports::{Clock, Replicator};
@@ -125,7 +126,7 @@ impl Core {
             ground.peers,
             ground.roster,
         );
-        let copies = NodeCopies::new(Arc::clone(&routing.steward), ground.journal.clone());
+        let copies = NodeCopies::new(&routing, ground.journal.clone());
         let copies: Arc<dyn Copies> = Arc::new(copies);
         let feed = ClusterFeed::new(
             settings.cluster.shards,
@@ -157,9 +158,11 @@ impl Core {
             );
             background.push(tokio::spawn(repair.run()));
         }
+        let steward = Arc::clone(&routing.steward);
         background.push(tokio::spawn(heartbeat::beat(
             Arc::clone(&started.groups),
             Duration::from_millis(settings.raft.heartbeat_interval_ms),
+            move |node| steward.reaches(node),
         )));
         background.push(tokio::spawn(passivation::run(
             Arc::clone(&services),
@@ -205,11 +208,13 @@ impl Core {
 fn keep_house(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
     let steward = || Arc::clone(&routing.steward);
     let follow = steward().follow(routing.router.clone(), MEMBERS_ROUND);
+    let lease = Duration::from_millis(settings.raft.election_timeout_max_ms);
     // As long as the others take for an election among themselves: a lease, and the wait of the
     // slowest.
-    let patience = Duration::from_millis(settings.raft.election_timeout_max_ms) * 2;
+    let patience = lease * 2;
     let mut tasks = vec![
-        tokio::spawn(follow),
+        // Both write the members down: as two tasks, they could keep two threads waiting for the disk.
+        tokio::spawn(join(steward().ping(lease), follow).map(drop)),
         tokio::spawn(steward().make_room(SPACE_ROUND)),
         tokio::spawn(steward().stand_by(patience)),
     ];

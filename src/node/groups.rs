@@ -113,7 +113,9 @@ impl Groups for NodeGroups {
                     let mut view = group.view(handle);
                     view.serving &= !self.leaders.is_cut_off(shard);
                     // The news may have come from another node first.
-                    if known.term > view.term && known.leader.is_some() {
+                    let is_news =
+                        known.term > view.term || known.term == view.term && view.leader.is_none();
+                    if is_news && known.leader.is_some() {
                         (view.term, view.leader) = (known.term, known.leader);
                     }
                     view

@@ -38,9 +38,9 @@ use super::work::WriterHandle;
 /// Bytes of rows from which on a page ends before its limit.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// How long a query waits where some shard can be read from nowhere. When a copy has just left this node
+/// How long a query or a stream waits where some shard can be read from nowhere. When a copy has just left this node
 /// for another, it takes this node a moment to follow that one.
-const COPY_LEFT: Duration = Duration::from_millis(750);
+pub(crate) const COPY_LEFT: Duration = Duration::from_millis(750);
 /// How often it looks meanwhile.
 const LOOK: Duration = Duration::from_millis(20);
 

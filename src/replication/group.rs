@@ -19,6 +19,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use openraft::{BasicNode, Config, Raft, ReadPolicy, ServerState, SnapshotPolicy};
+use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::{Batch, BoxFuture, ProposedCallback, Replicator};
 use phalanx_actors::shard::ShardHandle;
@@ -113,6 +114,8 @@ pub struct Group {
     told: AtomicU64,
     /// Whether a leader whom this node follows has spoken since the last beat.
     heard: AtomicBool,
+    /// The newest term in which this node was seen to lead without an answer, and when first.
+    elected: Mutex<(u64, Instant)>,
 }
 
 impl fmt::Debug for Group {
@@ -169,6 +172,7 @@ impl Group {
             reshaping: tokio::sync::Mutex::default(),
             told: AtomicU64::new(u64::MAX),
             heard: AtomicBool::new(false),
+            elected: Mutex::new((0, now)),
         });
         group.begin(initialized, lease).await?;
         Ok(group)
@@ -265,6 +269,8 @@ impl Group {
     /// Tells the shard about leadership until the group is shut down.
     pub async fn watch(self: Arc<Self>, shard: ShardHandle) {
         let mut metrics = self.raft.server_metrics();
+        // Shown from the start, also where none is ever won.
+        metrics::elections_won().increment(0);
         let mut served = None;
         loop {
             let (leading, term) = {
@@ -370,11 +376,11 @@ impl Group {
         }
     }
 
-    /// Tells the followers that this node still leads, if it does.
+    /// Tells the followers that this node still leads, if it does and `reaches` enough of them.
     ///
     /// The group's clock serves elections alone, so it stands still while there is a leader. It runs again at most
     /// two beats after the leader's last word, which is before any election is due.
-    pub(crate) async fn heartbeat(&self) {
+    pub(crate) async fn heartbeat(&self, reaches: impl Fn(NodeId) -> bool) {
         let leads = {
             let metrics = self.raft.server_metrics();
             let now = metrics.borrow_watched();
@@ -382,7 +388,10 @@ impl Group {
         };
         let heard = self.heard.swap(false, Ordering::Relaxed);
         self.raft.runtime_config().tick(!leads && !heard);
-        if leads && let Err(error) = self.raft.trigger().heartbeat().await {
+        if leads
+            && !self.makes_way(reaches)
+            && let Err(error) = self.raft.trigger().heartbeat().await
+        {
             tracing::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
         }
     }

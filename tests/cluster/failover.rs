@@ -20,6 +20,25 @@ const WRITABLE_WITHIN: Duration = Duration::from_secs(30);
 /// What is waited for before each kill.
 const DEPOSITS_BEFORE_A_KILL: u64 = 60;
 
+/// The node that is asked has not heard of the commit, and its first attempt goes to a leader that never answers.
+#[test]
+fn a_retry_in_the_moment_of_a_failover_is_called_a_replay() {
+    let directory = temp_dir();
+    let cluster = Cluster::start_all(directory.path());
+    let (id, position) = &cluster.open_accounts(1)[0];
+    let leader = cluster
+        .served_by(&mut cluster.anywhere(), id, position)
+        .node;
+    let other = leader % 3 + 1;
+    cluster.store_at(other, &client::deposit(id, 1).key("connected"));
+    let deposit = client::deposit(id, 5).key("twice");
+    let first = cluster.store_at(leader, &deposit);
+    cluster.node(leader).freeze();
+    let again = cluster.store_at(other, &deposit);
+    assert_eq!(again.text(), first.text());
+    assert_eq!(again.header("Idempotent-Replay"), Some("true"));
+}
+
 #[test]
 fn killed_leaders_lose_nothing_and_are_replaced_soon() {
     let kills = number_from_env("PHALANX_CLUSTER_KILLS", 6);

@@ -18,6 +18,7 @@ mod pauses;
 mod read_models;
 mod refusals;
 mod spread;
+mod streams;
 mod tls;
 mod twins;
 mod versions;

@@ -6,7 +6,7 @@ use super::support::http::Request;
 use super::support::{skipped, temp_dir, wait};
 
 /// Versions that this release speaks, from and to.
-const OURS: (u32, u32) = (1, 2);
+const OURS: (u32, u32) = (1, 3);
 
 /// Lets a node speak these versions instead.
 fn speaking(cluster: &mut Cluster, node: u64, (least, most): (u32, u32)) {
@@ -36,7 +36,12 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
     }
     let (least, most) = OURS;
     // Older releases, and the one behind this one.
-    for neighbour in [(least - 1, most), (least, most - 1), (least, most + 1)] {
+    for neighbour in [
+        (least - 1, most),
+        (least, least),
+        (least, most - 1),
+        (least, most + 1),
+    ] {
         let common = most.min(neighbour.1);
         let directory = temp_dir();
         let mut cluster = Cluster::new(directory.path());

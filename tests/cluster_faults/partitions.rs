@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use super::net::{Harm, NODES};
 use super::sentries::{Said, Seen};
-use super::site::{Load, Moment, SHARDS, Site, assert_short, percentile, spread};
-use crate::support::{measured, skipped, wait};
+use super::site::{Load, Moment, SHARDS, Site, assert_short, percentile, shard_of, spread};
+use crate::support::http::Request;
+use crate::support::sse::Stream;
+use crate::support::{client, measured, skipped, wait};
 
 /// Until a node that is cut off knows it and says so to everybody.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 /// From then on it refuses each request this soon, as a rule and at most.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 const REFUSED_AT_MOST: Duration = Duration::from_secs(3);
@@ -127,4 +129,24 @@ fn two_nodes_that_cannot_talk_use_the_third_as_a_bridge() {
         site.mend();
     }
     site.finish(load);
+}
+
+#[test]
+fn views_and_streams_go_on_at_a_node_that_cannot_hear_the_leader() {
+    let Some(mut site) = Site::start("views over a bridge") else {
+        return;
+    };
+    let opened = site.cluster.store_at(1, &client::open("bridged"));
+    let leader = site.leaders()[shard_of(opened.header("Phalanx-Position").expect("a position"))];
+    let far = Site::others(leader)[0];
+    let mut stream = Stream::open(site.cluster.address(far), "/v1/events?after=now", None);
+    site.net.harm(&[(leader, far), (far, leader)], Harm::Cut);
+    let paid = site
+        .cluster
+        .store_at(far, &client::deposit("bridged", 7).key("pay"));
+    let position = paid.header("Phalanx-Position").expect("a position");
+    let query = format!("/v1/views/accounts/bridged?after={position}&wait=8s");
+    let row = site.cluster.ask(far, &Request::get(&query));
+    assert_eq!(row.json()["balance_cents"], 7, "{}", row.text());
+    assert_eq!(stream.event()["position"], position);
 }

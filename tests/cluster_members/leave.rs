@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use phalanx::cluster::members::Members;
 use serde_json::json;
 
 use crate::fixture::{Cluster, SOON};
 use crate::load::{Load, assert_unharmed, audit, summary};
 use crate::support::http::{Http, Request};
-use crate::support::{measured, temp_dir, wait};
+use crate::support::{client, measured, temp_dir, wait};
 use crate::{CLIENTS, accounts, assert_spread, cli, finish, members, newcomer, shards, three};
 
 /// For a while without an election, which a busy machine does not have at any time.
@@ -154,4 +155,26 @@ fn a_dead_node_leaves_first_and_its_successor_joins_afterwards() {
     measured("a successor of a dead node", summary(&deposits));
     assert_unharmed(&deposits, 100);
     audit(Http::new(cluster.address(id)), &deposits);
+}
+
+/// The members have no leader to be read at, until the one who is back lets in a node that it has never heard of.
+#[test]
+fn a_member_that_missed_a_join_makes_a_majority_with_the_newcomer() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    let accounts = accounts(&cluster);
+    cluster.kill(3);
+    let (id, address) = newcomer(&mut cluster, directory.path());
+    join(&cluster, 1, id, address);
+    let all = shards(&cluster, 1).expect("the node answers");
+    let stream = Members::stream().expect("a valid name");
+    let voters = &all[stream.shard(all.len() as u32) as usize]["voters"];
+    let gone = voters[0].as_u64().expect("a number");
+    assert_eq!(*voters, json!([gone, 3, id]), "or nothing is tried");
+    cluster.kill(gone);
+    cluster.start(3);
+    for account in &accounts {
+        cluster.store_at(3, &client::deposit(account, 1).key("back"));
+    }
+    leave(&cluster, 3, gone);
 }

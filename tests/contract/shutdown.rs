@@ -57,6 +57,20 @@ fn a_node_that_is_told_to_stop_while_it_starts_ends_with_code_0() {
 }
 
 #[test]
+fn a_query_that_waits_for_its_view_is_told_that_the_node_stops() {
+    let fixture = Fixture::new();
+    let mut connection = Connection::open(fixture.node.address).expect("the node listens");
+    let both = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n\
+                 GET /v1/views/accounts?after=0:999999&wait=9s HTTP/1.1\r\nHost: x\r\n\r\n";
+    connection.write(both).expect("the node reads");
+    connection.read_response(false).expect("an answer");
+    fixture.node.signal(Signal::TERM);
+    let answer = connection.read_response(false).expect("an answer");
+    assert_eq!(answer.status, 503, "{}", answer.text());
+    assert_eq!(answer.json()["code"], "shutting-down");
+}
+
+#[test]
 fn idle_connections_do_not_keep_a_node_from_ending() {
     let mut fixture = Fixture::new();
     let mut idle: Vec<Connection> = (0..20)

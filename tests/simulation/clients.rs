@@ -384,6 +384,7 @@ fn command(wish: Wish, key: &str, precondition: Precondition) -> CommandRequest 
         body: Bytes::from(body),
         idempotency_key: Some(key.to_owned()),
         key_is_new: false,
+        request_id: None,
         precondition,
         representation: false,
         dry_run: false,

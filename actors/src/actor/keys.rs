@@ -28,6 +28,7 @@ pub(crate) struct Keys {
 pub(crate) struct PendingKey {
     pub(crate) hash: u128,
     pub(crate) fingerprint: [u8; 16],
+    pub(crate) request_id: Option<u64>,
     pub(crate) ticket: u64,
     pub(crate) accepted: Accepted,
 }
@@ -82,7 +83,7 @@ impl Keys {
         if let Some(pending) = self.pending.iter().find(|pending| pending.hash == key.hash) {
             let answer = if pending.fingerprint == message.fingerprint {
                 Answer::Accepted(Accepted {
-                    replayed: true,
+                    replayed: key.replays(pending.request_id),
                     ..pending.accepted.clone()
                 })
             } else {
@@ -138,6 +139,7 @@ fn replay_answer<A: Aggregate>(
     if view.head.fingerprint != message.fingerprint {
         return Ok(Some(Answer::KeyReused));
     }
+    let stored_by = view.request_id().map_err(|error| error.to_string())?;
     let representation = view.head.flags & FLAG_REPRESENTATION != 0;
     Ok(Some(Answer::Accepted(Accepted {
         stream: stream.clone(),
@@ -147,7 +149,7 @@ fn replay_answer<A: Aggregate>(
             number: record.first_position + u64::from(record.event_count) - 1,
         },
         created: view.head.flags & FLAG_CREATED != 0,
-        replayed: true,
+        replayed: message.key.replays(stored_by),
         events: stored_views::<A>(&view, representation)?.into(),
     })))
 }

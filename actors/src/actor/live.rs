@@ -17,8 +17,8 @@ use crate::incarnation::Incarnation;
 use crate::metrics::CommandMetrics;
 use crate::names::{Position, StreamName};
 use crate::record::{
-    Behind, Circumstances, Draft, FLAG_CIRCUMSTANCES, FLAG_CREATED, FLAG_GENERATED_KEY,
-    FLAG_REPRESENTATION, FLAG_STATE_HASH, RecordHead,
+    Behind, Circumstances, Draft, FLAG_CREATED, FLAG_GENERATED_KEY, FLAG_REPRESENTATION,
+    RecordHead, flag_if,
 };
 use crate::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Origin, Precondition, StateView,
@@ -204,7 +204,7 @@ impl<A: Aggregate> Live<A> {
                     .answer_after(self.ticket, refused, reply);
             }
             Ok(Plan::Store(record, accepted)) => {
-                self.store(incarnation, record, accepted, fingerprint, reply);
+                self.store(incarnation, record, accepted, &request, reply);
             }
             Err(reason) => {
                 incarnation
@@ -297,8 +297,11 @@ impl<A: Aggregate> Live<A> {
         for event in events {
             A::evolve(&mut self.folded.state, event);
         }
-        let state = self.hasher.next::<A>(&self.folded.state);
-        let circumstances = request.circumstances;
+        let behind = Behind {
+            circumstances: request.circumstances,
+            request_id: request.key.request_id,
+            state: self.hasher.next::<A>(&self.folded.state),
+        };
         let head = RecordHead {
             stream: accepted.stream.as_str(),
             first_sequence: self.folded.sequence + 1,
@@ -307,18 +310,11 @@ impl<A: Aggregate> Live<A> {
             command: request.name,
             key: &request.key.text,
             fingerprint: request.fingerprint,
-            flags: flags(
-                accepted.created,
-                request.representation,
-                !request.key.remembered,
-                state.is_some(),
-                !circumstances.is_empty(),
-            ),
+            flags: flag_if(accepted.created, FLAG_CREATED)
+                | flag_if(request.representation, FLAG_REPRESENTATION)
+                | flag_if(!request.key.remembered, FLAG_GENERATED_KEY)
+                | behind.flags(),
             traceparent: request.traceparent,
-        };
-        let behind = Behind {
-            circumstances,
-            state,
         };
         let draft =
             Draft::of::<A>(&head, self.schema, events, behind).map_err(|e| e.to_string())?;
@@ -340,7 +336,7 @@ impl<A: Aggregate> Live<A> {
         incarnation: &Incarnation,
         record: NewRecord,
         accepted: Accepted,
-        fingerprint: [u8; 16],
+        request: &Request<'_>,
         reply: Reply,
     ) {
         let hash = record.key_hash;
@@ -353,7 +349,8 @@ impl<A: Aggregate> Live<A> {
         let stream = accepted.stream.clone();
         self.keys.push(PendingKey {
             hash,
-            fingerprint,
+            fingerprint: request.fingerprint,
+            request_id: request.key.request_id,
             ticket: ticket.number,
             accepted,
         });
@@ -450,19 +447,4 @@ fn holds(precondition: Precondition, sequence: u64) -> bool {
         Precondition::Absent => sequence == 0,
         Precondition::Never => false,
     }
-}
-
-fn flags(
-    created: bool,
-    representation: bool,
-    generated: bool,
-    hashed: bool,
-    circumstances: bool,
-) -> u8 {
-    let bit = |set: bool, flag: u8| if set { flag } else { 0 };
-    bit(created, FLAG_CREATED)
-        | bit(representation, FLAG_REPRESENTATION)
-        | bit(generated, FLAG_GENERATED_KEY)
-        | bit(hashed, FLAG_STATE_HASH)
-        | bit(circumstances, FLAG_CIRCUMSTANCES)
 }

@@ -37,16 +37,29 @@ pub(crate) struct Key {
     pub(crate) is_new: bool,
     /// Somebody may retry with it: the journal is to know it afterwards.
     pub(crate) remembered: bool,
+    /// See [`CommandRequest::request_id`](crate::request::CommandRequest::request_id).
+    pub(crate) request_id: Option<u64>,
 }
 
 impl Key {
-    pub(crate) fn new(text: String, is_new: bool, remembered: bool) -> Self {
+    pub(crate) fn new(
+        text: String,
+        is_new: bool,
+        remembered: bool,
+        request_id: Option<u64>,
+    ) -> Self {
         Self {
             hash: hash_key(&text),
             text,
             is_new,
             remembered,
+            request_id,
         }
+    }
+
+    /// Whether a reply that is stored under the key is a replay: it is, unless this very request stored it.
+    pub(crate) fn replays(&self, stored_by: Option<u64>) -> bool {
+        stored_by.is_none() || stored_by != self.request_id
     }
 }
 

@@ -111,7 +111,7 @@ impl<P: Projection> Projecting<P> {
         };
         let behind = Behind {
             circumstances,
-            state: None,
+            ..Behind::default()
         };
         let record = Draft::of::<A>(&head, schema_of::<A>(), &[event], behind)
             .and_then(|draft| Record::from_stored(draft.finish(position)));

@@ -201,6 +201,7 @@ pub fn command(name: &str, body: &str) -> CommandRequest {
         body: body.to_owned().into(),
         idempotency_key: None,
         key_is_new: false,
+        request_id: None,
         precondition: Precondition::Any,
         representation: false,
         dry_run: false,

@@ -1,14 +1,15 @@
 //! Which members have copies, and how far those are.
 //!
 //! One call to each member waits there until it has something new to tell, so that a commit anywhere
-//! is known here at once and an idle cluster says a word every ten seconds. Refuses to ask while
-//! this node has copies of all shards itself. Invariant: of a member that does not answer, nothing is
+//! is known here at once and an idle cluster says a word every ten seconds. Refuses to follow while
+//! this node has full copies of all shards itself. Invariant: of a member that does not answer, nothing is
 //! believed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,6 +25,8 @@ const ROUND: Duration = Duration::from_millis(250);
 const WAIT: Duration = Duration::from_secs(10);
 /// What an answer may take beyond that.
 const SPARE: Duration = Duration::from_secs(2);
+/// What an answer may take that a client waits for.
+const LOOK: Duration = Duration::from_millis(500);
 /// Between two questions to a member that always has news.
 const PAUSE: Duration = Duration::from_millis(3);
 /// Before a member that did not answer is asked again.
@@ -122,9 +125,6 @@ impl Inner {
     }
 
     async fn ask_copies(&self, member: NodeId, shards: &[ShardId]) -> Option<CopiesAnswer> {
-        if !self.can_be_asked(member) {
-            return None;
-        }
         let known = |shard: &ShardId| {
             let remote = self.remote(*shard)?;
             remote.state.lock().heads.get(&member).copied()
@@ -133,9 +133,44 @@ impl Inner {
             wanted: shards.iter().map(|s| (*s, known(s))).collect(),
             wait_ms: u32::try_from(WAIT.as_millis()).unwrap_or(u32::MAX),
         };
-        let request = wire::housekeeping(&question).ok()?;
+        self.ask(member, &question, WAIT + SPARE).await
+    }
+
+    /// Asks every member once how far all shards are.
+    pub(super) async fn look_around(&self) {
+        let question = CopiesQuestion {
+            wanted: (0..)
+                .take(self.shards.len())
+                .map(|shard| (shard, None))
+                .collect(),
+            wait_ms: 0,
+        };
+        let members = self.peers.peers().into_iter();
+        let answers = join_all(members.map(|member| self.ask(member, &question, LOOK))).await;
+        for (shard, head) in answers
+            .into_iter()
+            .flatten()
+            .flat_map(|answer| answer.copies)
+        {
+            if let Some(remote) = self.remote(shard) {
+                let mut state = remote.state.lock();
+                state.known = state.known.max(head);
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        member: NodeId,
+        question: &CopiesQuestion,
+        within: Duration,
+    ) -> Option<CopiesAnswer> {
+        if !self.can_be_asked(member) {
+            return None;
+        }
+        let request = wire::housekeeping(question).ok()?;
         let (lane, kind) = (Lane::Bulk, CallKind::Copies);
-        let called = self.peers.call(member, lane, kind, request, WAIT + SPARE);
+        let called = self.peers.call(member, lane, kind, request, within);
         let answer = called.await.ok()?;
         let answer = wire::read_housekeeping(&answer);
         answer
@@ -185,12 +220,20 @@ pub(super) async fn tell_copies(inner: Arc<Inner>, question: CopiesQuestion) -> 
         .iter()
         .filter_map(|(shard, head)| Some((*shard, (*head)?)))
         .collect();
+    // Who does not wait wants to know what clients were told; the others, what they can fetch.
+    let head = |shard| {
+        let released = wait
+            .is_zero()
+            .then(|| inner.copies.released_position(shard));
+        inner
+            .local
+            .committed_position(shard)
+            .max(released.unwrap_or(0))
+    };
     loop {
         let kept = question.wanted.iter().map(|(shard, _)| *shard);
         let kept = kept.filter(|shard| inner.copies.copy(*shard).serves_others());
-        let copies: Vec<(ShardId, u64)> = kept
-            .map(|shard| (shard, inner.local.committed_position(shard)))
-            .collect();
+        let copies: Vec<(ShardId, u64)> = kept.map(|shard| (shard, head(shard))).collect();
         let left = deadline.saturating_duration_since(tokio::time::Instant::now());
         if copies != known || left.is_zero() {
             return CopiesAnswer { copies };

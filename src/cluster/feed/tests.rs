@@ -253,7 +253,13 @@ enum Act {
 
 fn acts() -> impl Strategy<Value = Vec<(Act, u64)>> {
     let node = || prop::sample::select(vec![1, 2, 3, READER]);
-    let copies = vec![Copy::None, Copy::Damaged, Copy::Building, Copy::Full];
+    let copies = vec![
+        Copy::None,
+        Copy::Damaged,
+        Copy::Building,
+        Copy::Stranded,
+        Copy::Full,
+    ];
     let act = prop_oneof![
         6 => (node(), 1_usize..40).prop_map(|(id, by)| Act::Commit(id, by)),
         2 => node().prop_map(Act::Kill),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use phalanx_actors::admission::Permit;
 use phalanx_actors::model::shutting_down;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::request::{Accepted, Answer, Failure, FailureKind};
+use phalanx_actors::request::{Answer, Failure, FailureKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -31,6 +31,21 @@ const SHORTEST_ATTEMPT: Duration = Duration::from_millis(10);
 /// How long a leader may take from its election until it serves, before whoever waits looks again.
 pub(super) const BEGIN_WAIT: Duration = Duration::from_secs(1);
 
+/// The time of a request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span {
+    began: Instant,
+    deadline: Instant,
+}
+
+impl Span {
+    pub(super) fn from_now(within: Duration) -> Self {
+        let began = Instant::now();
+        let deadline = began + within;
+        Self { began, deadline }
+    }
+}
+
 /// See the file's description.
 pub(super) struct Course<'a> {
     router: &'a Router,
@@ -38,9 +53,7 @@ pub(super) struct Course<'a> {
     stream: &'a StreamName,
     shard: ShardId,
     question: Question<'a>,
-    deadline: Instant,
-    /// Up to here everything was stored before the first attempt.
-    stored_before: u64,
+    span: Span,
     permit: Option<Permit>,
     /// The attempts that may have stored something; nobody said whether they did.
     unresolved: Unresolved,
@@ -114,7 +127,7 @@ impl<'a> Course<'a> {
         cluster: &'a Cluster,
         stream: &'a StreamName,
         question: Question<'a>,
-        deadline: Instant,
+        span: Span,
     ) -> Self {
         let shard = stream.shard(router.shards());
         Self {
@@ -123,12 +136,7 @@ impl<'a> Course<'a> {
             stream,
             shard,
             question,
-            deadline,
-            stored_before: if question.stores() {
-                router.0.model.stored_position(shard)
-            } else {
-                0
-            },
+            span,
             permit: None,
             unresolved: Unresolved::default(),
             sent: Sent::default(),
@@ -140,10 +148,8 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// Follows an attempt at this node in this term, whose outcome is unknown. Before it, everything up to
-    /// `stored_before` was stored.
-    pub(super) fn after(mut self, term: u64, stored_before: u64) -> Self {
-        self.stored_before = stored_before;
+    /// Follows an attempt at this node in this term, whose outcome is unknown.
+    pub(super) fn after(mut self, term: u64) -> Self {
         self.sent = Sent {
             term,
             indirect: false,
@@ -201,8 +207,10 @@ impl<'a> Course<'a> {
                 indirect: false,
             };
             // Boxed, so that the way to another node stays small.
-            let said = Box::pin(self.router.here(self.stream, self.question, None)).await;
-            return Step::Said(said, me);
+            let said = self
+                .router
+                .here_while_heard(self.cluster, self.stream, self.question, None);
+            return Step::Said(Box::pin(said).await, me);
         }
         if self.attempts == 1 && !self.unresolved.any() && model.is_stopping() {
             return Step::Said(Said::Answer(Answer::Failed(shutting_down())), me);
@@ -215,7 +223,7 @@ impl<'a> Course<'a> {
         }
         match known.led() {
             Some(led) if led.node == me => Box::pin(self.begin(led, news)).await,
-            Some(led) if self.cluster.peers.is_connected(led.node) => {
+            Some(led) if self.cluster.reaches(led.node) => {
                 self.ask(led.node, led.term, 0, news).await
             }
             led => match self.bystander(led.map(|led| led.node)) {
@@ -235,13 +243,9 @@ impl<'a> Course<'a> {
     async fn begin(&self, led: Led, news: &mut watch::Receiver<Known>) -> Step {
         let model = &self.router.0.model;
         let left = self.left().min(BEGIN_WAIT);
-        if self.cluster.leaders.is_cut_off(self.shard) {
-            return Step::Nobody(format!(
-                "this node leads shard {} and has no connection to a majority of its voters",
-                self.shard
-            ));
-        }
         tokio::select! {
+            biased;
+            failure = self.cluster.cut_off(self.shard) => Step::Nobody(failure.detail),
             () = model.began(self.shard, led.term) => Step::News,
             () = superseded(led.term, news) => Step::News,
             () = tokio::time::sleep(left) => {
@@ -270,7 +274,8 @@ impl<'a> Course<'a> {
             hops,
             time_left: self.left(),
         };
-        let message = match wire::question(&heading, self.question) {
+        let spoken = self.cluster.peers.protocol(to);
+        let message = match wire::question(&heading, self.question, spoken) {
             Ok(message) => message,
             Err(error) => {
                 let failed = Said::failed(FailureKind::Internal, error.to_string());
@@ -315,14 +320,19 @@ impl<'a> Course<'a> {
     ) -> Result<Bytes, CallError> {
         let (lane, kind) = (self.question.lane(), self.question.kind());
         let started = Instant::now();
-        let left = self.deadline.saturating_duration_since(started);
+        let left = self.span.deadline.saturating_duration_since(started);
+        // Giving up on a command that is handed on would keep every rejection of its term from being the last word.
+        let is_patient = self.sent.indirect && self.question.stores();
+        let is_in_vain = |known: &Known| {
+            known.is_after(term) || !is_patient && self.cluster.leaders.is_silent(to)
+        };
         let answered = tokio::select! {
             biased;
             answered = self.cluster.peers.call(to, lane, kind, message, left) => answered,
-            // Whoever leads now can say what became of it.
-            () = superseded(term, news) => Err(CallError::Unknown {
+            // Whoever leads by then can say what became of it.
+            () = until(news, is_in_vain) => Err(CallError::Unknown {
                 to,
-                reason: "the shard has a new leader".to_owned(),
+                reason: "it is silent, or the shard has a new leader".to_owned(),
             }),
         };
         let metrics = &self.cluster.metrics;
@@ -361,15 +371,6 @@ impl<'a> Course<'a> {
             return None;
         }
         match said {
-            // After an attempt of unknown outcome the stored reply is that attempt's own, as far as
-            // this node can tell, and the client has seen none before; unless it was stored earlier.
-            Said::Answer(Answer::Accepted(accepted)) => {
-                let is_older = accepted.position.number <= self.stored_before;
-                Some(Said::Answer(Answer::Accepted(Accepted {
-                    replayed: accepted.replayed && (is_older || !self.unresolved.any()),
-                    ..accepted
-                })))
-            }
             Said::Answer(Answer::Failed(failure)) => match failure.kind {
                 FailureKind::ShuttingDown if here && !self.unresolved.any() => {
                     Some(Said::Answer(Answer::Failed(failure)))
@@ -421,10 +422,14 @@ impl<'a> Course<'a> {
     /// The failure to end with, once there is no hope or no time.
     fn give_up(&mut self) -> Option<Failure> {
         let now = Instant::now();
-        if self.reaches_majority() {
-            self.isolated_since = None;
-        } else {
+        let leaders = &self.cluster.leaders;
+        if !self.reaches_majority() {
+            // It took a while to find that out.
+            self.isolated_since = Some(self.span.began);
+        } else if leaders.is_cut_off(self.shard) && self.is_voter(self.router.node_id()) {
             self.isolated_since.get_or_insert(now);
+        } else {
+            self.isolated_since = None;
         }
         let limits = &self.cluster.limits;
         let lasts = |since: Option<Instant>, bound| since.is_some_and(|since| now - since >= bound);
@@ -468,7 +473,7 @@ impl<'a> Course<'a> {
     }
 
     fn left(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.span.deadline.saturating_duration_since(Instant::now())
     }
 
     fn is_voter(&self, node: NodeId) -> bool {
@@ -489,7 +494,7 @@ impl<'a> Course<'a> {
             .peers
             .peers()
             .into_iter()
-            .filter(|peer| Some(*peer) != leader && self.cluster.peers.is_connected(*peer))
+            .filter(|peer| Some(*peer) != leader && self.cluster.reaches(*peer))
             .collect();
         let turn = self.attempts.checked_rem(connected.len())?;
         connected.get(turn).copied()
@@ -502,16 +507,13 @@ impl<'a> Course<'a> {
         if voters.is_empty() {
             // Who votes is not known yet; whoever is connected may know.
             let peers = self.cluster.peers.peers();
-            return peers
-                .iter()
-                .any(|peer| self.cluster.peers.is_connected(*peer));
+            return peers.iter().any(|peer| self.cluster.reaches(*peer));
         }
         let reached = voters
             .iter()
-            .filter(|voter| **voter == me || self.cluster.peers.is_connected(**voter))
+            .filter(|voter| **voter == me || self.cluster.reaches(**voter))
             .count();
-        let led_without_majority = self.is_voter(me) && self.cluster.leaders.is_cut_off(self.shard);
-        reached * 2 > voters.len() && !led_without_majority
+        reached * 2 > voters.len()
     }
 }
 
@@ -528,8 +530,12 @@ fn stores_nothing(said: &Said) -> bool {
 
 /// Ready once a leader of a later term is known.
 pub(super) async fn superseded(term: u64, news: &mut watch::Receiver<Known>) {
-    let newer = news.wait_for(|known| known.term > term && known.leader.is_some());
-    if newer.await.is_err() {
+    until(news, |known| known.is_after(term)).await;
+}
+
+/// Ready once something holds that the board tells of.
+pub(super) async fn until(news: &mut watch::Receiver<Known>, holds: impl FnMut(&Known) -> bool) {
+    if news.wait_for(holds).await.is_err() {
         // The board is gone, and with it the node.
         std::future::pending::<()>().await;
     }

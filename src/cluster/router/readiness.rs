@@ -104,7 +104,7 @@ impl<'a> Sight<'a> {
     fn now(model: &'a CommandModel, cluster: &'a Cluster) -> Self {
         let me = model.node_id();
         let peers = cluster.peers.peers().into_iter();
-        let reached = peers.filter(|peer| cluster.peers.is_connected(*peer));
+        let reached = peers.filter(|peer| cluster.reaches(*peer));
         Self {
             model,
             cluster,

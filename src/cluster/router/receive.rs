@@ -70,6 +70,7 @@ impl Service for Receiver {
             | CallKind::Transfer
             | CallKind::Drain
             | CallKind::Undrain
+            | CallKind::Ping
             | CallKind::Reshape => {
                 let steward = Arc::clone(&self.steward);
                 Box::pin(async move { steward.receive(from, kind, &request).await })
@@ -121,7 +122,8 @@ impl Router {
             Way::Here => {
                 let question = asked.question();
                 let term = question.stores().then_some(heading.term);
-                self.here(&heading.stream, question, term).await
+                self.here_while_heard(cluster, &heading.stream, question, term)
+                    .await
             }
             Way::On(node) => {
                 let stream = heading.stream.clone();
@@ -188,7 +190,7 @@ impl Router {
             Some(Led { node, term }) if term == heading.term || any_term => {
                 if node == self.node_id() {
                     Way::Soon
-                } else if heading.hops > 0 && node != from {
+                } else if heading.hops > 0 && node != from && cluster.reaches(node) {
                     Way::On(node)
                 } else {
                     Way::None
@@ -252,7 +254,8 @@ impl Router {
             time_left: left,
             ..heading
         };
-        let message = wire::question(&heading, question).map_err(|error| error.to_string())?;
+        let message = wire::question(&heading, question, cluster.peers.protocol(to));
+        let message = message.map_err(|error| error.to_string())?;
         let call = cluster
             .peers
             .call(to, question.lane(), question.kind(), message, left);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::ports::{BoxFuture, Proposed};
 use phalanx_actors::request::Precondition;
+use tokio::time::Instant;
 
 mod answers;
 mod ends;
@@ -19,6 +20,7 @@ mod readiness;
 
 use self::support::{MemoryJournal, Options, World};
 use super::*;
+use crate::cluster::handshake::PROTOCOL_MAX;
 use crate::cluster::leaders::Known;
 use crate::cluster::peers::answering::Answering;
 use crate::cluster::transport::{CallError, CallKind, Lane};

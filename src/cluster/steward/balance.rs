@@ -1,8 +1,8 @@
 //! Keeps leaders spread: a node that leads too many shards hands some to one that leads few.
 //!
-//! Each node looks after itself only. It refuses to move anything for a difference of one, so that
-//! a leader that a person has moved stays, and to trust a node that has just come back. Invariant:
-//! every move makes the loads of two nodes more alike, so moving ends.
+//! Each node looks after itself only. It refuses to move anything for a difference of one, and to trust a node
+//! that has just come back or is slow. What it has led longest goes first, so that a leader that a person has
+//! moved stays. Invariant: every move makes the loads of two nodes more alike, so moving ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,31 +11,30 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 
 use super::Steward;
-use super::moves::{MOVES_AT_ONCE, Need};
+use super::moves::{MOVES_AT_ONCE, Need, as_asked};
 use crate::cluster::NodeId;
 
 /// A node with this many more leaders than another one gives it some.
 const IMBALANCE: usize = 2;
 
-/// The next leader to move away from `me`, and where to: to the node among `candidates` that leads
-/// least, a shard that it votes in, the lowest number first. `led` says how many each node leads,
+/// The next leader to move away from `me`, and where to: the first shard that can go, to its voter
+/// among `candidates` that leads least. `led` says how many each node leads,
 /// `mine` which shards this node leads, with their voters.
 #[must_use]
 fn next_move(
     me: NodeId,
     led: &BTreeMap<NodeId, usize>,
-    mine: &BTreeMap<ShardId, Vec<NodeId>>,
+    mine: &[(ShardId, Vec<NodeId>)],
     candidates: &BTreeSet<NodeId>,
 ) -> Option<(ShardId, NodeId)> {
     let count = |node: &NodeId| led.get(node).copied().unwrap_or_default();
-    let moves = mine.iter().flat_map(|(shard, voters)| {
-        let others = voters.iter().filter(|voter| candidates.contains(voter));
-        others.map(move |to| (*shard, *to))
-    });
-    let (shard, to) = moves
-        .filter(|(_, to)| *to != me)
-        .min_by_key(|(shard, to)| (count(to), *to, *shard))?;
-    (mine.len() >= count(&to) + IMBALANCE).then_some((shard, to))
+    mine.iter().find_map(|(shard, voters)| {
+        let others = voters
+            .iter()
+            .filter(|to| **to != me && candidates.contains(to));
+        let to = others.min_by_key(|to| (count(to), **to))?;
+        (mine.len() >= count(to) + IMBALANCE).then_some((*shard, *to))
+    })
 }
 
 impl Steward {
@@ -60,7 +59,7 @@ impl Steward {
         }
     }
 
-    async fn move_some(&self, mut candidates: BTreeSet<NodeId>) {
+    pub(super) async fn move_some(&self, mut candidates: BTreeSet<NodeId>) {
         let me = self.membership.me;
         for _ in 0..MOVES_AT_ONCE {
             let members = self.membership.roster.members().into_iter();
@@ -68,7 +67,7 @@ impl Steward {
                 .map(|(node, _)| node)
                 .map(|node| (node, self.leaders.led_by(node).len()))
                 .collect();
-            let mine: BTreeMap<ShardId, Vec<NodeId>> = self
+            let mine: Vec<(ShardId, Vec<NodeId>)> = self
                 .leaders
                 .led_by(me)
                 .into_iter()
@@ -77,10 +76,15 @@ impl Steward {
             let Some((shard, to)) = next_move(me, &led, &mine, &candidates) else {
                 return;
             };
-            let Some(from) = self.leaders.known(shard).led() else {
+            if self.slow_followers().await.contains(&to) {
+                candidates.remove(&to);
+                continue;
+            }
+            let Some(from) = self.leaders.known(shard).led().filter(|led| led.node == me) else {
                 return;
             };
-            match self.move_away(from, shard, to, Need::None).await {
+            let moved = self.move_away(from, shard, to, Need::None).await;
+            match moved.and_then(|moved| as_asked(moved, to)) {
                 Ok(moved) => {
                     tracing::info!(shard, from = me, to = moved.to, "spread the leaders");
                 }
@@ -108,7 +112,7 @@ mod tests {
 
     fn step(leaders: &[NodeId], nodes: u64, me: NodeId) -> Option<(ShardId, NodeId)> {
         let all: Vec<NodeId> = (1..=nodes).collect();
-        let mine = (0..)
+        let mine: Vec<_> = (0..)
             .zip(leaders)
             .filter(|(_, leader)| **leader == me)
             .map(|(shard, _)| (shard, all.clone()))
@@ -139,7 +143,7 @@ mod tests {
 
     #[test]
     fn nobody_moves_to_strangers_or_for_a_difference_of_one() {
-        let mine = BTreeMap::from([(0, vec![1, 2]), (1, vec![1, 3])]);
+        let mine = [(0, vec![1, 2]), (1, vec![1, 3])];
         let led = BTreeMap::from([(1, 2), (2, 1), (3, 0)]);
         let next = |candidates: &[NodeId]| {
             next_move(1, &led, &mine, &candidates.iter().copied().collect())

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use serde_json::{Map, Value, json};
+use tokio::time::Instant;
 
 use super::Steward;
 use crate::cluster::NodeId;
@@ -18,6 +19,8 @@ use crate::cluster::status::MemberChange;
 
 /// How long the leader of the members may take.
 const COMMAND_WAIT: Duration = Duration::from_secs(5);
+/// How long it may take to write the founders down: two of its looks at the members.
+const FOUNDING_WAIT: Duration = Duration::from_secs(2);
 
 /// Why members were not changed.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +87,7 @@ impl Steward {
                 fields: Map::from_iter([("id".to_owned(), json!(id))]),
             });
         }
-        if id == self.membership.me && self.peers.is_cast_out() {
+        if id == self.membership.me && self.is_removed() {
             // Nobody else answers this node any more, and that is why.
             return Ok(MemberChange {
                 id,
@@ -105,7 +108,16 @@ impl Steward {
         if !router.has_peers() {
             return Err(ChangeError::Alone);
         }
-        self.command(router, command).await?;
+        let began = Instant::now();
+        while let Err(error) = self.command(router, command).await {
+            // A new cluster is ready a moment before its founders are written down.
+            let is_early =
+                matches!(&error, ChangeError::Rejected { code, .. } if code == "not-founded");
+            if !is_early || began.elapsed() >= FOUNDING_WAIT {
+                return Err(error);
+            }
+            tokio::time::sleep(FOUNDING_WAIT / 20).await;
+        }
         let members = self.look(router).await.map_err(ChangeError::Unseen)?;
         self.nudge.notify_one();
         let members = members.unwrap_or_default();
@@ -137,6 +149,7 @@ impl Steward {
             body: Bytes::from(body.to_string()),
             idempotency_key: None,
             key_is_new: false,
+            request_id: None,
             precondition: Precondition::Any,
             representation: false,
             dry_run: false,

@@ -170,8 +170,8 @@ impl Steward {
         let led = self.leaders.known(shard).led();
         let led = led.filter(|led| led.node == me);
         let led = led.ok_or("this node does not lead the shard")?;
-        let views = self.views().await;
-        let to = self.best_of(to, shard, &views, &BTreeMap::new(), Need::Certain);
+        let (views, slow) = tokio::join!(self.views(), self.slow_followers());
+        let to = self.best_of(to, shard, &views, &slow, &BTreeMap::new(), Need::Certain);
         let to = to.ok_or("nobody who stays has caught up and can take over")?;
         let moved = self.move_away(led, shard, to, Need::Certain).await;
         moved.map(|_| outcome).map_err(|error| error.to_string())
@@ -202,7 +202,9 @@ impl Steward {
         let copies = self.groups.shards().into_iter().map(|own| {
             let leads = leader_view(views, own.shard);
             complete &= leads.is_some_and(|view| !view.changing);
-            let lacks = leads.and_then(lack_of_learners);
+            // Between two leaders nobody knows how much it is.
+            let unknown = (!own.learners.is_empty()).then_some(u64::MAX);
+            let lacks = leads.map_or(unknown, lack_of_learners);
             building.extend(lacks.map(|lag| (own.shard, lag)));
             Copies {
                 damaged: damaged(views, own.shard),

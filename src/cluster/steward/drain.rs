@@ -94,7 +94,7 @@ impl Steward {
         if node == self.membership.me {
             return Ok(self.drain_this().await);
         }
-        self.known(node)?;
+        self.known(node).await?;
         let asked = self.ask(node, CallKind::Drain, Bytes::new(), DRAIN_WAIT);
         let drained: Drained = asked.await?;
         drained.moved.iter().for_each(|moved| self.note(moved));
@@ -110,7 +110,7 @@ impl Steward {
         if node == self.membership.me {
             return Ok(self.undrain_this()?);
         }
-        self.known(node)?;
+        self.known(node).await?;
         if self.peers.is_connected(node) && self.peers.protocol(node) < PROTOCOL_WITH_UNDRAIN {
             return Err(UndrainError::Older { node });
         }
@@ -173,6 +173,11 @@ impl Steward {
     pub(super) fn is_going(&self) -> bool {
         let reasons = self.away.lock();
         reasons.leaving || reasons.stopping
+    }
+
+    /// Whether its process is about to end.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.away.lock().stopping
     }
 
     /// Whether this node hands over what it leads and takes no further leadership.
@@ -260,6 +265,7 @@ impl Steward {
     /// Stands for election where nobody has led for so long, and aside everywhere else. The copies of
     /// the others may be no majority, or not be the newest.
     pub(super) async fn help_out(&self, leaderless: &mut Leaderless, patience: Duration) {
+        let asked = Instant::now();
         let views = self.views().await;
         let now = Instant::now();
         let reasons = self.away.lock();
@@ -272,7 +278,7 @@ impl Steward {
                 continue;
             }
             let waited = leaderless.lasts(shard, patience, now);
-            leaderless.note(shard, leader_view(&views, shard).is_some(), now);
+            leaderless.note(shard, leader_view(&views, shard).is_some(), asked);
             let needed = leaderless.lasts(shard, patience, now);
             self.groups.stand_aside(shard, !needed);
             if needed && !waited {

@@ -66,7 +66,7 @@ impl Steward {
     pub fn belongs(&self) -> Result<(), String> {
         let me = self.membership.me;
         let standing = self.membership.roster.standing(me);
-        if self.peers.is_cast_out() || standing == Some(Standing::Removed) {
+        if self.is_removed() {
             return Err(format!(
                 "node {me} was removed from the cluster and is no member any more; stop it"
             ));
@@ -82,6 +82,12 @@ impl Steward {
             return Err(reason);
         }
         self.is_let_in()
+    }
+
+    /// Whether this node has read that it was removed, or was refused for that.
+    pub(super) fn is_removed(&self) -> bool {
+        let standing = self.membership.roster.standing(self.membership.me);
+        self.peers.is_cast_out() || standing == Some(Standing::Removed)
     }
 
     /// Whether a member lets this node in, or none says that it does not. Whoever looks why a node is

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_actors::names::ShardId;
+use tokio::time::Instant;
 
 use super::Steward;
 use crate::cluster::NodeId;
@@ -22,6 +23,10 @@ pub(super) const MOVES_AT_ONCE: usize = 3;
 const BLIP: Duration = Duration::from_secs(1);
 /// The most entries that a new leader may lack when it is told to take over.
 pub(crate) const MOST_LAG: u64 = 256;
+/// How long a follower may take to confirm what was committed without it, and still be as good a leader as any.
+const KEEP_UP: Duration = Duration::from_millis(100);
+/// Between two looks at followers that are waited for.
+const LOOK: Duration = Duration::from_millis(10);
 
 /// How much it matters that a shard goes, and with it who is given it if nobody better is there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +59,8 @@ impl Steward {
         if shard >= shards {
             return Err(MoveError::NoShard { shard, shards });
         }
-        self.known(to)?;
+        self.look_around().await;
+        self.known(to).await?;
         let known = self.leaders.known(shard);
         let Some(led) = known.led() else {
             return Err(MoveError::NoLeader { shard });
@@ -71,8 +77,11 @@ impl Steward {
         moved
     }
 
-    /// Whether a node is a member, as far as this node has heard.
-    pub(super) fn known(&self, node: NodeId) -> Result<(), MoveError> {
+    /// Whether a node is a member, as far as anybody has heard who can be asked.
+    pub(super) async fn known(&self, node: NodeId) -> Result<(), MoveError> {
+        if !self.member_ids().contains(&node) {
+            self.ask_for_members().await;
+        }
         let is_member = self.member_ids().contains(&node);
         is_member.then_some(()).ok_or(MoveError::NoMember { node })
     }
@@ -117,7 +126,7 @@ impl Steward {
             Need::Wanted if self.is_going() => Need::Certain,
             need => need,
         };
-        let views = self.views().await;
+        let (views, slow) = tokio::join!(self.views(), self.slow_followers());
         let mut moves = FuturesUnordered::new();
         let mut outcomes = Vec::new();
         let mut planned = BTreeMap::new();
@@ -126,8 +135,15 @@ impl Steward {
             if moves.len() >= MOVES_AT_ONCE {
                 outcomes.extend(moves.next().await);
             }
+            // It came back from a node that stops as well. They would pass it round until their time is up.
+            let is_back = self.bequeathed.lock().contains(&shard);
+            let need = if is_back {
+                need.min(Need::Wanted)
+            } else {
+                need
+            };
             let others = self.other_voters(shard);
-            let to = self.best_of(&others, shard, &views, &planned, need);
+            let to = self.best_of(&others, shard, &views, &slow, &planned, need);
             match to {
                 Some(to) => *planned.entry(to).or_insert(0) += 1,
                 None if self.is_hopeless(shard, &others, &views) => {
@@ -144,7 +160,35 @@ impl Steward {
                 Err(reason) => handed.kept.push(reason),
             }
         }
+        if self.is_stopping() {
+            self.bequeathed
+                .lock()
+                .extend(handed.moved.iter().map(|moved| moved.shard));
+        }
         handed
+    }
+
+    /// The voters of what this node leads that do not [keep up](KEEP_UP). A shard that is handed to one with a slow
+    /// disk stands still until that disk has its log and a vote, however few entries it lacks.
+    pub(super) async fn slow_followers(&self) -> BTreeSet<NodeId> {
+        let (before, began) = (self.groups.shards(), Instant::now());
+        loop {
+            let mut slow = BTreeSet::new();
+            for (before, now) in before.iter().zip(self.groups.shards()) {
+                let voters = now
+                    .followers
+                    .iter()
+                    .filter(|f| now.voters.contains(&f.node));
+                let lacking = voters.filter(|f| f.matched_index < before.applied_index);
+                slow.extend(lacking.map(|follower| follower.node));
+            }
+            // Whoever cannot be asked gets nothing anyway.
+            slow.retain(|node| self.reaches(*node));
+            if slow.is_empty() || began.elapsed() >= KEEP_UP {
+                return slow;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
     }
 
     fn own_view(&self, shard: ShardId) -> Option<ShardView> {
@@ -166,6 +210,7 @@ impl Steward {
         voters: &[NodeId],
         shard: ShardId,
         views: &[NodeView],
+        slow: &BTreeSet<NodeId>,
         planned: &BTreeMap<NodeId, usize>,
         need: Need,
     ) -> Option<NodeId> {
@@ -181,7 +226,8 @@ impl Steward {
             let leads = self.leaders.led_by(**voter).len();
             let more = planned.get(voter).copied().unwrap_or_default();
             // Those that are nearly there are equally good; among them the one with least to do.
-            (view.draining, view.full, lag / MOST_LAG, leads + more)
+            let behind = (lag / MOST_LAG, slow.contains(voter));
+            (view.draining, view.full, behind, leads + more)
         });
         best.map(|(voter, _)| *voter)
     }
@@ -263,7 +309,7 @@ impl Steward {
             reason,
         };
         self.groups.hand_over(shard, to).await.map_err(refused)?;
-        let newer = news.wait_for(|known| known.term > led.term && known.leader.is_some());
+        let newer = news.wait_for(|known| known.is_after(led.term));
         match tokio::time::timeout(MOVE_WAIT, newer).await {
             Ok(Ok(known)) => match known.leader {
                 // Somebody else may have been quicker; the shard has moved all the same.
@@ -271,6 +317,20 @@ impl Steward {
                 None => Err(MoveError::NoLeader { shard }),
             },
             Ok(Err(_)) | Err(_) => Err(MoveError::TooSlow { shard, to }),
+        }
+    }
+
+    /// The entries that a follower lacks. A leader that was just elected learns that with the first confirmation,
+    /// which is waited for.
+    async fn lag_of(&self, shard: ShardId, node: NodeId) -> Option<u64> {
+        let began = Instant::now();
+        loop {
+            let mut followers = self.own_view(shard)?.followers.into_iter();
+            let known = followers.find(|f| f.node == node && f.matched_index.is_some());
+            if known.is_some() || began.elapsed() >= BLIP {
+                return known.map(|follower| follower.lag);
+            }
+            tokio::time::sleep(LOOK).await;
         }
     }
 
@@ -287,9 +347,8 @@ impl Steward {
             leader: led.node,
             reason,
         };
-        let view = self.own_view(shard);
-        let view = view.as_ref();
-        let voters = view.map(|view| view.voters.as_slice()).unwrap_or_default();
+        let voters = self.own_view(shard).map(|view| view.voters);
+        let voters = voters.unwrap_or_default();
         if !voters.contains(&to) {
             let reason = format!("node {to} is not one of its voters, which are {voters:?}");
             return Err(refused(reason));
@@ -299,8 +358,9 @@ impl Steward {
         };
         let takes = self.takes(&there, need);
         takes.map_err(|reason| refused(format!("node {to} {reason}")))?;
-        let follower = view.and_then(|v| v.followers.iter().find(|f| f.node == to));
-        let lag = follower.map_or(u64::MAX, |follower| follower.lag);
+        let Some(lag) = self.lag_of(shard, to).await else {
+            return Err(refused(format!("node {to} has confirmed nothing to it")));
+        };
         if lag > MOST_LAG {
             return Err(refused(format!("node {to} still lacks {lag} log entries")));
         }

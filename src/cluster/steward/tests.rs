@@ -27,7 +27,7 @@ struct Others {
     away: Vec<NodeId>,
     away_for: Duration,
     full: Vec<NodeId>,
-    /// Of a release before this one.
+    /// Of the first release.
     older: Vec<NodeId>,
 }
 
@@ -46,6 +46,8 @@ struct There {
     asked: AtomicUsize,
     /// Whether they were told of damage on that occasion.
     told_of_damage: AtomicBool,
+    /// Lets them answer the pings that wait for it; the others are lost.
+    pong: tokio::sync::Notify,
 }
 
 impl Answering for There {
@@ -62,7 +64,11 @@ impl Answering for There {
     }
 
     fn speaks(&self, peer: NodeId) -> u32 {
-        PROTOCOL_MAX - u32::from(self.others.older.contains(&peer))
+        if self.others.older.contains(&peer) {
+            1
+        } else {
+            PROTOCOL_MAX
+        }
     }
 
     fn is_told(&self, contacts: &Contacts) {
@@ -83,8 +89,15 @@ impl Answering for There {
         _lane: Lane,
         kind: CallKind,
         request: Bytes,
-        _timeout: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        if kind == CallKind::Ping && timeout > STATUS_WAIT {
+            return Box::pin(async {
+                self.pong.notified().await;
+                let members = Some(with_fourth(8, Standing::Member));
+                Ok(wire::housekeeping(&members).unwrap())
+            });
+        }
         if kind != CallKind::Status {
             let reason = "as the test says".to_owned();
             let error = if self.is_away(to) {
@@ -125,7 +138,7 @@ fn view(leaders: &Leaders, shard: ShardId, node: NodeId) -> ShardView {
         leader: known.leader,
         term: known.term,
         last_log_index: Some(1000),
-        applied_index: Some(1000),
+        applied_index: Some(990),
         followers: Vec::new(),
         serving: known.leader == Some(node),
         refusal: None,
@@ -278,6 +291,7 @@ fn house(others: Others, lags: &[(NodeId, u64)], elected: Option<NodeId>) -> Hou
         slow: AtomicBool::new(false),
         asked: AtomicUsize::new(0),
         told_of_damage: AtomicBool::new(false),
+        pong: tokio::sync::Notify::new(),
     });
     let peers = Arc::clone(&there) as Arc<dyn Peers>;
     House {
@@ -324,6 +338,7 @@ mod damage;
 mod drains;
 mod gaps;
 mod members;
+mod pings;
 mod space;
 mod steps;
 mod transfers;

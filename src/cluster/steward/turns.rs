@@ -1,9 +1,9 @@
 //! Whose turn it is when more copies are to be moved than may be at a time.
 //!
 //! Owns all that a conductor remembers: which steps were refused, and how near the copies came that are
-//! being built. Refuses to let either hold up the others for ever. Invariants: a step that is refused, or
-//! whose new copy comes no nearer for [`PATIENCE`], is tried behind all others; that copy gives its place
-//! up as soon as another step waits for one.
+//! being built. Refuses to let either hold up the others for ever. Invariants: a step that is refused
+//! before it has begun, or whose new copy comes no nearer for [`PATIENCE`], is tried behind all others; that
+//! copy gives its place up as soon as another step waits for one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,9 +53,9 @@ impl Turns {
         nearest.is_some_and(|(_, since)| since.elapsed() >= PATIENCE)
     }
 
-    /// The steps to take of those that are planned: first those that were not refused, then those whose
-    /// refusal is longest ago. The second ones let copies go that are stuck while others wait. What such a
-    /// copy has of the log it keeps, and goes on from there the next time.
+    /// The steps to take of those that are planned: first those that were not refused or whose copy is being
+    /// built all the same, then those whose refusal is longest ago. The second ones let copies go that are stuck
+    /// while others wait. What such a copy has of the log it keeps, and goes on from there the next time.
     pub(super) fn choose(
         &mut self,
         mut planned: Vec<Move>,
@@ -63,7 +63,12 @@ impl Turns {
     ) -> (Vec<Move>, Vec<Move>) {
         let is_planned = |shard| planned.iter().any(|step| step.shard == shard);
         self.refused.retain(|shard, _| is_planned(*shard));
-        planned.sort_by_key(|step| self.refused.get(&step.shard).copied());
+        let goes_on = |shard| self.nearest.contains_key(&shard) && !self.is_stuck(shard);
+        planned.sort_by_key(|step| {
+            self.refused
+                .get(&step.shard)
+                .filter(|_| !goes_on(step.shard))
+        });
         let others = planned.split_off(planned.len().min(MOVES_AT_ONCE));
         let stuck = others.into_iter().filter(|step| self.is_stuck(step.shard));
         let put_off = stuck.filter_map(|step| {
@@ -149,6 +154,11 @@ mod tests {
         assert_eq!(first.iter().filter(|begun| **begun).count(), MOVES_AT_ONCE);
         let ill = first.iter().rposition(|begun| !begun).unwrap();
         copies[ill].damaged.insert(3);
+        // As when its leader has just died.
+        turns.note(
+            first.iter().position(|begun| *begun).unwrap() as ShardId,
+            true,
+        );
         for _ in 0..14 {
             round(&mut turns, &members, &mut copies).await;
             assert_eq!(begun(&copies), first, "they may still be slow only");

@@ -8,6 +8,7 @@ use phalanx_actors::ports::JournalError;
 use phalanx_actors::record::{Draft, RecordHead};
 
 use super::*;
+use crate::cluster::feed::Copy;
 use crate::cluster::peers::answering::Answering;
 use crate::cluster::transport::CallError;
 

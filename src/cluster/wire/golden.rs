@@ -29,6 +29,7 @@ impl Golden {
         let lines = match version {
             1 => include_str!("../../../tests/golden/protocol_1.txt"),
             2 => include_str!("../../../tests/golden/protocol_2.txt"),
+            3 => include_str!("../../../tests/golden/protocol_3.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {
@@ -112,6 +113,7 @@ fn pins(kind: CallKind) -> &'static [&'static str] {
         // Asked without a word.
         CallKind::Drain => &["drain.answer"],
         CallKind::Undrain => &["undrain.answer"],
+        CallKind::Ping => &["ping.ask", "ping.answer.0"],
         CallKind::Reshape => &["reshape.ask", "reshape.answer.0"],
         CallKind::Copies => &["copies.ask", "copies.answer"],
         CallKind::Records => &["records.ask", "records.answer.1"],
@@ -166,3 +168,4 @@ fn every_form_of_a_question_and_of_an_answer_is_pinned() {
 mod status;
 mod version_1;
 mod version_2;
+mod version_3;

@@ -10,7 +10,7 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use serde::{Deserialize, Serialize};
 
-use super::{Asked, Heading, Question, WireError, open, seal};
+use super::{Asked, Heading, Question, REQUEST_IDS_SINCE, WireError, open, seal};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Head<'a> {
@@ -49,6 +49,14 @@ enum What<'a> {
         principal: Option<&'a str>,
         occurred_at_us: Option<i64>,
     },
+    /// The same, and of which request it is an attempt.
+    Attempt {
+        #[serde(borrow)]
+        command: Command<'a>,
+        principal: Option<&'a str>,
+        occurred_at_us: Option<i64>,
+        request_id: u64,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,6 +77,7 @@ impl Command<'_> {
             idempotency_key: self.key.map(str::to_owned),
             // An earlier attempt may be on its way by another path.
             key_is_new: false,
+            request_id: None,
             precondition: self.precondition.into(),
             representation: self.representation,
             dry_run: self.dry_run,
@@ -111,9 +120,13 @@ impl From<Condition> for Precondition {
     }
 }
 
-pub(super) fn encode(heading: &Heading, question: Question<'_>) -> Result<Bytes, WireError> {
+pub(super) fn encode(
+    heading: &Heading,
+    question: Question<'_>,
+    protocol: u32,
+) -> Result<Bytes, WireError> {
     let (what, body) = match question {
-        Question::Command(request) => (command(request), &*request.body),
+        Question::Command(request) => (command(request, protocol), &*request.body),
         Question::Read => (What::Read, &[][..]),
         Question::History {
             from_sequence,
@@ -154,7 +167,7 @@ pub(super) fn encode(heading: &Heading, question: Question<'_>) -> Result<Bytes,
     })
 }
 
-fn command(request: &CommandRequest) -> What<'_> {
+fn command(request: &CommandRequest, protocol: u32) -> What<'_> {
     let command = Command {
         command: &request.command,
         key: request.idempotency_key.as_deref(),
@@ -163,14 +176,33 @@ fn command(request: &CommandRequest) -> What<'_> {
         dry_run: request.dry_run,
         traceparent: request.traceparent.as_deref(),
     };
-    match &request.origin {
-        None => What::Command(command),
-        Some(origin) => What::CommandWith {
+    let origin = request.origin.as_deref();
+    let principal = origin.and_then(|origin| origin.principal.as_deref());
+    let occurred_at = origin.and_then(|origin| origin.occurred_at);
+    let occurred_at_us = occurred_at.map(Timestamp::as_microsecond);
+    match request.request_id.filter(|_| protocol >= REQUEST_IDS_SINCE) {
+        Some(request_id) => What::Attempt {
             command,
-            principal: origin.principal.as_deref(),
-            occurred_at_us: origin.occurred_at.map(Timestamp::as_microsecond),
+            principal,
+            occurred_at_us,
+            request_id,
         },
+        None if origin.is_some() => What::CommandWith {
+            command,
+            principal,
+            occurred_at_us,
+        },
+        None => What::Command(command),
     }
+}
+
+fn origin(
+    principal: Option<&str>,
+    occurred_at_us: Option<i64>,
+) -> Result<Option<Box<Origin>>, WireError> {
+    let time = occurred_at_us.map(Timestamp::from_microsecond).transpose();
+    let time = time.map_err(|_| WireError::Impossible { what: "time" })?;
+    Ok(Origin::said(principal.map(str::to_owned), time))
 }
 
 pub(super) fn decode(message: &Bytes) -> Result<(Heading, Asked), WireError> {
@@ -185,7 +217,7 @@ pub(super) fn decode(message: &Bytes) -> Result<(Heading, Asked), WireError> {
     };
     let has_body = matches!(
         head.what,
-        What::Command(_) | What::CommandWith { .. } | What::Hypothetical
+        What::Command(_) | What::CommandWith { .. } | What::Attempt { .. } | What::Hypothetical
     );
     if !rest.is_empty() && !has_body {
         return Err(WireError::Impossible { what: "length" });
@@ -197,16 +229,20 @@ pub(super) fn decode(message: &Bytes) -> Result<(Heading, Asked), WireError> {
             command,
             principal,
             occurred_at_us,
-        } => {
-            let time = occurred_at_us.map(Timestamp::from_microsecond);
-            let time = time
-                .transpose()
-                .map_err(|_| WireError::Impossible { what: "time" })?;
-            Asked::Command(CommandRequest {
-                origin: Origin::said(principal.map(str::to_owned), time),
-                ..command.request(body())
-            })
-        }
+        } => Asked::Command(CommandRequest {
+            origin: origin(principal, occurred_at_us)?,
+            ..command.request(body())
+        }),
+        What::Attempt {
+            command,
+            principal,
+            occurred_at_us,
+            request_id,
+        } => Asked::Command(CommandRequest {
+            origin: origin(principal, occurred_at_us)?,
+            request_id: Some(request_id),
+            ..command.request(body())
+        }),
         What::Read => Asked::Read,
         What::History {
             from_sequence,

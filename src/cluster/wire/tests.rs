@@ -54,7 +54,7 @@ fn command() -> impl Strategy<Value = CommandRequest> {
         prop::collection::vec(any::<u8>(), 0..300),
         option::of("[!-~]{1,255}"),
         precondition(),
-        any::<(bool, bool)>(),
+        any::<(bool, bool, Option<u64>)>(),
         option::of(text()),
         (option::of("\\PC{1,20}"), option::of(moment())),
     )
@@ -65,6 +65,7 @@ fn command() -> impl Strategy<Value = CommandRequest> {
                     body: body.into(),
                     idempotency_key,
                     key_is_new: false,
+                    request_id: flags.2,
                     precondition,
                     representation: flags.0,
                     dry_run: flags.1,
@@ -293,7 +294,7 @@ proptest! {
             hops,
             time_left: Duration::from_millis(u64::from(time_left_ms)),
         };
-        let message = question(&heading, asked.question()).unwrap();
+        let message = question(&heading, asked.question(), PROTOCOL_MAX).unwrap();
         let (read, found) = read_question(&message).unwrap();
         prop_assert_eq!(read, heading);
         prop_assert_eq!(format!("{found:?}"), format!("{asked:?}"));
@@ -321,7 +322,7 @@ proptest! {
         let mut question = question.unwrap();
         codec::finish(&mut question);
         if let Ok((heading, asked)) = read_question(&question.into()) {
-            prop_assert!(super::question(&heading, asked.question()).is_ok());
+            prop_assert!(super::question(&heading, asked.question(), PROTOCOL_MAX).is_ok());
         }
     }
 }
@@ -333,6 +334,7 @@ fn a_body_is_not_copied() {
         body: Bytes::from_static(b"{\"amount_cents\":5}"),
         idempotency_key: None,
         key_is_new: true,
+        request_id: None,
         precondition: Precondition::Any,
         representation: false,
         dry_run: false,
@@ -345,7 +347,7 @@ fn a_body_is_not_copied() {
         hops: 0,
         time_left: Duration::from_secs(1),
     };
-    let message = question(&heading, Question::Command(&request)).unwrap();
+    let message = question(&heading, Question::Command(&request), PROTOCOL_MAX).unwrap();
     let (_, asked) = read_question(&message).unwrap();
     let Asked::Command(read) = asked else {
         panic!("{asked:?}");

@@ -170,12 +170,13 @@ impl Group {
         let all = wait.metrics(
             |m| {
                 let last = m.last_log_index.map_or(0, |last| last + 1);
-                let lag = |node: &NodeId| {
+                let is_near = |node: &NodeId| {
                     let matched = m.replication.iter().flatten().find(|(id, _)| *id == node);
                     let has = matched.and_then(|(_, matched)| matched.map(|id| id.index() + 1));
-                    last.saturating_sub(has.unwrap_or(0))
+                    // One that has confirmed nothing may not be there at all, however short the log is.
+                    has.is_some_and(|has| last.saturating_sub(has) <= MOST_LAG)
                 };
-                m.state != ServerState::Leader || nodes.iter().all(|node| lag(node) <= MOST_LAG)
+                m.state != ServerState::Leader || nodes.iter().all(is_near)
             },
             "the learners have caught up",
         );

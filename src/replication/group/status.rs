@@ -8,6 +8,7 @@ use openraft::Instant as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use phalanx_actors::shard::ShardHandle;
+use tokio::time::Instant;
 
 use super::super::types::{RaftLogId, RaftStoredMembership};
 use super::Group;
@@ -123,8 +124,29 @@ impl Group {
         if now.state != ServerState::Leader || now.membership_config.voter_ids().count() < 2 {
             return None;
         }
-        // A leader that nobody has answered yet has just been elected, by answers.
-        now.last_quorum_acked.map(|at| (*at).elapsed())
+        if let Some(at) = now.last_quorum_acked {
+            return Some((*at).elapsed());
+        }
+        // Its votes were the last answers, and openraft does not count them.
+        let mut elected = self.elected.lock();
+        if elected.0 != now.current_term {
+            *elected = (now.current_term, Instant::now());
+        }
+        Some(elected.1.elapsed())
+    }
+
+    /// Whether this leader keeps its heartbeats back, because it reaches no majority (Ongaro, "Consensus:
+    /// Bridging Theory and Practice", 6.2). A follower that hears them votes for nobody, and the others may need
+    /// its vote; of three voters, such a follower is a majority with the leader. openraft's
+    /// `quorum_loss_probe_interval` goes by silence alone, and would turn disks that stall into elections.
+    pub(super) fn makes_way(&self, reaches: impl Fn(NodeId) -> bool) -> bool {
+        let lease = Duration::from_millis(self.options.election_timeout_max_ms);
+        if self.quorum_silence() <= Some(lease) {
+            return false;
+        }
+        let voters: Vec<NodeId> = self.raft.voter_ids().collect();
+        let reached = voters.iter().filter(|voter| reaches(**voter)).count();
+        voters.len() > 3 && reached * 2 <= voters.len()
     }
 
     /// Asks the group to hand its leadership to a voter.

@@ -154,7 +154,7 @@ async fn member(id: NodeId, listener: TcpListener, addresses: BTreeMap<NodeId, S
         .unwrap();
     let raft = Arc::<RaftCalls>::default();
     raft.add(Arc::clone(&group));
-    let beat = heartbeat::beat(Arc::clone(&raft), Duration::from_millis(50));
+    let beat = heartbeat::beat(Arc::clone(&raft), Duration::from_millis(50), |_| true);
     let services = Services {
         raft,
         command: Arc::new(Nobody),

@@ -81,7 +81,7 @@ async fn a_node_that_cannot_reach_the_leader_goes_through_another_one() {
         hops: 0,
         time_left: WITHIN,
     };
-    let question = wire::question(&heading, Question::Read).unwrap();
+    let question = wire::question(&heading, Question::Read, PROTOCOL_MAX).unwrap();
     let before = cell.net(3).calls.lock().len();
     let answer = cell.router(3).receive(2, question).await.unwrap();
     let (_, said) = wire::read_said(&tally(), &answer).unwrap();

@@ -16,7 +16,7 @@ async fn a_command_takes_effect_in_its_own_term_or_never() {
             hops,
             time_left: WITHIN,
         };
-        wire::question(&heading, Question::Command(&request)).unwrap()
+        wire::question(&heading, Question::Command(&request), PROTOCOL_MAX).unwrap()
     };
     for (node, term) in [(1, 1), (1, 2), (1, 4), (2, 1), (2, 4)] {
         let answer = cell.router(node).receive(3, ask(term, 1)).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_command_that_waited_for_its_shard_does_not_follow_its_own_rejection()
     let ask = || {
         leader.receive(
             2,
-            wire::question(&heading, Question::Command(&take)).unwrap(),
+            wire::question(&heading, Question::Command(&take), PROTOCOL_MAX).unwrap(),
         )
     };
     let said =
@@ -133,4 +133,24 @@ async fn a_command_that_waited_for_its_shard_is_sent_once_more() {
     wait_and_serve(2).await;
     assert!(matches!(sent.await.unwrap().0, Answer::State(_)));
     assert_eq!(*cell.net(2).calls.lock(), [1]);
+}
+
+/// The transport's order of calls is that of their first polls.
+#[tokio::test(start_paused = true)]
+async fn a_command_is_admitted_by_its_first_poll_also_when_the_task_has_had_its_share_of_time() {
+    let cell = Cell::new().await;
+    let heading = Heading {
+        stream: tally(),
+        term: 1,
+        hops: 0,
+        time_left: WITHIN,
+    };
+    let message = wire::question(&heading, Question::Command(&support::add(1)), PROTOCOL_MAX);
+    let leader = cell.router(1);
+    let mut received = Box::pin(leader.receive(2, message.unwrap()));
+    while tokio::task::coop::has_budget_remaining() {
+        tokio::task::coop::consume_budget().await;
+    }
+    assert!(futures_util::FutureExt::now_or_never(&mut received).is_none());
+    assert_eq!(cell.worlds[0].model.in_flight(), 1);
 }

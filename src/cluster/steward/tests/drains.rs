@@ -250,3 +250,25 @@ async fn a_drain_passes_by_whoever_is_away_or_far_behind() {
     assert_eq!(state.state, MemberState::Unreachable);
     assert_eq!((state.role, state.incarnation), (MemberRole::Unknown, None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_all_stop_do_not_pass_shards_round() {
+    let draining = vec![2, 3];
+    let house = house(
+        Others {
+            draining,
+            ..ALL_THERE
+        },
+        &[(2, 0), (3, 0)],
+        None,
+    );
+    assert_eq!(house.steward.drain_to_stop().await.moved.len(), 4);
+    let leader = Some(1);
+    house.groups.leaders.report(0, Known { term: 7, leader });
+    let began = Instant::now();
+    let again = house.steward.drain_to_stop().await;
+    assert_eq!(
+        (again.moved.len(), again.kept.len(), began.elapsed()),
+        (0, 1, NOW)
+    );
+}

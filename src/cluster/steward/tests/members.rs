@@ -86,3 +86,17 @@ async fn a_change_that_is_noted_is_never_said_to_have_come_to_nothing() {
         "{changed:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_read_of_its_removal_tells_of_it_without_asking_anybody() {
+    let world = World::new(Options::default()).await;
+    let leaders = Arc::new(Leaders::new(vec![vec![2]]));
+    let router = Router::new(world.model.clone(), Arc::new(NoPeers), leaders, LIMITS);
+    let house = house(ALL_THERE, &[], None);
+    let mut heard = with_fourth(9, Standing::Member);
+    heard.members.nodes.remove(&1);
+    heard.members.removed.insert(1);
+    house.steward.hear(heard);
+    let told = house.steward.remove_node(&router, 1).await.unwrap();
+    assert_eq!(told.standing, Standing::Removed);
+}

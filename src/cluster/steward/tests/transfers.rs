@@ -92,3 +92,25 @@ async fn it_is_told_whether_a_leader_elsewhere_was_asked_at_all() {
         assert_eq!(error.to_string().contains("nothing was done"), told);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_lacks_little_for_long_is_the_last_to_get_a_shard() {
+    let lags = [(2, 13), (3, 0)];
+    let balanced = house(ALL_THERE, &lags, None);
+    balanced.steward.move_some([2, 3].into()).await;
+    assert_eq!(*balanced.groups.handed.lock(), [(0, 3), (1, 3)]);
+    for (away, heir) in [(vec![], 3), (vec![3], 2)] {
+        let house = house(Others { away, ..ALL_THERE }, &lags, None);
+        house.steward.drain_this().await;
+        assert_eq!(house.groups.leaders.led_by(heir).len(), 4);
+    }
+}
+
+#[tokio::test]
+async fn a_shard_that_was_just_moved_here_stays_when_leaders_are_spread() {
+    let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
+    let leader = Some(1);
+    house.groups.leaders.report(0, Known { term: 7, leader });
+    house.steward.move_some([2, 3].into()).await;
+    assert_eq!(*house.groups.handed.lock(), [(1, 2), (2, 3)]);
+}

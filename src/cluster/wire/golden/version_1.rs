@@ -87,6 +87,7 @@ fn questions_of_version_1() {
             body: Bytes::from_static(b"{\"amount_cents\":5}"),
             idempotency_key: full.then(|| "key".to_owned()),
             key_is_new: false,
+            request_id: None,
             precondition,
             representation: full,
             dry_run: !full,
@@ -109,7 +110,7 @@ fn questions_of_version_1() {
         Asked::Past(At::Time(Timestamp::new(1_700_000_000, 5).unwrap())),
     ];
     for (at, asked) in asked.iter().enumerate() {
-        let written = question(&heading, asked.question()).unwrap();
+        let written = question(&heading, asked.question(), 1).unwrap();
         let stored = golden.check(&format!("question.{at}"), &written);
         let (read, found) = read_question(&stored).unwrap();
         assert_eq!(

@@ -16,7 +16,7 @@ use super::{Golden, raw, recorded};
 use crate::cluster::status::{StaysDrained, Undrained};
 
 /// The questions that came with version 2.
-fn questions_of_version_2() -> Vec<Asked> {
+pub(super) fn questions_of_version_2() -> Vec<Asked> {
     let told = |principal: Option<&str>, us: Option<i64>| {
         let time = us.map(|us| Timestamp::from_microsecond(us).unwrap());
         Asked::Command(CommandRequest {
@@ -24,6 +24,7 @@ fn questions_of_version_2() -> Vec<Asked> {
             body: Bytes::from_static(b"{\"amount_cents\":5}"),
             idempotency_key: Some("key".to_owned()),
             key_is_new: false,
+            request_id: None,
             precondition: Precondition::Any,
             representation: true,
             dry_run: false,
@@ -76,7 +77,7 @@ fn what_is_asked_since_version_2() {
     };
     for (at, asked) in questions_of_version_2().iter().enumerate() {
         assert_eq!(asked.question().known_since(), 2);
-        let written = question(&heading, asked.question()).unwrap();
+        let written = question(&heading, asked.question(), 2).unwrap();
         let stored = golden.check(&format!("question.{at}"), &written);
         let (read, found) = read_question(&stored).unwrap();
         assert_eq!(

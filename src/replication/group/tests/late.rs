@@ -17,6 +17,8 @@ pub(super) struct Follower {
     pub(super) calls: Arc<Calls>,
     /// Answers that wait to be let go, once they do.
     held: Mutex<Option<Vec<Frame>>>,
+    /// Whether appends are lost on their way to it.
+    is_deaf: AtomicBool,
     /// The lane and the length of each append.
     pub(super) appends: Mutex<Vec<(Lane, usize)>>,
 }
@@ -75,11 +77,17 @@ impl Script {
             let follower = Arc::new(Follower {
                 calls,
                 held: Mutex::default(),
+                is_deaf: AtomicBool::new(false),
                 appends: Mutex::default(),
             });
             let speaks = Arc::clone(&follower);
             tokio::spawn(async move {
                 while let Some(Ok(request)) = outgoing.next().await {
+                    if request.kind == CallKind::Append as u8
+                        && speaks.is_deaf.load(Ordering::Acquire)
+                    {
+                        continue;
+                    }
                     let answer = speaks.answer(&request);
                     speaks.say(Frame::plain(Tag::Answer, request.id, answer));
                 }
@@ -165,6 +173,44 @@ pub(super) async fn leader_with(
     });
     let term = term.await;
     (group, term, dir)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_hears_nothing_after_its_votes_knows_of_the_silence() {
+    let script = Script::new(2..=5);
+    for follower in script.0.values() {
+        follower.is_deaf.store(true, Ordering::Release);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let journal = journal_on(&MemoryDisk::default(), dir.path());
+    let options = GroupOptions {
+        voters: (1..=5).collect(),
+        ..first_of_three(ReadMode::Lease)
+    };
+    let group = Group::start(SHARD, journal, Arc::new(script), options);
+    let group = group.await.unwrap();
+    eventually("silence", || group.quorum_silence().filter(|s| *s > LEASE)).await;
+    assert!(group.makes_way(|node| node <= 2));
+    assert!(
+        !group.makes_way(|node| node <= 3),
+        "their disks may be slow"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_newcomer_that_has_confirmed_nothing_gets_no_vote_though_the_log_is_short() {
+    let script = Script::new([2, 3, 4]);
+    script.0[&4].is_deaf.store(true, Ordering::Release);
+    let options = GroupOptions {
+        // No heartbeats renew the lease here.
+        election_timeout_max_ms: 60_000,
+        ..first_of_three(ReadMode::Lease)
+    };
+    let (group, _, _dir) = leader_with(&script, options).await;
+    let (goal, reachable) = (BTreeSet::from([1, 2, 4]), BTreeSet::from([1, 2, 3]));
+    let step = group.reshape(&goal, &reachable).await;
+    assert!(matches!(step, Ok(Reshaped::Unfinished { .. })), "{step:?}");
+    assert!(group.raft.voter_ids().eq([1, 2, 3]));
 }
 
 /// openraft takes the late answer for one to the news of the commit, which left later.
@@ -280,7 +326,7 @@ async fn a_deposed_leader_that_talks_on_keeps_nobody_from_an_election() {
         while group.raft.metrics().borrow_watched().current_term <= dead {
             let stale = heartbeat_of_second(deposed, None);
             group.append(stale).await.unwrap();
-            group.heartbeat().await;
+            group.heartbeat(|_| true).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
@@ -304,7 +350,7 @@ fn heartbeat_of_second(term: u64, commit: Option<(u64, u64)>) -> Bytes {
 async fn wait_until_confirmed(group: &Group, term: u64) {
     let confirmed = tokio::time::timeout(LONG, async {
         loop {
-            group.heartbeat().await;
+            group.heartbeat(|_| true).await;
             tokio::time::sleep(Duration::from_millis(5)).await;
             if group.confirm_leadership(term).await {
                 return;

@@ -1,0 +1,82 @@
+//! A script that takes its next step at once, at another node, and tries nothing twice.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::fixture::Cluster;
+use crate::load::patient;
+use crate::support::http::Request;
+use crate::support::sse::Stream;
+use crate::support::{client, temp_dir, wait};
+use crate::{CHANGE, assert_spread, members, newcomer, shards};
+
+/// Three nodes that move no leader by themselves, and a fourth that was added at the first a moment ago.
+fn joining(directory: &Path) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(|setup| {
+        let setup = patient(setup).set("CLUSTER__SHARDS", crate::SHARDS);
+        let setup = setup.set("RAFT__ELECTION_TIMEOUT_MAX_MS", 3_000);
+        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    });
+    cluster.start_ready();
+    let (id, address) = newcomer(&mut cluster, directory);
+    let body = json!({"id": id, "address": address.to_string()}).to_string();
+    let added = cluster.ask(1, &Request::post("/v1/nodes", body));
+    assert_eq!(added.status, 202, "{}", added.text());
+    cluster
+}
+
+#[test]
+fn a_node_that_was_added_is_listed_everywhere() {
+    let directory = temp_dir();
+    let cluster = joining(directory.path());
+    for node in [2, 3] {
+        assert!(members(&cluster, node).contains_key(&4), "at node {node}");
+    }
+}
+
+#[test]
+fn streams_open_while_copies_move_away() {
+    let directory = temp_dir();
+    let cluster = joining(directory.path());
+    wait::until("the node has joined", CHANGE, || {
+        for node in 1..=3 {
+            Stream::open(cluster.address(node), "/v1/events?after=now", None);
+        }
+        (members(&cluster, 1).get(&4)? == "serving").then_some(())
+    });
+}
+
+#[test]
+fn a_leader_that_was_moved_is_known_everywhere_and_can_be_moved_on() {
+    let directory = temp_dir();
+    let cluster = joining(directory.path());
+    assert_spread(&cluster, 1, &[1, 2, 3, 4], 3);
+    cluster.wait_ready(4);
+    let (id, position) = &cluster.open_accounts(1)[0];
+    // A log of which a successor must not lack all.
+    for number in 0..300 {
+        cluster.store_at(1, &client::deposit(id, 1).key(&number.to_string()));
+    }
+    let shard = cluster
+        .served_by(&mut cluster.anywhere(), id, position)
+        .shard;
+    let seen_at = |node| {
+        shards(&cluster, node)
+            .expect("it answers")
+            .remove(shard as usize)
+    };
+    let mut heirs = seen_at(1)["voters"].as_array().expect("a list").clone();
+    // It spreads leaders by itself.
+    heirs.retain(|voter| voter != 4);
+    for (round, to) in (0..16).zip(heirs.iter().cycle()) {
+        let body = json!({ "to": to }).to_string();
+        let transfer = Request::post(&format!("/v1/shards/{shard}/transfer"), body);
+        let moved = cluster.ask(round % 4 + 1, &transfer);
+        assert_eq!(moved.status, 200, "{}", moved.text());
+        if round >= 8 {
+            assert_eq!(seen_at((round + 1) % 4 + 1)["leader"], *to);
+        }
+    }
+}
