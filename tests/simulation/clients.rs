@@ -193,6 +193,8 @@ pub(crate) struct Client {
 /// What an attempt led to.
 enum Tried {
     Settled(Outcome),
+    /// The stored reply of another attempt.
+    Replayed(Outcome),
     /// Certainly nothing.
     Nothing,
     Unknown,
@@ -265,6 +267,14 @@ impl Client {
                     outcome = settled;
                     break;
                 }
+                Tried::Replayed(settled) => {
+                    if !tainted {
+                        desk.trace
+                            .violated(format!("{key} is new, and called a replay"));
+                    }
+                    outcome = settled;
+                    break;
+                }
                 Tried::Nothing => {}
                 Tried::Unknown => {
                     tainted = true;
@@ -282,7 +292,30 @@ impl Client {
             _ => {}
         }
         desk.book.end(entry, tainted, outcome.clone());
+        if matches!(outcome, Outcome::Accepted { .. }) && self.dice.happens(0.1) {
+            self.repeat(&stream, wish, &key, &outcome).await;
+        }
         outcome
+    }
+
+    /// Sends a command again that was accepted. Whoever answers has to say the same, and that it is a replay.
+    async fn repeat(&self, stream: &StreamName, wish: Wish, key: &str, first: &Outcome) {
+        let doors = self.doors();
+        if doors.is_empty() {
+            return;
+        }
+        let door = self.dice.pick(&doors).clone();
+        match self
+            .attempt(door, stream, wish, key, Precondition::Any)
+            .await
+        {
+            Tried::Replayed(again) if again == *first => {}
+            Tried::Nothing | Tried::Unknown => {}
+            Tried::Replayed(again) | Tried::Settled(again) => {
+                let what = format!("{key}: {again:?} is no replay of {first:?}");
+                self.desk.trace.violated(what);
+            }
+        }
     }
 
     async fn attempt(
@@ -319,7 +352,11 @@ impl Client {
     }
 
     fn understand(&self, answer: Answer, key: &str) -> Tried {
-        Tried::Settled(match answer {
+        let tried = match &answer {
+            Answer::Accepted(accepted) if accepted.replayed => Tried::Replayed,
+            _ => Tried::Settled,
+        };
+        tried(match answer {
             Answer::Accepted(accepted) => Outcome::Accepted {
                 sequence: accepted.sequence_number,
                 position: accepted.position.number,

@@ -19,6 +19,7 @@ mod model;
 mod network;
 mod node;
 mod plots;
+mod siege;
 mod watch;
 mod world;
 mod wounds;
@@ -99,7 +100,7 @@ fn one_seed() {
     println!(
         "SEED {seed} hash={:016x} steps={} acknowledged={} reads={} unknown={} crashes={} cuts={} \
          pauses={} slow_disks={} full_disks={} damages={} refusals={} repairs={} moves={} changes={} \
-         plots={} simulated_ms={} real_ms={}",
+         plots={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
         report.acknowledged,
@@ -116,6 +117,7 @@ fn one_seed() {
         report.mischief.moves,
         report.mischief.changes,
         report.mischief.plots,
+        report.outage.as_millis(),
         report.simulated.as_millis(),
         began.elapsed().as_millis(),
     );

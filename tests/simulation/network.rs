@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx::cluster::NodeId;
 use phalanx::cluster::peers::Peers;
+use phalanx::cluster::roster::Contacts;
 use phalanx::cluster::transport::{CallError, CallKind, Calls, Lane, PeerState, Pending, Services};
 use phalanx::settings::TransportSettings;
 use tokio::sync::oneshot;
@@ -55,6 +56,10 @@ struct State {
     held: BTreeSet<(NodeId, NodeId, u8)>,
     /// Who wants to know when a node has answered such a call.
     answers: BTreeMap<(NodeId, u8), oneshot::Sender<NodeId>>,
+    /// Whom each node takes for the other members.
+    contacts: BTreeMap<NodeId, Contacts>,
+    /// Whether nothing passes between a node and one that is not among its contacts.
+    refuses_strangers: bool,
     calm: bool,
 }
 
@@ -109,7 +114,8 @@ impl Network {
                 tokio::spawn(net.keep((me, life), to, lane, line));
             }
         }
-        Arc::new(Lines { me, lines })
+        let net = Arc::clone(self);
+        Arc::new(Lines { me, lines, net })
     }
 
     /// From now on the node answers.
@@ -128,6 +134,15 @@ impl Network {
 
     pub(crate) fn cut(&self, from: NodeId, to: NodeId) {
         self.state.lock().cuts.insert((from, to));
+    }
+
+    pub(crate) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.state.lock().cuts.contains(&(from, to))
+    }
+
+    /// Connects only nodes that know each other, as the handshake does.
+    pub(crate) fn refuse_strangers(&self) {
+        self.state.lock().refuses_strangers = true;
     }
 
     pub(crate) fn mend(&self) {
@@ -179,6 +194,7 @@ impl Network {
         state.cuts.clear();
         state.paused.clear();
         state.held.clear();
+        state.refuses_strangers = false;
         state.calm = true;
     }
 
@@ -193,7 +209,14 @@ impl Network {
     /// Whether messages pass now.
     pub(crate) fn passes(&self, from: NodeId, to: NodeId) -> bool {
         let state = self.state.lock();
-        !state.cuts.contains(&(from, to))
+        let knows = |a, b| {
+            state
+                .contacts
+                .get(a)
+                .is_none_or(|of| of.peers.contains_key(b))
+        };
+        (!state.refuses_strangers || knows(&from, &to) && knows(&to, &from))
+            && !state.cuts.contains(&(from, to))
             && !state.paused.contains(&from)
             && !state.paused.contains(&to)
     }
@@ -264,6 +287,7 @@ struct Line {
 pub(crate) struct Lines {
     me: NodeId,
     lines: BTreeMap<(NodeId, u8), Arc<Line>>,
+    net: Arc<Network>,
 }
 
 impl Lines {
@@ -291,6 +315,11 @@ impl Peers for Lines {
                 reason: "no connection".to_owned(),
             }
         })
+    }
+
+    fn follow(&self, contacts: &Contacts) {
+        let mut state = self.net.state.lock();
+        state.contacts.insert(self.me, contacts.clone());
     }
 
     fn begin(

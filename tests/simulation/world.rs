@@ -21,6 +21,7 @@ use crate::clients::{Client, Desk, Doors, Habits, Outcome, Wish};
 use crate::faults::{self, Mischief};
 use crate::network::{Manners, Network};
 use crate::node::{DISK_US, Node};
+use crate::siege;
 use crate::watch::Terms;
 use crate::wounds::{Tally, Wounds};
 
@@ -46,6 +47,8 @@ pub(crate) struct Report {
     pub(crate) unknown: usize,
     pub(crate) mischief: Mischief,
     pub(crate) tally: Tally,
+    /// How long a majority took no commands in the siege.
+    pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
     pub(crate) violations: Vec<String>,
 }
@@ -85,14 +88,9 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         world.send_client(Habits::usual(STREAMS));
     }
     let mischief = Box::pin(faults::make(&mut world)).await;
-    world.mend().await;
-    world.desk.closing.store(true, Ordering::SeqCst);
-    world.recover().await;
-    for client in std::mem::take(&mut world.clients) {
-        client.await.unwrap();
-    }
-    world.heal().await;
-    world.settle().await;
+    Box::pin(world.make_whole()).await;
+    let outage = Box::pin(siege::lay(&mut world)).await;
+    Box::pin(world.make_whole()).await;
     world.check();
     let book = &world.desk.book;
     let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
@@ -105,6 +103,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         unknown: book.count(|o| o.outcome == Outcome::Unknown),
         mischief,
         tally: world.wounds.tally(),
+        outage,
         simulated: trace.elapsed(),
         hash: trace.hash(),
         steps: trace.steps(),
@@ -169,7 +168,7 @@ impl World {
         }
     }
 
-    fn client(&mut self, habits: Habits) -> Client {
+    pub(crate) fn client(&mut self, habits: Habits) -> Client {
         self.client_numbers += 1;
         Client {
             number: self.client_numbers,
@@ -245,6 +244,18 @@ impl World {
         let shards = views.flat_map(|core| core.steward.node_view().shards);
         let terms = shards.filter(|at| at.shard == shard).map(|at| at.term);
         terms.max().unwrap_or_default()
+    }
+
+    /// Ends all harm and all clients, and waits until nothing is left to be done.
+    async fn make_whole(&mut self) {
+        self.mend().await;
+        self.desk.closing.store(true, Ordering::SeqCst);
+        self.recover().await;
+        for client in std::mem::take(&mut self.clients) {
+            client.await.unwrap();
+        }
+        self.heal().await;
+        self.settle().await;
     }
 
     /// Ends all harm.
