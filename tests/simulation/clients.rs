@@ -161,6 +161,8 @@ pub(crate) struct Habits {
     pub(crate) pause_ms: u64,
     /// The most attempts at a request.
     pub(crate) attempts: u64,
+    /// How often it gives a command a precondition, hangs up early, or repeats what was accepted.
+    pub(crate) whims: f64,
     /// The end; without one it goes on until the desk closes.
     pub(crate) until: Option<Instant>,
 }
@@ -174,6 +176,7 @@ impl Habits {
             reads: 30,
             pause_ms: 120,
             attempts: 8,
+            whims: 0.1,
             until: None,
         }
     }
@@ -238,7 +241,7 @@ impl Client {
         let stream = self.desk.streams[at].clone();
         self.requests += 1;
         let key = format!("{}-{}", self.number, self.requests);
-        let precondition = if wish != Wish::Read && self.dice.happens(0.1) {
+        let precondition = if wish != Wish::Read && self.dice.happens(self.habits.whims) {
             Precondition::AtSequence(self.heard[at])
         } else {
             Precondition::Any
@@ -292,7 +295,7 @@ impl Client {
             _ => {}
         }
         desk.book.end(entry, tainted, outcome.clone());
-        if matches!(outcome, Outcome::Accepted { .. }) && self.dice.happens(0.1) {
+        if matches!(outcome, Outcome::Accepted { .. }) && self.dice.happens(self.habits.whims) {
             self.repeat(&stream, wish, &key, &outcome).await;
         }
         outcome
@@ -329,7 +332,7 @@ impl Client {
         let mut gone = door.gone.clone();
         let within = self.dice.millis(300, 4_000);
         // Some clients hang up earlier than they said they would.
-        let patience = if self.dice.happens(0.1) {
+        let patience = if self.dice.happens(self.habits.whims) {
             self.dice.millis(5, 500)
         } else {
             within + Duration::from_secs(1)

@@ -145,6 +145,7 @@ fn crowd(
             pause_ms: 20,
             attempts: 2,
             until: Some(Instant::now() + lasts),
+            ..Habits::usual(0)
         });
     }
 }

@@ -23,7 +23,7 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 /// Time for a join, and for everybody to hear of it.
 const JOIN: Duration = Duration::from_secs(8);
 
-/// Harms a cluster that is whole, and leaves it so. Gives the longest time that a majority took no commands.
+/// Harms a cluster that is whole, and mends nothing. Gives the longest time that a majority took no commands.
 pub(crate) async fn lay(world: &mut World) -> Duration {
     world.trace.note("a siege begins");
     world.network.refuse_strangers();
@@ -59,6 +59,9 @@ pub(crate) async fn lay(world: &mut World) -> Duration {
     }
     let reads = reads.into_iter().map(|(node, at)| refuses(world, node, at));
     let (outages, _) = tokio::join!(join_all(writes), join_all(reads));
+    for (shard, voters) in (0..).zip(&voters) {
+        knows_leader(world, shard, &majority(world, voters)).await;
+    }
     outages.into_iter().max().unwrap_or_default()
 }
 
@@ -154,6 +157,7 @@ fn majority(world: &World, voters: &[NodeId]) -> Vec<NodeId> {
 fn outage(world: &mut World, node: NodeId, at: usize) -> impl Future<Output = Duration> + use<> {
     let mut client = world.client(Habits {
         node: Some(node),
+        whims: 0.0,
         ..Habits::usual(0)
     });
     async move {
@@ -168,6 +172,25 @@ fn outage(world: &mut World, node: NodeId, at: usize) -> impl Future<Output = Du
             }
         }
         began.elapsed()
+    }
+}
+
+/// Each of these nodes must come to name a shard's leader, also one that it does not reach.
+async fn knows_leader(world: &World, shard: u32, nodes: &[NodeId]) {
+    let knows = |node: &NodeId| {
+        let core = world.nodes[world.place(*node)].core().unwrap();
+        let named = core.steward.node_view().shards[shard as usize].leader;
+        world
+            .led(shard)
+            .is_some_and(|(leader, _)| named == Some(leader))
+    };
+    let began = Instant::now();
+    while !nodes.iter().all(knows) {
+        if began.elapsed() > BACK_WITHIN {
+            let what = format!("not all of {nodes:?} know who leads shard {shard}");
+            return world.trace.violated(what);
+        }
+        sleep(Duration::from_millis(100)).await;
     }
 }
 

@@ -19,7 +19,7 @@ use crate::cluster::members::{Members, MembersCommand, Standing};
 use crate::cluster::roles;
 use crate::cluster::roster::Heard;
 use crate::cluster::router::Router;
-use crate::cluster::status::{LogEnd, ShardView};
+use crate::cluster::status::{LogEnd, NodeView, ShardView};
 use crate::cluster::transport::PeerState;
 use crate::cluster::wire::Led;
 
@@ -260,6 +260,17 @@ impl Steward {
         shards.filter(is_due).collect()
     }
 
+    /// Takes the word of others for a leader that cannot be asked from here, so that requests find a way to it.
+    fn hear_second_hand(&self, views: &[NodeView], shard: u32) {
+        let all = views.iter().flat_map(|view| &view.shards);
+        for view in all.filter(|view| view.shard == shard) {
+            if let Some(node) = view.leader.filter(|node| !self.reaches(*node)) {
+                let term = view.term;
+                self.leaders.hear(shard, Led { node, term });
+            }
+        }
+    }
+
     /// Learns of shards that have no copy here, from those who do: nobody else tells.
     pub(super) async fn fill_gaps(&self) {
         let me = self.membership.me;
@@ -288,6 +299,7 @@ impl Steward {
                 view.filter(|view| !view.voters.contains(&me) && !view.learners.contains(&me));
             self.retire(shard, without.map(ShardView::log_end));
             let Some(view) = view else {
+                self.hear_second_hand(&views, shard);
                 continue;
             };
             self.leaders.set_voters(shard, &view.voters);

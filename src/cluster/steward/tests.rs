@@ -38,6 +38,8 @@ struct There {
     leaders: Arc<Leaders>,
     /// A shard whose copy on this node says so while the others are asked: its voters.
     meanwhile: Mutex<Option<(ShardId, Vec<NodeId>)>>,
+    /// How they see a shard that they do not lead.
+    followed: Mutex<Option<ShardView>>,
     /// Whom the transport was told to know, each time.
     told: Mutex<Vec<Vec<NodeId>>>,
     /// It takes its time the next time, and whoever can goes ahead.
@@ -111,11 +113,12 @@ impl Answering for There {
         let damage = request == wire::WITH_DAMAGE;
         self.told_of_damage.fetch_or(damage, Ordering::AcqRel);
         let led = self.leaders.led_by(to).into_iter();
+        let led = led.map(|shard| view(&self.leaders, shard, to));
         let view = NodeView {
             node: to,
             incarnation: format!("incarnation {to}"),
             draining: self.others.draining.contains(&to),
-            shards: led.map(|shard| view(&self.leaders, shard, to)).collect(),
+            shards: led.chain(self.followed.lock().clone()).collect(),
             full: self.others.full.contains(&to),
         };
         if let Some((shard, voters)) = self.meanwhile.lock().take() {
@@ -287,6 +290,7 @@ fn house(others: Others, lags: &[(NodeId, u64)], elected: Option<NodeId>) -> Hou
         others,
         leaders: Arc::clone(&leaders),
         meanwhile: Mutex::default(),
+        followed: Mutex::default(),
         told: Mutex::default(),
         slow: AtomicBool::new(false),
         asked: AtomicUsize::new(0),

@@ -81,3 +81,19 @@ async fn whether_a_leader_elsewhere_counts_the_copy_is_asked_now_and_then() {
     }
     assert!(house.groups.retired.lock().is_empty(), "it counts");
 }
+
+#[tokio::test]
+async fn a_leader_out_of_reach_is_learned_of_from_its_followers() {
+    let away = vec![3];
+    let house = house(Others { away, ..ALL_THERE }, &[], None);
+    let leaders = &house.groups.leaders;
+    let (term, leader) = (6, Some(3));
+    leaders.report(1, Known { term, leader: None });
+    *house.there.followed.lock() = Some(ShardView {
+        leader,
+        ..view(leaders, 1, 2)
+    });
+    house.steward.fill_gaps().await;
+    assert_eq!(leaders.known(1), Known { term, leader });
+    assert_eq!(house.steward.copies()[1], Copy::Stranded);
+}
