@@ -6,12 +6,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+/// States up to this size are bounded well enough by the number of requests.
+const SMALL_STATE_BYTES: usize = 16 * 1024;
+
 /// How much may be in flight.
 #[derive(Debug, Clone, Copy)]
 pub struct AdmissionLimits {
     /// Requests on this node.
     pub node_requests: usize,
-    /// Bytes of request bodies on this node.
+    /// Bytes of request bodies on this node; as many again of states that were read.
     pub node_bytes: usize,
     /// Requests per shard.
     pub shard_requests: usize,
@@ -49,6 +52,8 @@ pub struct Admission {
     pub limits: AdmissionLimits,
     requests: Gauge,
     bytes: Gauge,
+    /// Apart from `bytes`, so that readers keep no command out.
+    state_bytes: Gauge,
 }
 
 impl Admission {
@@ -59,6 +64,7 @@ impl Admission {
             limits,
             requests: Gauge::default(),
             bytes: Gauge::default(),
+            state_bytes: Gauge::default(),
         }
     }
 
@@ -93,6 +99,36 @@ impl Admission {
             bytes,
         })
     }
+
+    /// Counts the copy of a state that a read has made. One that weighs more than the bound passes alone.
+    ///
+    /// # Errors
+    /// When too many of them are on their way.
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> Result<Option<Arc<Charge>>, Exhausted> {
+        if bytes <= SMALL_STATE_BYTES {
+            return Ok(None);
+        }
+        let bytes = bytes.min(self.limits.node_bytes);
+        if !self.state_bytes.try_add(bytes, self.limits.node_bytes) {
+            return Err(Exhausted::StateBytes);
+        }
+        let node = Arc::clone(self);
+        Ok(Some(Arc::new(Charge { node, bytes })))
+    }
+}
+
+/// A large state's share of the node's memory; given back on drop. Unlike a [`Permit`], it goes with the answer,
+/// which may wait long for its turn on a connection.
+#[derive(Debug)]
+pub struct Charge {
+    node: Arc<Admission>,
+    bytes: usize,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.node.state_bytes.sub(self.bytes);
+    }
 }
 
 /// Which bound is reached.
@@ -104,6 +140,9 @@ pub enum Exhausted {
     /// Too many bytes on the node.
     #[error("the node has as many request bytes in flight as it accepts")]
     NodeBytes,
+    /// Too many bytes of states that were read.
+    #[error("the node has as many bytes of states on their way to readers as it accepts")]
+    StateBytes,
     /// Too many requests on the shard.
     #[error("the shard has as many requests in flight as it accepts")]
     Shard,

@@ -321,5 +321,6 @@ fn view<A: Aggregate>(
         },
         state,
         term: 0,
+        charge: None,
     })
 }

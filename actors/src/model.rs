@@ -453,7 +453,15 @@ impl CommandModel {
             .map_err(|error| error.into_failure(stream))?;
         still_serves(&incarnation)?;
         let term = incarnation.term();
-        Ok(found.map(|view| StateView { term, ..view }))
+        let services = &self.0.services;
+        let bytes = found.as_ref().map_or(0, |view| view.state.get().len());
+        let charge = services.admission.charge(bytes);
+        let charge = charge.map_err(|exhausted| overloaded(services, exhausted))?;
+        Ok(found.map(|view| StateView {
+            term,
+            charge,
+            ..view
+        }))
     }
 
     /// Two states of an aggregate: at two moments of its history (the newest ones where it ends before

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
+use crate::admission::Charge;
 use crate::names::{Position, StreamName};
 
 /// A command on its way to its aggregate. A copy shares the body.
@@ -123,6 +124,8 @@ pub struct StateView {
     pub state: Box<RawValue>,
     /// The leader's term in which it was read.
     pub term: u64,
+    /// Counts a large state against the memory of the node that read it, until this is dropped.
+    pub charge: Option<Arc<Charge>>,
 }
 
 /// An answer that depends on the aggregate's state.

@@ -200,6 +200,7 @@ mod tests {
             },
             state: RawValue::from_string("{\"owner\":\"ada\"}".to_owned()).unwrap(),
             term: 4,
+            charge: None,
         };
         assert_eq!(
             state(&view, 2).body,

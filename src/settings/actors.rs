@@ -39,7 +39,8 @@ pub struct ActorSettings {
     /// Default 8192, range 1 to 10000000. Larger absorbs higher peaks; smaller keeps the waiting
     /// time short.
     pub max_in_flight: usize,
-    /// Bytes of the bodies of admitted requests; further ones get 503.
+    /// Bytes of the bodies of admitted requests, and as many again of large states on their way to
+    /// readers; further ones get 503.
     ///
     /// Default 134217728 (128 MiB), range 1024 to 1099511627776, at least `http.max_body_bytes`.
     /// Larger absorbs higher peaks; smaller bounds the memory of a crowd.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use crate::fixture::{Cluster, SOON};
 use crate::ready;
 use crate::support::client;
-use crate::support::http::Http;
+use crate::support::http::{Connection, Http, Request};
 use crate::support::{measured, temp_dir, wait};
 
 const CLIENTS: i64 = 48;
@@ -97,4 +99,50 @@ fn a_crowd_is_refused_and_leaves_nothing_behind() {
         };
         (1..=3).all(rests).then_some(())
     });
+}
+
+/// Each read makes a copy of the state, and makes it sooner than a connection takes it.
+#[test]
+fn readers_of_a_large_state_do_not_fill_its_leaders_memory() {
+    const READERS: u64 = 600;
+    const STATE_BYTES: usize = 1_000_000;
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        crate::load::patient(setup)
+            .set("ACTORS__MAX_IN_FLIGHT_BYTES", 8 * STATE_BYTES)
+            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    });
+    let cluster = ready(cluster);
+    let body = json!({"customer": "c".repeat(STATE_BYTES)}).to_string();
+    let created = cluster.store_at(
+        1,
+        &Request::command("order", "large", "CreateOrder", body).key("once"),
+    );
+    let position = created.header("Phalanx-Position").expect("a position");
+    let read = Request::get(&format!("/v1/aggregates/order/large?after={position}"));
+    let leader = cluster.store_at(1, &read).json()["served_by"]["node"]
+        .as_u64()
+        .expect("a node");
+    let (node, other) = (cluster.node(leader), cluster.address(leader % 3 + 1));
+    let before = node.resident_bytes();
+    let mut readers: Vec<Connection> = (0..READERS)
+        .map(|_| Connection::open(other).expect("it listens"))
+        .collect();
+    for reader in &mut readers {
+        reader.write(&read.to_bytes(other)).expect("it reads");
+    }
+    let mut grown = 0;
+    for mut reader in readers {
+        let answer = reader.read_response(false).expect("an answer");
+        assert!(matches!(answer.status, 200 | 503), "{}", answer.text());
+        grown = grown.max(node.resident_bytes().saturating_sub(before));
+    }
+    measured(
+        "memory for readers of a large state",
+        format!("{} MB", grown / 1_000_000),
+    );
+    assert!(grown < READERS * STATE_BYTES as u64 / 5, "{grown}");
+    // Every share was given back.
+    cluster.store_at(leader, &read);
 }

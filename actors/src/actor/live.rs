@@ -13,7 +13,7 @@ use super::quarantined;
 use crate::aggregate::{Aggregate, Context};
 use crate::evolution::{self, EventSchema};
 use crate::fold::{self, Bound, Folded, LoadError};
-use crate::incarnation::Incarnation;
+use crate::incarnation::{Incarnation, overloaded};
 use crate::metrics::CommandMetrics;
 use crate::names::{Position, StreamName};
 use crate::record::{
@@ -122,12 +122,21 @@ impl<A: Aggregate> Live<A> {
                     return Err(reason);
                 }
             };
+            let services = incarnation.services();
+            let charge = match services.admission.charge(state.get().len()) {
+                Ok(charge) => charge,
+                Err(exhausted) => {
+                    reply.fail(overloaded(services, exhausted));
+                    return Ok(());
+                }
+            };
             Answer::State(StateView {
                 stream: stream.clone(),
                 sequence_number: self.folded.sequence,
                 position: self.position(incarnation),
                 state,
                 term: incarnation.term(),
+                charge,
             })
         };
         incarnation

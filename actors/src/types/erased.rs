@@ -208,6 +208,7 @@ impl<A: Aggregate> ErasedType for Typed<A> {
                 },
                 state,
                 term: 0,
+                charge: None,
             }))
         })
     }

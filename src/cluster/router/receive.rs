@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_actors::admission::Charge;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::BoxFuture;
 use phalanx_actors::request::{Answer, EventView, FailureKind};
@@ -85,6 +86,18 @@ impl Service for Receiver {
     }
 }
 
+/// A large state on its way to another node; it counts here until the connection has taken it.
+struct Charged {
+    message: Bytes,
+    _charge: Arc<Charge>,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.message
+    }
+}
+
 /// How a question is dealt with.
 enum Way {
     /// It is answered here.
@@ -133,7 +146,18 @@ impl Router {
             }
             Way::Soon | Way::None => not_here(cluster, shard),
         };
-        self.fitting(said, cluster.limits.answer_bytes, spoken)
+        let charge = match &said {
+            Said::Answer(Answer::State(view)) => view.charge.clone(),
+            _ => None,
+        };
+        let message = self.fitting(said, cluster.limits.answer_bytes, spoken)?;
+        Ok(match charge {
+            Some(charge) => Bytes::from_owner(Charged {
+                message,
+                _charge: charge,
+            }),
+            None => message,
+        })
     }
 
     /// Writes an answer so that it fits into a message. One that does not would end the connection,

@@ -358,6 +358,7 @@ fn to_said(stream: &StreamName, what: What<'_>) -> Result<Said, WireError> {
             position: position(shard, number),
             state: json(state)?,
             term,
+            charge: None,
         }),
         What::NotFound => Answer::NotFound,
         What::KeyReused => Answer::KeyReused,
@@ -426,6 +427,7 @@ fn to_view(stream: &StreamName, view: &State<'_>) -> Result<StateView, WireError
         },
         state: json(view.state)?,
         term: view.term,
+        charge: None,
     })
 }
 

@@ -172,6 +172,7 @@ fn answer() -> impl Strategy<Value = Answer> {
                 position,
                 state,
                 term,
+                charge: None,
             })
         },
     );
@@ -254,6 +255,7 @@ fn what_is_said() -> impl Strategy<Value = Said> {
                 position,
                 state,
                 term,
+                charge: None,
             },
         )
     };

@@ -159,6 +159,7 @@ fn answers() -> Vec<Said> {
             position,
             state: raw("{\"open\":true}"),
             term: 300,
+            charge: None,
         })),
         Said::Answer(Answer::NotFound),
         Said::Answer(Answer::KeyReused),

@@ -98,6 +98,7 @@ fn answers_of_version_2() -> Vec<Said> {
         },
         state: raw(json),
         term: 300,
+        charge: None,
     };
     let between = EventView {
         event_type: "MoneyDeposited".into(),
