@@ -8,6 +8,7 @@ pub mod cli;
 pub mod cluster;
 pub mod domain;
 mod failpoints;
+mod files;
 pub mod http;
 pub mod journal;
 pub mod node;

@@ -126,7 +126,9 @@ impl Node {
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
         if self.router.has_peers() {
             // Still admitting: until another node leads, nobody else can answer.
-            let drained = tokio::time::timeout_at(deadline, self.steward.drain_to_stop()).await;
+            // What is in flight needs some of the time as well.
+            let until = deadline - self.linger.min(self.grace / 4);
+            let drained = tokio::time::timeout_at(until, self.steward.drain_to_stop()).await;
             match drained {
                 Ok(drained) => {
                     for kept in &drained.kept {

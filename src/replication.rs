@@ -17,5 +17,6 @@ mod runtime;
 pub mod seat;
 pub mod service;
 pub mod state_machine;
+mod survey;
 pub mod types;
 mod wire;

@@ -29,6 +29,9 @@ mod leave;
 #[path = "cluster_members/mischief.rs"]
 mod mischief;
 
+#[path = "cluster_members/mistakes.rs"]
+mod mistakes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;

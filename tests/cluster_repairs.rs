@@ -24,6 +24,9 @@ mod reading;
 #[path = "cluster_repairs/blobs.rs"]
 mod blobs;
 
+#[path = "cluster_repairs/whole.rs"]
+mod whole;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

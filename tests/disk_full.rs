@@ -219,3 +219,21 @@ fn assert_all_there(http: &mut Http, ids: &[String]) {
         );
     }
 }
+
+#[test]
+fn a_node_that_stores_nothing_sees_its_disk_fill() {
+    let directory = temp_dir();
+    let Some(disk) = small_disk("an idle node's full disk", directory.path()) else {
+        return;
+    };
+    let node = node_on(&disk, directory.path()).start();
+    // Until the last sync that follows a start is over.
+    wait::let_pass(Duration::from_secs(5));
+    fill(&disk, &disk.path().join("ballast"));
+    wait::until("the node says so", BACK_WITHIN, || {
+        node.log()
+            .contains("the disk is full up to the reserve")
+            .then_some(())
+    });
+    assert_storage_full(&node.send(&client::open("first")));
+}

@@ -7,8 +7,7 @@
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,16 +29,27 @@ pub struct Calls {
     to: NodeId,
     limit: usize,
     queue: mpsc::Sender<Frame>,
-    /// The newest call whose frame was handed to the connection.
-    left: Arc<AtomicU64>,
-    table: Mutex<Table>,
+    table: Arc<Mutex<Table>>,
 }
 
 #[derive(Debug, Default)]
 struct Table {
     last_id: u64,
-    waiting: HashMap<u64, oneshot::Sender<Answer>>,
+    /// The newest call whose frame was handed to the connection.
+    left: u64,
+    /// With the bytes of each request.
+    waiting: HashMap<u64, (oneshot::Sender<Answer>, usize)>,
+    /// The sum of those.
+    bytes: usize,
     ended: Option<String>,
+}
+
+impl Table {
+    fn remove(&mut self, id: u64) -> Option<oneshot::Sender<Answer>> {
+        let (sender, bytes) = self.waiting.remove(&id)?;
+        self.bytes -= bytes;
+        Some(sender)
+    }
 }
 
 impl Calls {
@@ -48,15 +58,20 @@ impl Calls {
     pub fn new(to: NodeId, limit: usize) -> (Arc<Self>, Outgoing) {
         // Room for the first words and a last one beside the calls.
         let (queue, frames) = mpsc::channel(limit + 2);
-        let left = Arc::<AtomicU64>::default();
+        let table = Arc::<Mutex<Table>>::default();
         let calls = Arc::new(Self {
             to,
             limit,
             queue,
-            left: Arc::clone(&left),
-            table: Mutex::default(),
+            table: Arc::clone(&table),
         });
-        (calls, Outgoing { frames, left })
+        (calls, Outgoing { frames, table })
+    }
+
+    /// Bytes of the requests that wait for their answers.
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        self.table.lock().bytes
     }
 
     /// Queues a frame that is no call.
@@ -86,7 +101,7 @@ impl Calls {
             let reason = format!("{} calls are on their way", self.limit);
             return Err(CallError::Busy { to, reason });
         }
-        let id = table.last_id + 1;
+        let (id, bytes) = (table.last_id + 1, payload.len());
         let frame = Frame {
             tag: Tag::Request,
             id,
@@ -106,7 +121,8 @@ impl Calls {
             },
         })?;
         table.last_id = id;
-        table.waiting.insert(id, sender);
+        table.waiting.insert(id, (sender, bytes));
+        table.bytes += bytes;
         drop(table);
         Ok(Pending {
             id,
@@ -119,7 +135,7 @@ impl Calls {
 
     /// Hands an answer to whoever waits for it.
     pub fn answered(&self, frame: Frame) {
-        let Some(waiting) = self.table.lock().waiting.remove(&frame.id) else {
+        let Some(waiting) = self.table.lock().remove(frame.id) else {
             // The caller's time was up.
             return;
         };
@@ -136,13 +152,13 @@ impl Calls {
 
     /// Ends every call: the connection is gone.
     pub fn end(&self, reason: &str) {
-        let waiting = {
+        let (waiting, left) = {
             let mut table = self.table.lock();
             table.ended.get_or_insert_with(|| reason.to_owned());
-            std::mem::take(&mut table.waiting)
+            table.bytes = 0;
+            (std::mem::take(&mut table.waiting), table.left)
         };
-        let left = self.left.load(Ordering::Acquire);
-        for (id, sender) in waiting {
+        for (id, (sender, _)) in waiting {
             let (to, reason) = (self.to, reason.to_owned());
             let _gone = sender.send(Err(if id > left {
                 CallError::NotSent { to, reason }
@@ -158,24 +174,29 @@ pub(crate) fn text(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }
 
-/// Frames on their way into a connection.
+/// Frames on their way into a connection, but for those of calls that nobody waits for any more: on a slow link they
+/// would pile up, and keep out every call that is still wanted.
 #[derive(Debug)]
 pub struct Outgoing {
     frames: mpsc::Receiver<Frame>,
-    left: Arc<AtomicU64>,
+    table: Arc<Mutex<Table>>,
 }
 
 impl Stream for Outgoing {
     type Item = Result<Frame, tonic::Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = self.frames.poll_recv(context);
-        if let Poll::Ready(Some(frame)) = &next
-            && frame.tag == Tag::Request
-        {
-            self.left.store(frame.id, Ordering::Release);
+        while let Some(frame) = ready!(self.frames.poll_recv(context)) {
+            if frame.tag == Tag::Request {
+                let mut table = self.table.lock();
+                if !table.waiting.contains_key(&frame.id) {
+                    continue;
+                }
+                table.left = frame.id;
+            }
+            return Poll::Ready(Some(Ok(frame)));
         }
-        next.map(|frame| frame.map(Ok))
+        Poll::Ready(None)
     }
 }
 
@@ -207,7 +228,7 @@ impl Pending {
         let reason = match tokio::time::timeout_at(self.deadline, &mut self.answer).await {
             Ok(Ok(answer)) => return answer,
             Ok(Err(_)) => "the connection was dropped".to_owned(),
-            // Its frame may not have left yet, but still may.
+            // Its frame may have left.
             Err(_) => format!("no answer within {} ms", self.timeout.as_millis()),
         };
         Err(CallError::Unknown { to, reason })
@@ -216,13 +237,13 @@ impl Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        self.calls.table.lock().waiting.remove(&self.id);
+        self.calls.table.lock().remove(self.id);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::StreamExt;
+    use futures_util::{FutureExt, StreamExt};
 
     use super::*;
 
@@ -262,6 +283,22 @@ mod tests {
         drop(first);
         // Its frame still stands in the queue, which has room for more than the calls.
         begin(&calls);
+    }
+
+    #[tokio::test]
+    async fn only_calls_that_are_waited_for_leave_and_count() {
+        let (calls, mut outgoing) = Calls::new(2, 8);
+        let (given_up, _wanted, _late) = (begin(&calls), begin(&calls), begin(&calls));
+        drop(given_up);
+        assert_eq!(calls.backlog(), 2);
+        assert_eq!(outgoing.next().await.unwrap().unwrap().id, 2);
+        calls.answered(Frame::plain(Tag::Answer, 2, "yes"));
+        assert_eq!(calls.backlog(), 1);
+        calls.end("reset");
+        assert!(
+            outgoing.next().now_or_never().is_none(),
+            "it was called not sent"
+        );
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +42,10 @@ pub const PROTOCOL_WITH_FEEDS: u32 = 2;
 pub const PROTOCOL_WITH_UNDRAIN: u32 = 2;
 /// The first version in which nodes ping one another ([`CallKind::Ping`](super::transport::CallKind::Ping)).
 pub const PROTOCOL_WITH_PINGS: u32 = 3;
+
+/// The header in which a caller tells [`Contacts::founders`](super::roster::Contacts::founders). Older releases
+/// neither send nor read it.
+pub(crate) const FOUNDERS: &str = "phalanx-founders";
 
 /// The oldest and the newest version that this process speaks. Tests make it an older or a newer
 /// release: `FAILPOINTS='cluster::protocol=return(1-2)'`.
@@ -140,6 +144,8 @@ pub(crate) struct Identity {
     strange_to: RwLock<BTreeSet<NodeId>>,
     /// This node has heard of a cluster that was founded and has members.
     founded: AtomicBool,
+    /// See [`FOUNDERS`].
+    founders: AtomicUsize,
     /// What is spoken with each node, since the newest handshake with it. One version serves both
     /// directions and all lanes: it follows from what the two processes speak, and a process that
     /// was replaced has lost its connections.
@@ -165,6 +171,7 @@ impl Identity {
             cast_out: AtomicBool::new(false),
             emptied: AtomicBool::new(false),
             strange_to: RwLock::default(),
+            founders: AtomicUsize::new(0),
             founded: AtomicBool::new(false),
         }
     }
@@ -241,6 +248,24 @@ impl Identity {
     /// Takes note that the cluster has been founded.
     pub(crate) fn note_founded(&self) {
         self.founded.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn founders(&self) -> usize {
+        self.founders.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_founders(&self, founders: usize) {
+        self.founders.store(founders, Ordering::Release);
+    }
+
+    /// Refuses a caller, one of so many founders, that has another history than this node. Whoever began alone has
+    /// asked nobody, and has no fellow founder; raft would take entries of the two logs for one another.
+    pub(crate) fn check_origin(&self, caller: Caller, founders: usize) -> Result<Caller, Refusal> {
+        if founders.min(self.founders()) == 1 {
+            let (node, me) = (caller.hello.from.node, self.me.node);
+            return Err(Refusal::Origin { node, me });
+        }
+        Ok(caller)
     }
 
     /// Whether a member has said that this node was removed.

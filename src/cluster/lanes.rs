@@ -23,7 +23,7 @@ use super::NodeId;
 use super::beside::Beside;
 use super::calls::{Calls, Outgoing, text};
 use super::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use super::handshake::{Identity, TWIN, Ways};
+use super::handshake::{FOUNDERS, Identity, TWIN, Ways};
 use super::tls::{Proof, SecurityError};
 use super::transport::{Lane, PATH, TransportOptions};
 use super::twins::{Attendance, Telling};
@@ -32,8 +32,10 @@ type Body = UnsyncBoxBody<bytes::Bytes, tonic::Status>;
 
 /// Of a connection that carries entries; a whole catch-up message fits in.
 pub(crate) const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// The largest piece that HTTP/2 cuts messages into.
-pub(crate) const PIECE_BYTES: u32 = 256 * 1024;
+/// The largest piece that HTTP/2 cuts messages into. A sign of life goes between two of them.
+pub(crate) const PIECE_BYTES: u32 = 32 * 1024;
+/// What HTTP/2 takes beyond that which the socket has taken; it is sent though its caller may give up.
+pub(crate) const BUFFER_BYTES: usize = 256 * 1024;
 /// Between attempts at a peer that refused: only a person can change that.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// How long a name may take to be looked up that nobody knows yet: resolvers ask the next server after five
@@ -239,7 +241,7 @@ impl LaneLink {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_frame_size(PIECE_BYTES)
-            .max_send_buf_size(WINDOW_BYTES as usize)
+            .max_send_buf_size(BUFFER_BYTES)
             .keep_alive_interval(options.keepalive_interval)
             .keep_alive_timeout(options.keepalive_timeout)
             .keep_alive_while_idle(true)
@@ -297,7 +299,7 @@ impl LaneLink {
         let limit = Some(options.max_message_bytes);
         let body = EncodeBody::new_client(FrameEncoder, outgoing, None, limit).boxed_unsync();
         let welcomed = tokio::time::timeout(options.connect_timeout, async {
-            let mut frames = open_stream(&mut sender, body, options).await?;
+            let mut frames = open_stream(&mut sender, identity, body, options).await?;
             if let Some(refusal) = unproven {
                 // The end says that it was read.
                 let _ended = frames.message().await;
@@ -379,6 +381,7 @@ impl LaneLink {
 /// Opens the one stream of a connection.
 async fn open_stream(
     sender: &mut http2::SendRequest<Body>,
+    identity: &Identity,
     body: Body,
     options: &TransportOptions,
 ) -> Result<Streaming<Frame>, LaneError> {
@@ -387,6 +390,7 @@ async fn open_stream(
         .uri(format!("http://phalanx{PATH}"))
         .header(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE)
         .header(http::header::TE, "trailers")
+        .header(FOUNDERS, identity.founders())
         .body(body)
         .map_err(|error| broken("failed to ask")(&error))?;
     let response = sender
@@ -417,7 +421,7 @@ async fn dial(found: &[SocketAddr], within: Duration) -> std::io::Result<TcpStre
     for address in found {
         match tokio::time::timeout(share, TcpStream::connect(address)).await {
             Ok(Ok(socket)) => {
-                socket.set_nodelay(true)?;
+                tune(&socket)?;
                 return Ok(socket);
             }
             Ok(Err(error)) => last = Some(error),
@@ -425,6 +429,16 @@ async fn dial(found: &[SocketAddr], within: Duration) -> std::io::Result<TcpStre
         }
     }
     Err(last.unwrap_or_else(|| std::io::Error::other("the name has no address")))
+}
+
+/// Sets up the socket of either side. Left to itself it takes megabytes; on a slow link, a sign of life behind them
+/// would come too late, and end the connection whenever a large message is under way.
+pub(crate) fn tune(socket: &TcpStream) -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(PIECE_BYTES) {
+        tracing::debug!(%error, "the system does not bound what waits in a socket");
+    }
+    socket.set_nodelay(true)
 }
 
 /// The pause after so many failures in a row: growing, bounded, and different on every node.

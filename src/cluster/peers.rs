@@ -37,6 +37,11 @@ pub trait Peers: Debug + Send + Sync + 'static {
         None
     }
 
+    /// Bytes of the requests on a lane to a peer that wait for their answers.
+    fn backlog(&self, _peer: NodeId, _lane: Lane) -> usize {
+        0
+    }
+
     /// Begins a call. Calls that are begun one after another on one lane reach the peer's service
     /// in that order, unless the connection is lost in between.
     ///
@@ -101,6 +106,10 @@ impl Peers for Transport {
 
     fn protocol(&self, peer: NodeId) -> u32 {
         self.protocol_of(peer).unwrap_or(PROTOCOL_MAX)
+    }
+
+    fn backlog(&self, peer: NodeId, lane: Lane) -> usize {
+        self.calls(peer, lane).map_or(0, |calls| calls.backlog())
     }
 
     fn lease(&self, peer: NodeId) -> Option<Duration> {

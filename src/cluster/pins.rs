@@ -6,8 +6,8 @@
 //! changes.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -15,9 +15,9 @@ use phalanx_actors::codec::{self, ValueType};
 use uuid::Uuid;
 
 use super::NodeId;
+use crate::files::replace_synced;
 
 const FILE: &str = "peers";
-const DRAFT: &str = "peers.new";
 const SCHEMA: u16 = 1;
 
 /// Why a node is not who it says.
@@ -92,12 +92,7 @@ impl Pins {
 
     fn save(&self, known: &BTreeMap<NodeId, [u8; 16]>) -> io::Result<()> {
         let bytes = codec::seal(ValueType::Peers, SCHEMA, known).map_err(io::Error::other)?;
-        let draft = self.dir.join(DRAFT);
-        let mut file = File::create(&draft)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&draft, self.dir.join(FILE))?;
-        File::open(&self.dir)?.sync_all()
+        replace_synced(&self.dir.join(FILE), &bytes)
     }
 }
 

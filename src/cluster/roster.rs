@@ -7,8 +7,8 @@
 //! begins with what it knew.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ use uuid::Uuid;
 
 use super::NodeId;
 use super::members::{Founder, MemberState, MembersState, Standing};
+use crate::files::replace_synced;
 
 const FILE: &str = "members";
-const DRAFT: &str = "members.new";
 /// Before there were roles; still written where every member does everything, so that the release
 /// before this one can go back to it.
 const SCHEMA_WITHOUT_ROLES: u16 = 1;
@@ -89,6 +89,8 @@ pub struct Contacts {
     pub peers: BTreeMap<NodeId, Contact>,
     /// Who was one once, and is to be told so.
     pub removed: BTreeSet<NodeId>,
+    /// How many founded the cluster, if it has members and this node was one of them; otherwise 0.
+    pub founders: usize,
 }
 
 /// How another member is known.
@@ -149,6 +151,20 @@ impl Roster {
             roster.save(None)?;
         }
         Ok(roster)
+    }
+
+    /// How many members hold copies of shards, by what a data directory has heard; 0 where it cannot tell.
+    #[must_use]
+    pub fn holders_known_in(dir: &Path) -> usize {
+        let stored = fs::read(dir.join(FILE)).ok();
+        let heard = stored.and_then(|bytes| Stored::read(&bytes).ok()?.heard);
+        heard.map_or(0, |Heard { members, .. }| {
+            let joined = members
+                .nodes
+                .iter()
+                .filter(|(_, member)| member.standing != Standing::Joining);
+            joined.filter(|(id, _)| members.holds_copies(**id)).count()
+        })
     }
 
     /// One that forgets everything with the process.
@@ -290,6 +306,7 @@ impl Roster {
         Contacts {
             peers,
             removed: removed.unwrap_or_default(),
+            founders: heard.map_or(0, |_| self.founders().len()),
         }
     }
 
@@ -302,12 +319,7 @@ impl Roster {
             heard: heard.cloned(),
         };
         let bytes = stored.write().map_err(io::Error::other)?;
-        let draft = dir.join(DRAFT);
-        let mut file = File::create(&draft)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&draft, dir.join(FILE))?;
-        File::open(dir)?.sync_all()
+        replace_synced(&dir.join(FILE), &bytes)
     }
 }
 

@@ -41,8 +41,8 @@ use super::NodeId;
 use super::beside::Beside;
 use super::calls::text;
 use super::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use super::handshake::{Caller, Identity, Refusal, Ways};
-use super::lanes::{PIECE_BYTES, WINDOW_BYTES};
+use super::handshake::{Caller, FOUNDERS, Identity, Refusal, Ways};
+use super::lanes::{BUFFER_BYTES, PIECE_BYTES, WINDOW_BYTES, tune};
 use super::strangers::{Eviction, Guarded, Place, Strangers};
 use super::tls::{Proof, SecurityError, Socket, refused_from};
 use super::transport::{CallKind, PATH, Services, TWIN_WAITS, TransportOptions};
@@ -171,7 +171,7 @@ impl Server {
 
     async fn secure(self: Arc<Self>, socket: TcpStream, address: SocketAddr, place: &Arc<Place>) {
         let secured = tokio::time::timeout(self.options.connect_timeout, async {
-            socket.set_nodelay(true)?;
+            tune(&socket)?;
             self.identity.security.accept(socket).await
         });
         match secured.await {
@@ -200,7 +200,7 @@ impl Server {
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES)
                 .max_frame_size(PIECE_BYTES)
-                .max_send_buf_size(WINDOW_BYTES as usize)
+                .max_send_buf_size(BUFFER_BYTES)
                 .max_concurrent_streams(1)
                 .keep_alive_interval(options.keepalive_interval)
                 .keep_alive_timeout(options.keepalive_timeout);
@@ -246,11 +246,15 @@ impl Server {
             return response;
         }
         let limit = Some(self.options.max_message_bytes);
+        let founders = request.headers().get(FOUNDERS);
+        let founders = founders
+            .and_then(|count| count.to_str().ok()?.parse().ok())
+            .unwrap_or(0);
         let body = Guarded::new(request.into_body(), Arc::clone(&place));
         let frames = Streaming::new_request(FrameDecoder, body, None, limit);
         let (out, mut queue) = mpsc::channel(self.options.calls_in_flight + 2);
         // Goes on whenever its answers are asked for: both in the connection's task.
-        let mut exchange = Box::pin(self.exchange(frames, proof, out, place).fuse());
+        let mut exchange = Box::pin(self.exchange(frames, proof, founders, out, place).fuse());
         let answers = futures_util::stream::poll_fn(move |context| {
             let _goes_on = exchange.as_mut().poll(context);
             queue.poll_recv(context).map(|frame| frame.map(Ok))
@@ -267,6 +271,7 @@ impl Server {
         self: Arc<Self>,
         mut frames: Streaming<Frame>,
         proof: Proof,
+        founders: usize,
         out: mpsc::Sender<Frame>,
         place: Arc<Place>,
     ) {
@@ -289,7 +294,7 @@ impl Server {
             hello,
             welcome,
             attendance: _attendance,
-        } = match received {
+        } = match received.and_then(|caller| self.identity.check_origin(caller, founders)) {
             Ok(caller) => caller,
             Err(refusal) => {
                 let text = brief(&refusal.to_string());

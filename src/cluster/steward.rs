@@ -67,6 +67,11 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Every shard as this node sees it.
     fn shards(&self) -> Vec<ShardView>;
 
+    /// One of them.
+    fn shard(&self, shard: ShardId) -> Option<ShardView> {
+        self.shards().into_iter().find(|view| view.shard == shard)
+    }
+
     /// Asks the group of a shard that this node leads to hand it to a voter.
     ///
     /// # Errors
@@ -75,6 +80,11 @@ pub trait Groups: Debug + Send + Sync + 'static {
 
     /// Whether this node's disk has no space for commands.
     fn is_full(&self) -> bool;
+
+    /// Whether this node's disk has long lacked something that it leads and that the followers have committed.
+    fn is_stalled(&self) -> bool {
+        false
+    }
 
     /// Takes commands of a shard only if its voters have space: most of them have none, or have again.
     fn set_short(&self, shard: ShardId, is_short: bool);
@@ -195,11 +205,15 @@ impl Steward {
     /// What this node says of itself.
     #[must_use]
     pub fn node_view(&self) -> NodeView {
+        self.view_with(self.groups.shards())
+    }
+
+    fn view_with(&self, shards: Vec<ShardView>) -> NodeView {
         NodeView {
             node: self.membership.me,
             incarnation: self.membership.incarnation.clone(),
             draining: self.is_draining(),
-            shards: self.groups.shards(),
+            shards,
             full: self.groups.is_full(),
         }
     }
@@ -400,6 +414,9 @@ impl Steward {
                 let (shard, voters): (ShardId, BTreeSet<NodeId>) =
                     wire::read_housekeeping(request).map_err(|error| error.to_string())?;
                 wire::housekeeping(&self.reshape_here(shard, voters).await)
+            }
+            _ if request == wire::WITHOUT_SHARDS => {
+                wire::node_view(&self.view_with(Vec::new()), self.peers.protocol(from))
             }
             _ => {
                 if request == wire::WITH_DAMAGE {

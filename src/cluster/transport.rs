@@ -342,6 +342,7 @@ impl Transport {
     /// Connects to these peers and accepts them, and nobody else, from now on.
     pub fn follow(&self, contacts: &Contacts) {
         (*self.0.identity.removed.write()).clone_from(&contacts.removed);
+        self.0.identity.set_founders(contacts.founders);
         for peer in self.peers() {
             if !contacts.peers.contains_key(&peer) {
                 tracing::info!(peer, "it is no member any more");
@@ -472,19 +473,17 @@ impl Transport {
         if self.0.identity.twins.is_told() {
             return Err(not_sent(TWIN_WAITS.to_owned()));
         }
-        let calls = {
-            let links = self.0.links.read();
-            let Some(links) = links.get(&to) else {
-                return Err(not_sent("it is no member".to_owned()));
-            };
-            match links.lane(lane).state() {
-                LaneState::Open(calls) => calls,
-                LaneState::Refused(reason) | LaneState::Down { reason, .. } => {
-                    return Err(not_sent(reason));
-                }
-            }
-        };
+        let calls = self.calls(to, lane).map_err(not_sent)?;
         calls.begin(kind, request, timeout)
+    }
+
+    /// The connection of a lane, or why there is none.
+    pub(super) fn calls(&self, to: NodeId, lane: Lane) -> Result<Arc<Calls>, String> {
+        let links = self.0.links.read();
+        match links.get(&to).ok_or("it is no member")?.lane(lane).state() {
+            LaneState::Open(calls) => Ok(calls),
+            LaneState::Refused(reason) | LaneState::Down { reason, .. } => Err(reason),
+        }
     }
 
     /// Asks a peer. Safe to cancel: an answer that comes later is dropped.

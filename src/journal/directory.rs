@@ -10,6 +10,7 @@
 //! data_dir/format    identity, incarnation, format version
 //! data_dir/mark      see `mark`
 //! data_dir/db/       RocksDB
+//! data_dir/damaged/  see `quarantine`
 //! ```
 
 use std::fs::{self, File};
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::mark::{self, Marks};
+use super::quarantine::Quarantine;
 use super::types::{Identity, OpenError};
 
 /// The newest format that this release reads, and the one that it writes.
@@ -31,7 +33,7 @@ const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
 const FORMAT_DRAFT: &str = "format.new";
-const DATABASE: &str = "db";
+pub(crate) const DATABASE: &str = "db";
 
 /// What the format file says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,6 +213,10 @@ impl Directory {
         file.map_err(|error| io(&path, error))
     }
 
+    pub(crate) fn quarantine(&self) -> Quarantine {
+        Quarantine::of(&self.path)
+    }
+
     /// Where the database lies.
     pub(crate) fn database(&self) -> PathBuf {
         self.path.join(DATABASE)
@@ -307,7 +313,7 @@ fn write_synced(path: &Path, bytes: &[u8]) -> Result<(), OpenError> {
     write().map_err(|error| io(path, error))
 }
 
-fn io(path: &Path, error: std::io::Error) -> OpenError {
+pub(crate) fn io(path: &Path, error: std::io::Error) -> OpenError {
     OpenError::Io {
         path: path.to_owned(),
         source: Arc::new(error),

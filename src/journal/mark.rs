@@ -103,6 +103,15 @@ impl Marks {
         Ok(out)
     }
 
+    /// A file with these marks in both slots, of this generation and the next.
+    pub(crate) fn whole_file(&mut self) -> Result<Vec<u8>, CodecError> {
+        let mut file = self.seal()?;
+        file.resize(file.len().next_multiple_of(ALIGNMENT), 0);
+        self.generation += 1;
+        file.extend_from_slice(&self.seal()?);
+        Ok(file)
+    }
+
     fn open(bytes: &[u8], shards: usize) -> Result<Self, CodecError> {
         let (_, payload) = codec::open(ValueType::Mark, bytes)?;
         let mut numbers = payload
@@ -178,12 +187,7 @@ pub(crate) fn load(slots: [&[u8]; SLOTS], shards: u32) -> Result<Marks, CodecErr
 /// # Errors
 /// When there are too many shards to encode.
 pub(crate) fn initial_file(shards: u32) -> Result<Vec<u8>, CodecError> {
-    let mut marks = Marks::new(shards);
-    let mut file = marks.seal()?;
-    file.resize(file.len().next_multiple_of(ALIGNMENT), 0);
-    marks.generation = 1;
-    file.extend_from_slice(&marks.seal()?);
-    Ok(file)
+    Marks::new(shards).whole_file()
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ mod memory;
 mod open;
 mod overlay;
 mod port;
+mod quarantine;
 mod queue;
 mod read_only;
 mod rocks;
@@ -86,7 +87,7 @@ struct Inner {
     threads: Mutex<Vec<JoinHandle<()>>>,
     shared: Arc<Shared>,
     incarnation: Uuid,
-    _directory: Option<Directory>,
+    directory: Option<Directory>,
 }
 
 impl fmt::Debug for Journal {
@@ -138,7 +139,7 @@ impl Journal {
             threads: Mutex::new(threads),
             shared,
             incarnation,
-            _directory: directory,
+            directory,
         })))
     }
 
@@ -269,6 +270,22 @@ impl Journal {
         matches!(health, Err(JournalError::Corrupt { .. }))
     }
 
+    /// Whether a damaged database was [set aside](JournalOptions::is_replicated) and is still there.
+    #[must_use]
+    pub fn has_set_aside(&self) -> bool {
+        let directory = self.0.directory.as_ref();
+        directory.is_some_and(|directory| directory.quarantine().is_occupied())
+    }
+
+    /// Deletes that database, which blocks. Whoever asks for it knows that nothing in it is needed any more.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub fn delete_set_aside(&self) -> std::io::Result<()> {
+        let directory = self.0.directory.as_ref();
+        directory.map_or(Ok(()), |directory| directory.quarantine().clear())
+    }
+
     /// The last vote of a damaged shard, as far as it can be read: for [`Journal::discard`].
     #[must_use]
     pub fn vote_of_damaged(&self, shard: ShardId) -> Option<Bytes> {
@@ -397,6 +414,13 @@ impl Journal {
     /// When the shard is refused.
     pub fn applied(&self, shard: ShardId) -> Result<Option<Applied>, JournalError> {
         Ok(self.0.shared.readable(shard)?.log.lock().applied.clone())
+    }
+
+    /// The index of the last entry that is synced; `None` when there is none or the shard is refused.
+    #[must_use]
+    pub fn synced_index(&self, shard: ShardId) -> Option<u64> {
+        let state = self.0.shared.readable(shard).ok()?;
+        state.log.lock().written_end.checked_sub(1)
     }
 
     /// Position number of the last event in the log; 0 when there is none.

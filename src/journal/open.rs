@@ -12,15 +12,16 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::{Clock, JournalError};
 use uuid::Uuid;
 
-use super::directory::{Directory, Format};
+use super::directory::{Directory, Format, io};
 use super::disk::{Disk, Scan, Table};
 use super::entries::Damage;
 use super::index;
 use super::log_read::{ReadError, read_rows};
 use super::mark::{self, Marks, ShardMark};
 use super::memory::MemoryDisk;
+use super::quarantine::{acquit, verdict};
 use super::queue::Queue;
-use super::rocks::RocksDisk;
+use super::rocks::{RocksDisk, proves_damage};
 use super::rows::{self, AppliedRow, StreamRow, VoteRow};
 use super::shard::{LogEnd, LogState, Placed, Shard};
 use super::shared::Shared;
@@ -47,21 +48,50 @@ pub(crate) fn open_rocks(
     options: &JournalOptions,
     clock: &Arc<dyn Clock>,
 ) -> Result<Opened, OpenError> {
-    let directory = Directory::open(&options.data_dir, &options.identity)?;
-    let mark = directory.mark_file()?;
-    // The slot that counts may come from a process that was killed before it synced it. The other one is
-    // written next, and one must be whole whatever happens to the power.
-    mark.sync_data().map_err(|source| OpenError::Io {
-        path: options.data_dir.clone(),
-        source: Arc::new(source),
-    })?;
-    let disk = RocksDisk::open(options, directory.database(), mark, clock)?;
+    let mut directory = Directory::open(&options.data_dir, &options.identity)?;
+    let disk = open_or_set_aside(options, &mut directory, clock)?;
     Ok(Opened {
         disk: Box::new(disk),
         marks: directory.marks.clone(),
         incarnation: directory.format.incarnation(),
         directory: Some(directory),
     })
+}
+
+/// Opens the database, or an empty one in place of a damaged one that other nodes can make up for.
+fn open_or_set_aside(
+    options: &JournalOptions,
+    directory: &mut Directory,
+    clock: &Arc<dyn Clock>,
+) -> Result<RocksDisk, OpenError> {
+    let open = |directory: &Directory| {
+        let mark = directory.mark_file()?;
+        // The slot that counts may come from a process that was killed before it synced it. The other one is
+        // written next, and one must be whole whatever happens to the power.
+        mark.sync_data()
+            .map_err(|error| io(&options.data_dir, error))?;
+        RocksDisk::open(options, directory.database(), mark, clock)
+    };
+    let (quarantine, database) = (directory.quarantine(), directory.database());
+    if !options.is_replicated || quarantine.is_occupied() {
+        acquit(&database);
+        return open(directory);
+    }
+    let reason = match verdict(&database) {
+        Some(reason) => reason,
+        None => match open(directory) {
+            Err(OpenError::Damaged { file, reason, .. }) if proves_damage(&reason) => {
+                format!("{} is damaged: {reason}", file.display())
+            }
+            opened => return opened,
+        },
+    };
+    let kept = quarantine.path();
+    tracing::error!(%reason, kept = %kept.display(), "the database is set aside; all copies are built again");
+    quarantine
+        .admit(&mut directory.marks)
+        .map_err(|error| io(&kept, error))?;
+    open(directory)
 }
 
 /// Opens a simulated disk.
@@ -149,7 +179,8 @@ pub(crate) fn check_shard(
     mark: ShardMark,
 ) -> Result<(LogState, u64), ReadError> {
     if mark.is_given_up() {
-        let reason = "it was being thrown away when the process ended";
+        let reason =
+            "it was being thrown away when the process ended, or its database was set aside";
         return Err(damage("the damaged copy", reason));
     }
     let vote = read_vote(disk, id)?;

@@ -58,7 +58,7 @@ impl Journal {
             threads: Mutex::default(),
             shared,
             incarnation,
-            _directory: Some(directory),
+            directory: Some(directory),
         };
         Ok((Self(Arc::new(inner)), identity))
     }

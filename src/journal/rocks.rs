@@ -21,10 +21,13 @@ use rocksdb::{
 
 use super::disk::{Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit};
 use super::mark;
+use super::quarantine;
 use super::rocks_options;
 use super::rows::LogKey;
 use super::types::{JournalOptions, OpenError};
 use super::wal;
+
+const BAD_CHECKSUM: &str = "a checksum does not fit";
 
 /// See the module.
 pub(crate) struct RocksDisk {
@@ -55,7 +58,7 @@ impl RocksDisk {
             return Err(OpenError::Damaged {
                 file,
                 shards: format!("0 to {}", options.identity.shards.saturating_sub(1)),
-                reason: "a checksum does not fit".to_owned(),
+                reason: BAD_CHECKSUM.to_owned(),
             });
         }
         let open = || {
@@ -92,7 +95,7 @@ impl RocksDisk {
             return Err(OpenError::Damaged {
                 file,
                 shards: format!("0 to {}", options.identity.shards.saturating_sub(1)),
-                reason: "a checksum does not fit".to_owned(),
+                reason: BAD_CHECKSUM.to_owned(),
             });
         }
         let mut database = rocks_options::database(options);
@@ -167,7 +170,11 @@ impl Disk for RocksDisk {
             Durability::Logged => &self.logged,
             Durability::Lazy => &self.lazy,
         };
-        self.db.write_opt(out, options).map_err(disk_error)
+        let written = self.db.write_opt(out, options).map_err(disk_error);
+        if let Err(DiskError::Corrupt(reason)) = &written {
+            quarantine::condemn(&self.dir, reason);
+        }
+        written
     }
 
     fn sync_log(&self) -> Result<(), DiskError> {
@@ -331,9 +338,27 @@ fn is_damage(kind: ErrorKind, text: &str) -> bool {
     }
 }
 
+/// Whether the reason of an [`OpenError::Damaged`] rules out that the files are whole. A quota, say, or a release
+/// that does not know their format would meet several nodes at once, and pass.
+pub(crate) fn proves_damage(reason: &str) -> bool {
+    let is_corrupt = reason.starts_with("Corruption") && !reason.contains("format_version");
+    is_corrupt || reason == BAD_CHECKSUM || reason.contains("No such file or directory")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_may_pass_proves_no_damage() {
+        for reason in [
+            "IO error: While appending to file: /d/db/000009.sst: Disk quota exceeded",
+            "Corruption: Corrupt or unsupported format_version: 9",
+            "Invalid argument: Column families not opened: new",
+        ] {
+            assert!(!proves_damage(reason), "{reason}");
+        }
+    }
 
     #[test]
     fn what_the_disk_does_not_give_is_not_called_damaged() {

@@ -10,3 +10,4 @@ mod failure;
 mod feed;
 mod golden;
 pub(crate) mod kit;
+mod quarantine;

@@ -55,6 +55,9 @@ pub struct JournalOptions {
     pub idempotency_retention: Duration,
     /// File descriptors for tables; at least 64.
     pub max_open_files: i32,
+    /// Whether other nodes can replace every copy here. A database that is damaged as a whole is then set aside,
+    /// and the journal opens with every shard damaged instead of not at all.
+    pub is_replicated: bool,
     /// Called when a write, an fsync or a raft group's read of its log failed.
     pub fatal: FatalHook,
 }
@@ -73,6 +76,7 @@ impl JournalOptions {
             log_cache_bytes_per_shard: 1 << 20,
             idempotency_retention: Duration::from_secs(24 * 3600),
             max_open_files: 512,
+            is_replicated: false,
             fatal: FatalHook::default(),
         }
     }

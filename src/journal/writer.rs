@@ -33,8 +33,8 @@ use super::shared::Shared;
 use super::space::Space;
 use super::types::{Done, StorageFailure};
 
-/// How often to look at the free space while the disk is full and nobody writes.
-const FULL_POLL: Duration = Duration::from_millis(200);
+/// How often to look at the free space while nobody writes: others fill and free the disk as well.
+const SPACE_POLL: Duration = Duration::from_millis(200);
 /// How often to try again while there is no space for tables.
 const STALL_POLL: Duration = Duration::from_millis(50);
 /// How long the mark may lag on disk behind what was written of it.
@@ -126,6 +126,7 @@ impl Writer {
 
     /// The first thread: works until the queue is closed and empty.
     pub(crate) fn run(&self, shared: &Shared) {
+        self.look_for_space(shared);
         while self.turn(shared, None) {}
         self.written.lock().ended = true;
         self.watched.notify_one();
@@ -204,7 +205,7 @@ impl Writer {
     }
 
     fn patience(&self, shared: &Shared, writing: &Writing) -> Patience {
-        let poll = shared.is_full().then_some(FULL_POLL);
+        let poll = (shared.reserve_bytes > 0).then_some(SPACE_POLL);
         let dirty = self.mark_dirty.load(Ordering::Relaxed);
         Patience {
             nap: writing.wrote_log,

@@ -37,6 +37,19 @@ pub enum NodeError {
     /// The incarnations of other members, noted in the data directory, cannot be read.
     #[error("failed to read which members are known: {0}")]
     KnownMembers(#[source] std::io::Error),
+    /// It would wait for ever: it lets in nobody whom it does not know.
+    #[error(
+        "cluster.bootstrap = false makes this node wait to be added to a cluster, but it knows no member: name \
+         at least one in [[cluster.peers]]"
+    )]
+    NobodyToJoin,
+    /// It would store commands in a history of its own, and be taken for a member.
+    #[error(
+        "cluster.bootstrap = false makes this node wait to be added to a cluster, but it was started alone \
+         before and its data directory holds a cluster of its own. To join its peers, name an empty directory in \
+         node.data_dir; to keep this data and let them join here, set cluster.bootstrap = true"
+    )]
+    FoundedAlone,
     /// The certificates for other members cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),

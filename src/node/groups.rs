@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
@@ -21,6 +22,9 @@ use crate::replication::service::RaftCalls;
 const GIVEN_UP: u32 = 5;
 /// How often the groups are looked at.
 const ROUND: Duration = Duration::from_millis(200);
+/// Rounds after which the disk hangs, if it still lacks what was committed before them. Commits do without it, but
+/// no aggregate can be loaded, and what waits for it fills the memory.
+const STALL_ROUNDS: u32 = 5;
 
 /// Every shard of this node; without a group where its storage is refused, for as long as it is.
 #[derive(Debug, Clone)]
@@ -29,6 +33,7 @@ pub(super) struct NodeGroups {
     groups: Arc<RaftCalls>,
     leaders: Arc<Leaders>,
     journal: Journal,
+    is_stalled: Arc<AtomicBool>,
 }
 
 impl NodeGroups {
@@ -43,23 +48,61 @@ impl NodeGroups {
             groups,
             leaders,
             journal,
+            is_stalled: Arc::default(),
         }
     }
 
-    /// Notes which groups lead in vain and which have caught up after the start, and keeps the gauges, until
+    fn view(&self, handle: &ShardHandle) -> ShardView {
+        let shard = handle.shard();
+        let group = self.groups.get(shard);
+        let known = self.leaders.known(shard);
+        // Without a copy, a group knows no more than when it had one.
+        match group.filter(|group| group.has_copy()) {
+            Some(group) => {
+                let mut view = group.view(handle);
+                view.serving &= !self.leaders.is_cut_off(shard);
+                // The news may have come from another node first.
+                let is_news =
+                    known.term > view.term || known.term == view.term && view.leader.is_none();
+                if is_news && known.leader.is_some() {
+                    (view.term, view.leader) = (known.term, known.leader);
+                }
+                view
+            }
+            None => ShardView {
+                shard,
+                voters: self.leaders.voters(shard).to_vec(),
+                learners: Vec::new(),
+                becoming: Vec::new(),
+                changing: false,
+                leader: known.leader,
+                term: known.term,
+                last_log_index: None,
+                applied_index: None,
+                followers: Vec::new(),
+                serving: false,
+                refusal: handle.refusal(),
+            },
+        }
+    }
+
+    /// Notes which groups lead in vain, which have caught up after the start and whether the disk hangs,
+    /// and keeps the gauges, until
     /// the task is aborted. A leader that no majority has answered for `silence` is cut off: whatever it is
     /// asked would wait for ever. What waits there already is given up after a while, so that it does not
     /// keep its share of what may be in flight.
     pub(super) async fn watch(self, silence: Duration) {
         let mut rounds = tokio::time::interval(ROUND);
         let mut lags = Lags::default();
+        let mut debts = vec![Debt::default(); self.shards.len()];
         loop {
             rounds.tick().await;
-            let mut led = 0;
+            let (mut led, mut is_stalled) = (0, false);
             lags.begin();
-            for handle in &*self.shards {
+            for (handle, debt) in self.shards.iter().zip(&mut debts) {
                 let Some(group) = self.groups.get(handle.shard()) else {
                     self.leaders.set_cut_off(handle.shard(), false);
+                    *debt = Debt::default();
                     continue;
                 };
                 // Once it has caught up, it lags no more than others do.
@@ -73,13 +116,36 @@ impl NodeGroups {
                     handle.give_up();
                 }
                 led += usize::from(handle.serving().is_some() && !cut_off);
-                lags.add(&group.view(handle).followers);
+                let view = group.view(handle);
+                lags.add(&view.followers);
+                let committed = view.applied_index.filter(|_| view.serving);
+                is_stalled |= debt.is_overdue(committed, self.journal.synced_index(view.shard));
             }
+            self.is_stalled.store(is_stalled, Ordering::Relaxed);
             metrics::set_shards_led(led);
             for (peer, lag) in &lags.0 {
                 metrics::set_lag(*peer, *lag);
             }
         }
+    }
+}
+
+/// An entry that was committed under this node's lead, and the rounds for which its disk has lacked it. While all
+/// disks stand still nothing is committed, and nobody would be a better leader.
+#[derive(Debug, Clone, Default)]
+struct Debt {
+    index: Option<u64>,
+    rounds: u32,
+}
+
+impl Debt {
+    fn is_overdue(&mut self, committed: Option<u64>, synced: Option<u64>) -> bool {
+        if synced >= self.index {
+            (self.index, self.rounds) = (committed, 0);
+        } else {
+            self.rounds += 1;
+        }
+        self.rounds >= STALL_ROUNDS
     }
 }
 
@@ -103,40 +169,11 @@ impl Lags {
 
 impl Groups for NodeGroups {
     fn shards(&self) -> Vec<ShardView> {
-        let view = |handle: &ShardHandle| {
-            let shard = handle.shard();
-            let group = self.groups.get(shard);
-            let known = self.leaders.known(shard);
-            // Without a copy, a group knows no more than when it had one.
-            match group.filter(|group| group.has_copy()) {
-                Some(group) => {
-                    let mut view = group.view(handle);
-                    view.serving &= !self.leaders.is_cut_off(shard);
-                    // The news may have come from another node first.
-                    let is_news =
-                        known.term > view.term || known.term == view.term && view.leader.is_none();
-                    if is_news && known.leader.is_some() {
-                        (view.term, view.leader) = (known.term, known.leader);
-                    }
-                    view
-                }
-                None => ShardView {
-                    shard,
-                    voters: self.leaders.voters(shard).to_vec(),
-                    learners: Vec::new(),
-                    becoming: Vec::new(),
-                    changing: false,
-                    leader: known.leader,
-                    term: known.term,
-                    last_log_index: None,
-                    applied_index: None,
-                    followers: Vec::new(),
-                    serving: false,
-                    refusal: handle.refusal(),
-                },
-            }
-        };
-        self.shards.iter().map(view).collect()
+        self.shards.iter().map(|handle| self.view(handle)).collect()
+    }
+
+    fn shard(&self, shard: ShardId) -> Option<ShardView> {
+        Some(self.view(self.shards.get(usize::try_from(shard).ok()?)?))
     }
 
     fn hand_over(&self, shard: ShardId, to: NodeId) -> BoxFuture<'_, Result<(), String>> {
@@ -172,6 +209,10 @@ impl Groups for NodeGroups {
         self.journal.is_full()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
+    }
+
     fn set_short(&self, shard: ShardId, is_short: bool) {
         self.journal.set_short(shard, is_short);
     }
@@ -190,6 +231,14 @@ impl Groups for NodeGroups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_that_is_always_a_little_behind_does_not_hang() {
+        let mut debt = Debt::default();
+        assert!(!(1..=100).any(|round| debt.is_overdue(Some(round + 3), Some(round))));
+        assert!((0..STALL_ROUNDS).any(|_| debt.is_overdue(Some(103), Some(100))));
+        assert!(!debt.is_overdue(None, Some(103)));
+    }
 
     #[test]
     fn a_lag_is_the_most_of_a_round_and_ends_with_what_is_led() {

@@ -62,14 +62,28 @@ pub(super) fn is_alone(settings: &Settings, roster: &Roster) -> bool {
 pub(super) fn roster(settings: &Settings, journal: &Journal) -> Result<Roster, NodeError> {
     // What cannot be read may have been a log.
     let is_blank = |shard| matches!(journal.log_bounds(shard), Ok(None));
-    Roster::open(
+    let roster = Roster::open(
         &settings.node.data_dir,
         settings.node.id,
         addresses(settings),
         settings.cluster.bootstrap,
         (0..settings.cluster.shards).all(is_blank),
     )
-    .map_err(NodeError::KnownMembers)
+    .map_err(NodeError::KnownMembers)?;
+    let cluster = &settings.cluster;
+    if cluster.bootstrap || roster.members().len() > 1 {
+        return Ok(roster);
+    }
+    match (roster.founders().len(), cluster.peers.is_empty()) {
+        (0, true) if roster.heard().is_none() => Err(NodeError::NobodyToJoin),
+        (1, false) if roster.contacts().removed.is_empty() => Err(NodeError::FoundedAlone),
+        _ => Ok(roster),
+    }
+}
+
+/// Whether the others are a majority of every shard without this node, and so can give it new copies.
+pub(super) fn is_replicated(settings: &Settings) -> bool {
+    factor(settings).min(Roster::holders_known_in(&settings.node.data_dir)) >= 3
 }
 
 /// Begins to connect, and takes the address at which other members connect.

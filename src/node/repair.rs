@@ -74,7 +74,7 @@ pub(super) struct Repair {
     steward: Arc<Steward>,
     leaders: Arc<Leaders>,
     cases: BTreeMap<ShardId, Case>,
-    /// What new groups need; ends with this.
+    /// What new groups need, and the deletion of a database; ends with this.
     tasks: JoinSet<()>,
 }
 
@@ -140,6 +140,12 @@ impl Repair {
     pub(super) async fn run(mut self) {
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        if self.journal.has_set_aside() {
+            self.tasks.spawn(delete_set_aside(
+                self.journal.clone(),
+                Arc::clone(&self.steward),
+            ));
+        }
         loop {
             rounds.tick().await;
             while self.tasks.try_join_next().is_some() {}
@@ -288,6 +294,27 @@ impl Repair {
         } else {
             Stage::Learning
         })
+    }
+}
+
+/// Deletes a damaged database once every shard has its copies. Until then it may hold what nobody else has.
+async fn delete_set_aside(journal: Journal, steward: Arc<Steward>) {
+    let mut has_warned = false;
+    while !steward.is_whole().await {
+        if journal.is_full() && !std::mem::replace(&mut has_warned, true) {
+            tracing::error!(
+                "there is no space for new copies beside the database that was set aside; move the directory \
+                 `damaged` out of the data directory to another disk"
+            );
+        }
+        tokio::time::sleep(ROUND).await;
+    }
+    let deleted = tokio::task::spawn_blocking(move || journal.delete_set_aside()).await;
+    match deleted.unwrap_or_else(|error| Err(error.into())) {
+        Ok(()) => {
+            tracing::info!("every shard is whole; the database that was set aside is deleted")
+        }
+        Err(error) => tracing::warn!(%error, "failed to delete the database that was set aside"),
     }
 }
 

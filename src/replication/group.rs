@@ -10,8 +10,9 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +48,8 @@ use crate::settings::ReadMode;
 const APPEND_PATIENCE: u32 = 5;
 /// How long a leader waits for the answer of a follower that takes no entries, before it sends them again.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
+/// Between two tries of one check at the read gate.
+const GATE_PAUSE: Duration = Duration::from_millis(1);
 
 type ShardRaft = Raft<TypeConfig, ShardIndex>;
 
@@ -110,8 +113,10 @@ pub struct Group {
     candidacy: Candidacy,
     /// Held while the voters are being changed.
     reshaping: tokio::sync::Mutex<()>,
-    /// Entries that leaders have said to be committed; `u64::MAX` until one has spoken.
+    /// Entries that leaders have said to be committed.
     told: AtomicU64,
+    /// The same when the first of them spoke: all that this node may have missed.
+    told_first: OnceLock<u64>,
     /// Whether a leader whom this node follows has spoken since the last beat.
     heard: AtomicBool,
     /// The newest term in which this node was seen to lead without an answer, and when first.
@@ -152,7 +157,14 @@ impl Group {
         let lease = Duration::from_millis(options.election_timeout_max_ms);
         let promises = Arc::<Promises>::default();
         let (pace, patience) = (Arc::clone(&options.pace), lease * APPEND_PATIENCE);
-        let network = Network::new(shard, peers, Arc::clone(&promises), pace, patience);
+        let network = Network::new(
+            shard,
+            log.clone(),
+            peers,
+            Arc::clone(&promises),
+            pace,
+            patience,
+        );
         let raft = ShardRaft::new(options.node_id, Arc::new(config), network, log, index)
             .await
             .map_err(|error| failed(error.to_string()))?;
@@ -170,7 +182,8 @@ impl Group {
             promised_until: if initialized { now + lease } else { now },
             candidacy,
             reshaping: tokio::sync::Mutex::default(),
-            told: AtomicU64::new(u64::MAX),
+            told: AtomicU64::new(0),
+            told_first: OnceLock::new(),
             heard: AtomicBool::new(false),
             elected: Mutex::new((0, now)),
         });
@@ -409,11 +422,8 @@ impl Group {
         let known = request.leader_commit;
         if let Some(last) = known.filter(|last| **last.committed_leader_id() == term) {
             let committed = last.index() + 1;
-            let newer = |told| (told == u64::MAX || told < committed).then_some(committed);
-            // An error is no news.
-            self.told
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, newer)
-                .ok();
+            self.told.fetch_max(committed, Ordering::Relaxed);
+            self.told_first.get_or_init(|| committed);
         }
         let answer = self.raft.append_entries(request).await.map_err(text)?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
@@ -431,8 +441,21 @@ impl Group {
         if !request.leadership_transfer {
             self.keep_promises()?;
         }
-        let answer = self.raft.vote(request).await.map_err(text)?;
-        wire::vote_answer_to_bytes(&answer).map_err(text)
+        let mut voted = pin!(self.raft.vote(request));
+        // The candidate waits no longer than the shortest election timeout, and then the call is dropped.
+        let long = Duration::from_millis(self.options.election_timeout_min_ms) * 3 / 4;
+        let answer = match tokio::time::timeout(long, &mut voted).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                tracing::warn!(
+                    shard = self.shard,
+                    "the disk takes so long for a vote that it may come too late; if no leader is elected, raise \
+                     raft.election_timeout_min_ms to four times a sync, and raft.election_timeout_max_ms with it"
+                );
+                voted.await
+            }
+        };
+        wire::vote_answer_to_bytes(&answer.map_err(text)?).map_err(text)
     }
 
     /// Says whether it would vote.
@@ -466,6 +489,21 @@ impl Group {
             ));
         }
         Ok(())
+    }
+
+    /// Whether openraft finds that this node leads in the term.
+    async fn passes_read_gate(&self, term: u64) -> bool {
+        let policy = match self.options.reads {
+            ReadMode::Lease => ReadPolicy::LeaseRead,
+            ReadMode::ReadIndex => ReadPolicy::ReadIndex,
+        };
+        match self.raft.get_read_linearizer(policy).await {
+            Ok(linearizer) => **linearizer.read_log_id().committed_leader_id() == term,
+            Err(error) => {
+                tracing::debug!(shard = self.shard, %error, "not allowed to answer reads");
+                false
+            }
+        }
     }
 
     /// Whether the followers' promises show that nobody else can have led before this call, which
@@ -526,20 +564,18 @@ impl Replicator for Group {
     fn confirm_leadership(&self, term: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let began = Instant::now();
-            let policy = match self.options.reads {
-                ReadMode::Lease => ReadPolicy::LeaseRead,
-                ReadMode::ReadIndex => ReadPolicy::ReadIndex,
-            };
-            match self.raft.get_read_linearizer(policy).await {
-                Ok(linearizer) => {
-                    let led = **linearizer.read_log_id().committed_leader_id();
-                    led == term && self.is_promised(term, began)
+            let lease = Duration::from_millis(self.options.election_timeout_max_ms);
+            while self.passes_read_gate(term).await {
+                if self.is_promised(term, began) {
+                    return true;
                 }
-                Err(error) => {
-                    tracing::debug!(shard = self.shard, %error, "not allowed to answer reads");
-                    false
+                // openraft has gone by the answer to an earlier request; that to its own is on its way.
+                if self.options.reads == ReadMode::Lease || began.elapsed() >= lease {
+                    break;
                 }
+                tokio::time::sleep(GATE_PAUSE).await;
             }
+            false
         })
     }
 }
@@ -566,6 +602,8 @@ fn config(shard: ShardId, options: &GroupOptions) -> Config {
         enable_pre_vote: Some(true),
         // Until the promises of the process before have run out; see `Group::begin`.
         enable_elect: false,
+        // A follower that has forgotten entries would never get any again from this leader, and seem to lack none.
+        allow_log_reversion: Some(true),
         ..Config::default()
     }
 }

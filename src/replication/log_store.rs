@@ -28,13 +28,27 @@ const READ_BYTES: usize = 1 << 20;
 pub struct ShardLog {
     journal: Journal,
     shard: ShardId,
+    /// Where the last read for a follower ended. Each follower has a clone of its own.
+    read_to: u64,
 }
 
 impl ShardLog {
     /// The log of one shard.
     #[must_use]
     pub fn new(journal: Journal, shard: ShardId) -> Self {
-        Self { journal, shard }
+        Self {
+            journal,
+            shard,
+            read_to: 0,
+        }
+    }
+
+    /// The id of the entry so many before the last one, if there is one and it can be read.
+    pub(super) fn id_before_last(&self, distance: u64) -> Option<RaftLogId> {
+        let last = self.journal.log_bounds(self.shard).ok()??.last_index;
+        let index = last.checked_sub(distance)?;
+        let read = self.read(index, index + 1, READ_BYTES).ok()?;
+        read.first().map(|entry| entry.log_id())
     }
 
     fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<RaftEntry>> {
@@ -150,12 +164,21 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         stream::iter(std::iter::from_fn(next))
     }
 
+    /// What goes to a follower. A read that does not go on from the one before is for a probe, or for another
+    /// attempt at a follower that is away: mostly in vain, so it gets one entry.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<RaftEntry>, io::Error> {
-        self.read(start, end, READ_BYTES)
+        let end = if start == self.read_to {
+            end
+        } else {
+            end.min(start + 1)
+        };
+        let entries = self.read(start, end, READ_BYTES)?;
+        self.read_to = entries.last().map_or(start, |last| last.index() + 1);
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {

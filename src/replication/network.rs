@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -22,9 +22,11 @@ use phalanx_actors::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
+use super::log_store::ShardLog;
 use super::pace::Pace;
 use super::pipeline::Pipeline;
 use super::promises::{Promise, Promises};
+use super::survey::Survey;
 use super::types::{NodeId, RaftVote, TypeConfig};
 use super::wire;
 use crate::cluster::peers::Peers;
@@ -33,12 +35,13 @@ use crate::cluster::transport::{CallError, CallKind, Lane};
 /// Between attempts at a peer that cannot be reached. An attempt costs no message then.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-type RpcError = RPCError<TypeConfig>;
+pub(super) type RpcError = RPCError<TypeConfig>;
 
 /// Makes the ways of one shard's group.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
     shard: ShardId,
+    log: ShardLog,
     peers: Arc<dyn Peers>,
     promises: Arc<Promises>,
     pace: Arc<Pace>,
@@ -49,6 +52,7 @@ impl Network {
     /// `patience` is how long an answer of a follower may take; `promises` learns of them.
     pub(crate) fn new(
         shard: ShardId,
+        log: ShardLog,
         peers: Arc<dyn Peers>,
         promises: Arc<Promises>,
         pace: Arc<Pace>,
@@ -56,6 +60,7 @@ impl Network {
     ) -> Self {
         Self {
             shard,
+            log,
             peers,
             promises,
             pace,
@@ -65,17 +70,51 @@ impl Network {
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Way;
+    type Network = Client;
 
-    async fn new_client(&mut self, target: NodeId, _node: &BasicNode) -> Way {
-        Way {
+    async fn new_client(&mut self, target: NodeId, _node: &BasicNode) -> Client {
+        let way = Way {
             shard: self.shard,
             target,
             peers: Arc::clone(&self.peers),
             promises: Arc::clone(&self.promises),
             pace: Arc::clone(&self.pace),
             patience: self.patience,
+        };
+        let survey = Survey::new(self.log.clone());
+        Client { way, survey }
+    }
+}
+
+/// What openraft calls one node through.
+#[derive(Debug)]
+pub(crate) struct Client {
+    way: Way,
+    survey: Survey,
+}
+
+impl Client {
+    /// The answers to a stream of appends. A probe is the only request of its stream.
+    async fn answers<S>(
+        &mut self,
+        mut input: S,
+    ) -> BoxStream<'_, Result<StreamAppendResult<TypeConfig>, RpcError>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let Some(first) = input.next().await else {
+            return stream::empty().boxed();
+        };
+        if let Some(covered) = self.survey.covers(&self.way, &first).await.transpose() {
+            return stream::iter([covered.map(|last| Ok(Some(last)))]).boxed();
         }
+        let pipeline = Pipeline::new(self.way.clone(), stream::iter([first]).chain(input));
+        let answers = pipeline.into_stream().inspect(|answer| {
+            if let Ok(Err(StreamAppendError::Conflict(entry))) = answer {
+                self.survey.lacks(*entry);
+            }
+        });
+        answers.boxed()
     }
 }
 
@@ -112,6 +151,19 @@ impl Way {
         }
     }
 
+    /// One request by itself.
+    pub(super) async fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+        let request = wire::append_to_bytes(self.shard, &rpc);
+        let (term, sent) = (rpc.vote.leader_id.term, Instant::now());
+        let answer = self.ask(CallKind::Append, request, self.patience).await?;
+        let answer = wire::append_answer_from_bytes(&answer).map_err(unreadable)?;
+        self.note(term, sent, &answer);
+        Ok(answer)
+    }
+
     async fn ask(
         &self,
         kind: CallKind,
@@ -140,7 +192,7 @@ pub(crate) fn unreadable(error: CodecError) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-impl RaftNetworkV2<TypeConfig> for Way {
+impl RaftNetworkV2<TypeConfig> for Client {
     type SnapshotData = Vec<u8>;
 
     async fn append_entries(
@@ -148,12 +200,7 @@ impl RaftNetworkV2<TypeConfig> for Way {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let request = wire::append_to_bytes(self.shard, &rpc).map(|(bytes, _)| bytes);
-        let (term, sent) = (rpc.vote.leader_id.term, Instant::now());
-        let answer = self.ask(CallKind::Append, request, self.patience).await?;
-        let answer = wire::append_answer_from_bytes(&answer).map_err(unreadable)?;
-        self.note(term, sent, &answer);
-        Ok(answer)
+        self.way.append(rpc).await
     }
 
     fn stream_append<'s, S>(
@@ -167,8 +214,8 @@ impl RaftNetworkV2<TypeConfig> for Way {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let pipeline = Pipeline::new(self.clone(), input);
-        Box::pin(std::future::ready(Ok(pipeline.into_stream())))
+        let answers = self.answers(input).flatten_stream().boxed();
+        Box::pin(std::future::ready(Ok(answers)))
     }
 
     async fn vote(
@@ -176,9 +223,12 @@ impl RaftNetworkV2<TypeConfig> for Way {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let request = wire::vote_ask_to_bytes(self.shard, &rpc);
+        let request = wire::vote_ask_to_bytes(self.way.shard, &rpc);
         // To the end: a voter whose disk is slow stores its vote first.
-        let answer = self.ask(CallKind::Vote, request, option.hard_ttl()).await?;
+        let answer = self
+            .way
+            .ask(CallKind::Vote, request, option.hard_ttl())
+            .await?;
         wire::vote_answer_from_bytes(&answer).map_err(unreadable)
     }
 
@@ -187,8 +237,9 @@ impl RaftNetworkV2<TypeConfig> for Way {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let request = wire::vote_ask_to_bytes(self.shard, &rpc);
+        let request = wire::vote_ask_to_bytes(self.way.shard, &rpc);
         let answer = self
+            .way
             .ask(CallKind::PreVote, request, option.soft_ttl())
             .await?;
         wire::vote_answer_from_bytes(&answer).map_err(unreadable)
@@ -205,7 +256,7 @@ impl RaftNetworkV2<TypeConfig> for Way {
         let text = format!(
             "shard {}: node {} was to get a snapshot, but the log is never purged and is sent \
              itself; this is a defect",
-            self.shard, self.target
+            self.way.shard, self.way.target
         );
         let error = Unreachable::new(&AnyError::error(text));
         Err(StreamingError::Unreachable(error))
@@ -216,8 +267,11 @@ impl RaftNetworkV2<TypeConfig> for Way {
         req: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        let request = wire::take_over_to_bytes(self.shard, &req);
-        let answer = self.ask(CallKind::TakeOver, request, self.patience).await?;
+        let request = wire::take_over_to_bytes(self.way.shard, &req);
+        let answer = self
+            .way
+            .ask(CallKind::TakeOver, request, self.way.patience)
+            .await?;
         match wire::take_over_answer_from_bytes(&answer).map_err(unreadable)? {
             None => Ok(Ok(())),
             // The words serve people; openraft only logs the failure and goes on.

@@ -18,7 +18,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use openraft::base::BoxStream;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 
@@ -33,9 +32,9 @@ use crate::cluster::transport::{CallError, CallKind, Lane, Pending};
 const DEPTH: usize = 16;
 /// Their bytes, together; one more request may go beyond.
 const DEPTH_BYTES: usize = 2 << 20;
-/// A message with more bytes of entries catches up and takes the bulk lane: beside the heartbeats
-/// and new entries of the other shards, not before them.
-const BULK_BYTES: usize = 256 * 1024;
+/// What may be on its way to a node on the raft lane, of all shards together: a tenth of a second at 10 Mbit/s.
+/// Entries beyond it take the bulk lane: beside the heartbeats, not before them.
+const RAFT_LANE_BYTES: usize = 128 * 1024;
 /// A message with entries that were committed this many entries ago catches up as well: nobody waits
 /// for it, and behind it come thousands like it.
 const OLD_ENTRIES: u64 = 256;
@@ -60,7 +59,9 @@ struct News {
 /// A request that was read and encoded.
 struct Ready {
     bytes: bytes::Bytes,
-    lane: Lane,
+    has_entries: bool,
+    /// Whether it [catches up](OLD_ENTRIES).
+    is_old: bool,
     term: u64,
     prev: Option<RaftLogId>,
     last: Option<RaftLogId>,
@@ -117,11 +118,11 @@ where
     }
 
     /// The answers, in the order of requests.
-    pub(crate) fn into_stream(self) -> BoxStream<'static, Item> {
-        Box::pin(futures_util::stream::unfold(self, |mut this| async move {
+    pub(crate) fn into_stream(self) -> impl Stream<Item = Item> {
+        futures_util::stream::unfold(self, |mut this| async move {
             let item = this.next().await?;
             Some((item, this))
-        }))
+        })
     }
 
     async fn next(&mut self) -> Option<Item> {
@@ -234,34 +235,42 @@ where
             }
             _ => self.told = Some((request.leader_commit, now)),
         }
-        let (bytes, entry_bytes) =
-            wire::append_to_bytes(self.way.shard, &request).map_err(unreadable)?;
-        let old = last.is_some_and(|last| last.index() + OLD_ENTRIES < committed);
-        let lane = if entry_bytes > BULK_BYTES || old {
-            Lane::Bulk
-        } else {
-            Lane::Raft
-        };
+        let bytes = wire::append_to_bytes(self.way.shard, &request).map_err(unreadable)?;
         Ok(Ready {
             bytes,
-            lane,
+            has_entries: last.is_some(),
+            is_old: last.is_some_and(|last| last.index() + OLD_ENTRIES < committed),
             term: request.vote.leader_id.term,
             prev: request.prev_log_id,
             last: last.or(request.prev_log_id),
         })
     }
 
+    fn lane_for(&self, ready: &Ready) -> Lane {
+        let is_crowded = || {
+            let backlog = self.way.peers.backlog(self.way.target, Lane::Raft);
+            backlog + ready.bytes.len() > RAFT_LANE_BYTES
+        };
+        if ready.is_old || ready.has_entries && is_crowded() {
+            Lane::Bulk
+        } else {
+            Lane::Raft
+        }
+    }
+
     /// Sends what is held unless it has to wait for the other lane.
     fn send_held(&mut self) -> Result<(), RPCError<TypeConfig>> {
-        let waits = |held: &Ready| held.lane != self.lane && !self.sent.is_empty();
-        if self.held.as_ref().is_none_or(waits) {
-            return Ok(());
-        }
-        let Some(held) = self.held.take() else {
+        let Some(lane) = self.held.as_ref().map(|held| self.lane_for(held)) else {
             return Ok(());
         };
-        self.lane = held.lane;
-        let patience = match held.lane {
+        let Some(held) = self
+            .held
+            .take_if(|_| lane == self.lane || self.sent.is_empty())
+        else {
+            return Ok(());
+        };
+        self.lane = lane;
+        let patience = match lane {
             Lane::Bulk => self.way.patience * BULK_PATIENCE,
             Lane::Raft | Lane::Command => self.way.patience,
         };
@@ -270,7 +279,7 @@ where
         let pending = self
             .way
             .peers
-            .begin(self.way.target, held.lane, kind, held.bytes, patience)
+            .begin(self.way.target, lane, kind, held.bytes, patience)
             .map_err(failed)?;
         self.sent_bytes += bytes;
         self.sent.push_back(Sent {
@@ -306,6 +315,15 @@ where
             let text = "a conflict was reported where there is nothing to conflict with";
             let item = self.end(failed(CallError::Refused(text.to_owned())));
             return self.items.push_back(item);
+        }
+        // Heartbeats and news follow upon what was confirmed.
+        if answer.is_conflict() && sent.prev == sent.last {
+            tracing::error!(
+                shard = self.way.shard,
+                peer = self.way.target,
+                "a member lacks entries that it had confirmed, and is sent them again: an old copy of its data \
+                 directory was put back, or its disk does not keep what was synced"
+            );
         }
         let whole = match &answer {
             AppendEntriesResponse::Success => true,

@@ -87,11 +87,11 @@ fn reply<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
     Ok(codec::to_bytes(value)?.into())
 }
 
-/// The bytes of an append, and of its entries alone.
+/// The bytes of an append.
 pub(crate) fn append_to_bytes(
     shard: ShardId,
     request: &AppendEntriesRequest<TypeConfig>,
-) -> Result<(Bytes, usize), CodecError> {
+) -> Result<Bytes, CodecError> {
     let head = codec::to_bytes(&AppendHead {
         vote: (&request.vote).into(),
         prev: request.prev_log_id.map(Into::into),
@@ -105,7 +105,7 @@ pub(crate) fn append_to_bytes(
     for entry in &request.entries {
         put_entry(&mut out, entry)?;
     }
-    Ok((out.freeze(), entries))
+    Ok(out.freeze())
 }
 
 /// About: payloads without commands are rare and small.
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn an_append_reads_back_and_no_cut_of_it_does() {
         let request = request();
-        let (bytes, _) = append_to_bytes(9, &request).unwrap();
+        let bytes = append_to_bytes(9, &request).unwrap();
         let mut message = bytes.clone();
         assert_eq!(take_shard(&mut message).unwrap(), 9);
         let read = append_from_bytes(message).unwrap();
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn an_altered_record_is_refused() {
-        let (bytes, _) = append_to_bytes(9, &request()).unwrap();
+        let bytes = append_to_bytes(9, &request()).unwrap();
         let at = bytes.windows(5).position(|w| w == b"event").unwrap();
         let mut broken = bytes.to_vec();
         broken[at] ^= 1;
@@ -406,7 +406,7 @@ mod tests {
     fn raft_of_version_1() {
         let mut golden = Golden::version(1);
         let request = request();
-        let mut append = golden.check("append.ask", &append_to_bytes(9, &request).unwrap().0);
+        let mut append = golden.check("append.ask", &append_to_bytes(9, &request).unwrap());
         assert_eq!(take_shard(&mut append).unwrap(), 9);
         assert_eq!(append_from_bytes(append).unwrap().entries, request.entries);
 

@@ -67,7 +67,8 @@ pub struct ClusterSettings {
     /// Default 500, range 0 to 600000. Larger hides short losses of connections; smaller sends
     /// clients to the other side of a split network sooner.
     pub isolated_wait_ms: u64,
-    /// The other members, as `[[cluster.peers]]` blocks; never this node itself.
+    /// The other members, as `[[cluster.peers]]` blocks. This node may be among them, so that one list
+    /// serves all files; loading leaves it out.
     ///
     /// Default none: a cluster of one.
     pub peers: Vec<Peer>,
@@ -107,7 +108,7 @@ impl Default for ClusterSettings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
-    /// Its `node.id`: from 1, not the id of this node, and not that of another peer.
+    /// Its `node.id`: from 1, and not that of another peer.
     pub id: u64,
     /// Where it listens for members, as `host:port`: a name, an IPv4 address or an IPv6 address in
     /// brackets.

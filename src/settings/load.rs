@@ -127,7 +127,7 @@ impl Settings {
 }
 
 fn merge(file: Layer, environment: Layer) -> Result<LoadedSettings, SettingsError> {
-    let settings: Settings = Figment::from(Serialized::defaults(Settings::default()))
+    let mut settings: Settings = Figment::from(Serialized::defaults(Settings::default()))
         .merge(Serialized::defaults(file.values))
         .merge(Serialized::defaults(environment.values))
         .extract()
@@ -156,6 +156,10 @@ fn merge(file: Layer, environment: Layer) -> Result<LoadedSettings, SettingsErro
     );
     in_order(&mut problems);
     refuse_if_any(problems)?;
+    settings
+        .cluster
+        .peers
+        .retain(|peer| peer.id != settings.node.id);
 
     let mut values = schema::to_dict(&settings)?;
     hide(&mut values);

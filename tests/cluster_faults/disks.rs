@@ -1,9 +1,10 @@
-//! One node with a disk that is slow or full.
+//! One node with a disk that is slow, hangs or is full.
 
 use std::cell::OnceCell;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use super::net::NODES;
@@ -12,7 +13,7 @@ use super::site::{Load, Moment, SHARDS, Site, assert_short, assert_within, sprea
 use crate::support::fault::run;
 use crate::support::http::{Http, Request};
 use crate::support::scratch_disk::{LoopDisk, MemoryDisk};
-use crate::support::{measured, skipped, temp_dir, wait};
+use crate::support::{client, measured, skipped, temp_dir, wait};
 
 /// The node whose disk it is.
 const ILL: u64 = 2;
@@ -392,5 +393,95 @@ fn what_a_node_with_a_full_disk_leads_goes_to_those_with_space() {
     load.check();
     goes_without_any_space(&mut site, &load, &disk, &ballast);
     load.check();
+    site.finish(load);
+}
+
+/// It has left off following, and then its confirmation is what the next leader needs.
+#[test]
+fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
+    let test = "full disk and a dead leader";
+    let directory = temp_dir();
+    let disk = match MemoryDisk::create(directory.path(), DISK_BYTES) {
+        Ok(disk) => disk,
+        Err(why) => return skipped(test, &why),
+    };
+    let Some(mut site) = site_with_small_disk(test, &disk) else {
+        return;
+    };
+    let load = site.load();
+    let ballast = disk.path().join("ballast");
+    fill(&disk, &ballast, RESERVE_BYTES / 5);
+    site.cluster.wait_log(ILL, "handed shards over");
+    wait::let_pass(Duration::from_secs(3));
+    let killed = Moment::of(|| site.cluster.kill(3));
+    assert_within(
+        test,
+        &site.outages(&load, &REST, &[1], killed),
+        PROGRESS_WITHIN,
+    );
+    fs::remove_file(ballast).expect("the ballast goes");
+    site.cluster.start(3);
+    site.finish(load);
+}
+
+/// Keeps every sync of a process from beginning, until it is dropped.
+struct Hang(Child);
+
+impl Hang {
+    const INJECT: [&str; 6] = [
+        "-f",
+        "-o/dev/null",
+        "-e",
+        "trace=fdatasync",
+        "-e",
+        "inject=fdatasync:delay_enter=100s",
+    ];
+
+    fn of(process: u32) -> Self {
+        let mut tracer = Command::new("strace");
+        tracer.args(Self::INJECT).arg(format!("-qp{process}"));
+        Self(tracer.spawn().expect("strace starts"))
+    }
+}
+
+impl Drop for Hang {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_hands_over() {
+    let test = "hanging disk of a leader";
+    if let Err(why) = run("strace", &[&Hang::INJECT[..], &["true"]].concat()) {
+        return skipped(test, &why);
+    }
+    let Some(mut site) = Site::start(test) else {
+        return;
+    };
+    let load = site.load();
+    let (ill, _) = site.busiest();
+    let (hang, began) = (Hang::of(site.cluster.node(ill).process()), Instant::now());
+    wait::until("others lead", IN_THE_END, || {
+        let shards = site.shards(Site::others(ill)[0])?;
+        shards
+            .iter()
+            .all(|shard| shard["leader"] != ill)
+            .then_some(())
+    });
+    measured(
+        &format!("{test}, others lead after"),
+        format!("{:?}", began.elapsed()),
+    );
+    // Each has to be loaded, which that node could not do.
+    for (number, node) in (0..24).zip(NODES.into_iter().cycle()) {
+        site.cluster
+            .store_at(node, &client::open(&format!("new-{number}")));
+    }
+    measured(
+        &format!("{test}, all nodes take commands after"),
+        format!("{:?}", began.elapsed()),
+    );
+    drop(hang);
     site.finish(load);
 }

@@ -1,11 +1,14 @@
-//! Links between nodes that are bad without being gone: they come and go, lose packets, or are torn
+//! Links between nodes that are bad without being gone: they come and go, lose packets, are narrow, or are torn
 //! down again and again.
 
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use super::net::{Harm, NODES};
-use super::site::{Load, Moment, Site, assert_within};
-use crate::support::wait;
+use super::site::{Load, Moment, SHARDS, Site, assert_within};
+use crate::support::http::Request;
+use crate::support::{measured, skipped, wait};
 
 const LASTS: Duration = Duration::from_secs(4);
 /// The longest that any shard may be without an acknowledged write while links are bad.
@@ -21,7 +24,7 @@ fn all_ways() -> Vec<(u64, u64)> {
 
 /// Every shard makes progress through some node, measured from each of several moments.
 fn assert_progress(what: &str, site: &Site, load: &Load, moments: &[Moment]) {
-    let shards: Vec<usize> = (0..super::site::SHARDS).collect();
+    let shards: Vec<usize> = (0..SHARDS).collect();
     let outages: Vec<_> = moments
         .iter()
         .flat_map(|moment| site.outages(load, &shards, &NODES, *moment))
@@ -75,5 +78,54 @@ fn links_that_come_and_go_lose_packets_or_are_reset_stop_nobody() {
     assert_progress("connections that are reset", &site, &load, &moments);
     load.check();
     site.mend();
+    site.finish(load);
+}
+
+/// Each of these commands takes longer to reach a follower than a sign of life may take.
+#[test]
+fn large_commands_pass_narrow_links_and_cost_no_connection() {
+    let test = "narrow links";
+    // Who leads is the test's to say.
+    let site = Site::start_with(test, |_, setup| {
+        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    });
+    let Some(mut site) = site else {
+        return;
+    };
+    for shard in 0..SHARDS {
+        site.transfer(shard, 1);
+    }
+    let load = site.load();
+    if let Err(why) = site.net.narrow(1, "8mbit") {
+        return skipped(test, &why);
+    }
+    let lost = || site.logs().matches("the connection is lost").count();
+    let (before, began) = (lost(), Instant::now());
+    for (clients, bytes) in [(2, 1_000_000), (16, 100_000)] {
+        let body = json!({"customer": "c".repeat(bytes)}).to_string();
+        std::thread::scope(|scope| {
+            for client in 0..clients {
+                let id = format!("large-{bytes}-{client}");
+                let request =
+                    Request::command("order", &id, "CreateOrder", body.clone()).key("once");
+                let cluster = &site.cluster;
+                scope.spawn(move || cluster.store_at(1, &request));
+            }
+        });
+    }
+    measured(
+        &format!("{test}, 3.6 MB to each of two followers"),
+        format!("{:?}", began.elapsed()),
+    );
+    if site.calm.held(began, Instant::now()) {
+        assert_eq!(
+            (lost(), site.leaders()),
+            (before, vec![1; SHARDS]),
+            "{}",
+            site.logs()
+        );
+    } else {
+        skipped(test, "the machine stood still");
+    }
     site.finish(load);
 }

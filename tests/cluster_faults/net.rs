@@ -165,6 +165,14 @@ impl Net {
         self.apply().expect("rules can be set");
     }
 
+    /// Lets a node send at this rate and no faster, as `tc` writes rates, for as long as the network lasts.
+    pub(crate) fn narrow(&self, node: u64, rate: &str) -> Result<(), String> {
+        let inside = self.namespace(node);
+        let words =
+            format!("-n {inside} qdisc add dev eth0 root tbf rate {rate} burst 32kb latency 100ms");
+        run("tc", &words.split(' ').collect::<Vec<_>>()).map(drop)
+    }
+
     /// Cuts nodes off from a server of the test, in both directions.
     pub(crate) fn part(&mut self, nodes: &[u64], port: u16) {
         self.parted.extend(nodes.iter().map(|node| (*node, port)));

@@ -5,9 +5,10 @@
 //! or not. Invariant: it ends with 0 only when the change is complete, or when it was told not to
 //! wait.
 
+use std::cell::Cell;
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
@@ -36,6 +37,9 @@ pub(super) struct Join {
     /// Where it listens for members (`cluster.advertise` or `cluster.listen` of its config file)
     #[arg(long, value_name = "HOST:PORT")]
     address: String,
+    /// Stop waiting once the cluster has had no connection to it for so long
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    patience: u64,
 }
 
 #[derive(Debug, Args)]
@@ -73,15 +77,36 @@ enum WaitError {
     },
     #[error("node {id} is no member any more; somebody else may have let it leave")]
     Gone { id: NodeId },
+    #[error(
+        "the cluster has no connection to node {id}: {reason}. It goes on trying; if the node will not come, \
+         take it out with `phalanx cluster leave --id {id}`"
+    )]
+    Absent { id: NodeId, reason: String },
 }
 
 impl Join {
     pub(super) fn run(self) -> ExitCode {
         let body = json!({ "id": self.id, "address": self.address }).to_string();
         let asked = post(&self.whom.url, "/v1/nodes", &body, CHANGE_PATIENCE);
-        let joined = || self.whom.has_joined(self.id);
+        let reached = Cell::new(Instant::now());
+        let joined = || self.has_joined(&reached);
         self.whom
             .end(self.id, asked, joined, "has joined the cluster")
+    }
+
+    /// How far the node is; `reached` is when it was last connected. A member that is asked and has not heard of it
+    /// yet counts as a failure.
+    fn has_joined(&self, reached: &Cell<Instant>) -> Result<Option<String>, WaitError> {
+        let id = self.id;
+        let (cluster, member) = self.whom.see(id)?.ok_or(WaitError::Gone { id })?;
+        let words = still_changing(&cluster, &member);
+        if matches!(member.state, MemberState::This | MemberState::Connected) {
+            reached.set(Instant::now());
+        } else if words.is_some() && reached.get().elapsed().as_secs() >= self.patience {
+            let reason = member.reason.unwrap_or_default();
+            return Err(WaitError::Absent { id, reason });
+        }
+        Ok(words)
     }
 }
 
@@ -154,12 +179,6 @@ impl Whom {
         let member = member.cloned();
         Ok(member.map(|member| (cluster, member)))
     }
-
-    /// How far a node is that joins. One that is reached and has not heard of it yet counts as a failure.
-    fn has_joined(&self, id: NodeId) -> Result<Option<String>, WaitError> {
-        let (cluster, member) = self.see(id)?.ok_or(WaitError::Gone { id })?;
-        Ok(still_changing(&cluster, &member))
-    }
 }
 
 /// Looks until a change is complete.
@@ -175,7 +194,7 @@ fn wait(look: impl Fn() -> Result<Option<String>, WaitError>) -> Result<(), Wait
             Ok(None) => break Ok(()),
             Err(error) => {
                 failures += 1;
-                if failures >= MOST_FAILURES {
+                if failures >= MOST_FAILURES || matches!(error, WaitError::Absent { .. }) {
                     break Err(error);
                 }
             }

@@ -62,6 +62,18 @@ pub enum Refusal {
         /// Ours.
         ours: String,
     },
+    /// Another cluster of the same name.
+    #[error(
+        "node {node} and node {me} have each founded a cluster without the other, and two histories cannot be \
+         made one. Keep one of the clusters; the nodes of the other may join it under new ids, with empty data \
+         directories and cluster.bootstrap = false"
+    )]
+    Origin {
+        /// The other node.
+        node: NodeId,
+        /// This node.
+        me: NodeId,
+    },
     /// Another number of shards.
     #[error(
         "node {node} has {theirs} shards, and node {me} has {ours}; \

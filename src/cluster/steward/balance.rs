@@ -11,7 +11,7 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 
 use super::Steward;
-use super::moves::{MOVES_AT_ONCE, Need, as_asked};
+use super::moves::{Need, as_asked};
 use crate::cluster::NodeId;
 
 /// A node with this many more leaders than another one gives it some.
@@ -61,7 +61,7 @@ impl Steward {
 
     pub(super) async fn move_some(&self, mut candidates: BTreeSet<NodeId>) {
         let me = self.membership.me;
-        for _ in 0..MOVES_AT_ONCE {
+        for _ in 0..self.moves_at_once() {
             let members = self.membership.roster.members().into_iter();
             let led: BTreeMap<NodeId, usize> = members
                 .map(|(node, _)| node)

@@ -278,7 +278,7 @@ pub(super) fn leader_view(views: &[NodeView], shard: ShardId) -> Option<&ShardVi
 }
 
 /// The nodes that refuse a shard: their copies neither vote nor confirm, whatever is wrong with them.
-fn damaged(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
+pub(super) fn damaged(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     let refuses = |view: &&NodeView| {
         let mut shards = view.shards.iter();
         shards.any(|found| found.shard == shard && found.refusal.is_some())

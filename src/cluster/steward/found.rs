@@ -44,6 +44,8 @@ struct Poll {
     strange: bool,
     /// A shard has other voters already: it was founded without this node, or has moved on since.
     exists: bool,
+    /// A shard whose voters all wait to be added, so that none of them would found it.
+    orphan: Option<ShardId>,
 }
 
 impl Steward {
@@ -69,7 +71,7 @@ impl Steward {
             if planned.is_empty() || founders.is_empty() {
                 return false;
             }
-            let poll = self.poll(&founders, &planned).await;
+            let poll = self.poll(&founders, placed, &planned).await;
             self.tell(self.objection(&poll));
             if poll.is_enough(founders.len()) {
                 let since = *enough.get_or_insert_with(Instant::now);
@@ -107,7 +109,12 @@ impl Steward {
         planned.collect()
     }
 
-    async fn poll(&self, founders: &BTreeSet<NodeId>, planned: &Planned) -> Poll {
+    async fn poll(
+        &self,
+        founders: &BTreeSet<NodeId>,
+        placed: &[Vec<NodeId>],
+        planned: &Planned,
+    ) -> Poll {
         let views = self.views().await;
         let mut poll = Poll::default();
         for founder in founders {
@@ -119,6 +126,9 @@ impl Steward {
                     poll.strange |= self.peers.is_strange_to(*founder);
                 }
             }
+        }
+        if self.membership.roster.heard().is_none() {
+            poll.orphan = orphan(&views, placed);
         }
         poll
     }
@@ -133,6 +143,12 @@ impl Steward {
                 address = self.membership.roster.own_address(),
             ));
         }
+        if let Some(shard) = poll.orphan.filter(|_| !poll.exists) {
+            return Some(format!(
+                "nobody would found shard {shard}: all nodes that are to have a copy of it wait to be added. Set \
+                 cluster.bootstrap = true on all founders, and restart them"
+            ));
+        }
         (!poll.object.is_empty()).then(|| {
             format!(
                 "nodes {:?} mean to found the cluster with copies on other nodes than node {}: \
@@ -143,6 +159,18 @@ impl Steward {
     }
 }
 
+fn orphan(views: &[NodeView], placed: &[Vec<NodeId>]) -> Option<ShardId> {
+    let means_nothing = |view: &&NodeView| view.shards.iter().all(|at| at.voters.is_empty());
+    let waits = |node: &NodeId| {
+        views
+            .iter()
+            .filter(means_nothing)
+            .any(|view| view.node == *node)
+    };
+    let mut shards = (0..).zip(placed);
+    shards.find_map(|(shard, voters)| voters.iter().all(waits).then_some(shard))
+}
+
 impl Poll {
     /// Whether those who answer may found a cluster of so many founders.
     fn is_enough(&self, founders: usize) -> bool {
@@ -151,7 +179,10 @@ impl Poll {
         } else {
             0
         };
-        (self.agree + vague) * 2 > founders && !self.exists && !self.strange
+        (self.agree + vague) * 2 > founders
+            && !self.exists
+            && !self.strange
+            && self.orphan.is_none()
     }
 
     fn count(&mut self, view: &NodeView, planned: &Planned) {

@@ -17,8 +17,9 @@ use crate::cluster::wire::{self, Led};
 
 /// How long a new leader may take to be known.
 pub(super) const MOVE_WAIT: Duration = Duration::from_secs(2);
-/// Leaders that move at the same time.
-pub(super) const MOVES_AT_ONCE: usize = 3;
+/// Leaders that move at the same time, or one of every [`SHARDS_PER_MOVE`] where that is more.
+const MOVES_AT_ONCE: usize = 3;
+const SHARDS_PER_MOVE: usize = 32;
 /// How long a connection may take to be made again. Who is out of reach for longer is not waited for.
 const BLIP: Duration = Duration::from_secs(1);
 /// The most entries that a new leader may lack when it is told to take over.
@@ -132,7 +133,7 @@ impl Steward {
         let mut planned = BTreeMap::new();
         let mut handed = HandedOver::default();
         for shard in self.leaders.led_by(self.membership.me) {
-            if moves.len() >= MOVES_AT_ONCE {
+            if moves.len() >= self.moves_at_once() {
                 outcomes.extend(moves.next().await);
             }
             // It came back from a node that stops as well. They would pass it round until their time is up.
@@ -191,13 +192,13 @@ impl Steward {
         }
     }
 
-    fn own_view(&self, shard: ShardId) -> Option<ShardView> {
-        let mut own = self.groups.shards().into_iter();
-        own.find(|view| view.shard == shard)
+    /// Leaders that move at the same time: more of many shards, or a drain would outlast the grace period.
+    pub(super) fn moves_at_once(&self) -> usize {
+        (self.every_shard().len() / SHARDS_PER_MOVE).max(MOVES_AT_ONCE)
     }
 
     fn other_voters(&self, shard: ShardId) -> Vec<NodeId> {
-        let voters = self.own_view(shard).map(|view| view.voters);
+        let voters = self.groups.shard(shard).map(|view| view.voters);
         let mut voters = voters.unwrap_or_default();
         voters.retain(|voter| *voter != self.membership.me);
         voters
@@ -214,7 +215,7 @@ impl Steward {
         planned: &BTreeMap<NodeId, usize>,
         need: Need,
     ) -> Option<NodeId> {
-        let own = self.own_view(shard);
+        let own = self.groups.shard(shard);
         let followers = own.map(|own| own.followers).unwrap_or_default();
         let candidates = voters.iter().filter_map(|voter| {
             let view = views.iter().find(|view| view.node == *voter)?;
@@ -259,7 +260,7 @@ impl Steward {
             Some(PeerState::Unreachable { since, .. }) => since.elapsed() >= BLIP,
             Some(PeerState::Refused(_)) | None => true,
         };
-        self.own_view(shard).is_some_and(settled) && others.iter().all(is_lost)
+        self.groups.shard(shard).is_some_and(settled) && others.iter().all(is_lost)
     }
 
     /// Hands a shard that this node leads to the voter that was chosen.
@@ -325,7 +326,7 @@ impl Steward {
     async fn lag_of(&self, shard: ShardId, node: NodeId) -> Option<u64> {
         let began = Instant::now();
         loop {
-            let mut followers = self.own_view(shard)?.followers.into_iter();
+            let mut followers = self.groups.shard(shard)?.followers.into_iter();
             let known = followers.find(|f| f.node == node && f.matched_index.is_some());
             if known.is_some() || began.elapsed() >= BLIP {
                 return known.map(|follower| follower.lag);
@@ -347,13 +348,13 @@ impl Steward {
             leader: led.node,
             reason,
         };
-        let voters = self.own_view(shard).map(|view| view.voters);
+        let voters = self.groups.shard(shard).map(|view| view.voters);
         let voters = voters.unwrap_or_default();
         if !voters.contains(&to) {
             let reason = format!("node {to} is not one of its voters, which are {voters:?}");
             return Err(refused(reason));
         }
-        let Some(there) = self.ask_view(to, Bytes::new()).await else {
+        let Some(there) = self.ask_view(to, wire::WITHOUT_SHARDS).await else {
             return Err(refused(format!("node {to} cannot be asked")));
         };
         let takes = self.takes(&there, need);

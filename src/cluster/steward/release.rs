@@ -1,6 +1,6 @@
-//! Whether a damaged copy of this node may be thrown away.
+//! Whether a damaged copy or database of this node may be thrown away.
 //!
-//! Owns that one answer. Refuses to go by what this node remembers, for its copy may be what is wrong.
+//! Owns that answer. Refuses to go by what this node remembers, for its copy may be what is wrong.
 //! Invariant: it says so only when the shard's leader has committed a membership without this node, and
 //! a majority of that membership knows of no later term. So no later leader has been elected that could
 //! have counted this node in again, and nothing that this node has confirmed is counted on any more.
@@ -8,7 +8,7 @@
 use phalanx_actors::names::ShardId;
 
 use super::Steward;
-use super::conduct::leader_view;
+use super::conduct::{damaged, leader_view};
 use crate::cluster::NodeId;
 use crate::cluster::status::{LogEnd, NodeView, ShardView};
 use crate::cluster::wire::Led;
@@ -27,6 +27,20 @@ impl Steward {
             Some((*shard, led, end))
         });
         released.collect()
+    }
+
+    /// Whether every shard is served with three voters or more, and nobody refuses one. Asks all members anew.
+    pub async fn is_whole(&self) -> bool {
+        // First, for a leader that was asked before a copy here was thrown away may still have counted it.
+        if self.groups.shards().iter().any(|own| own.refusal.is_some()) {
+            return false;
+        }
+        let views = self.views().await;
+        self.every_shard().all(|shard| {
+            let led = leader_view(&views, shard);
+            led.is_some_and(|led| led.voters.len() >= 3 && !led.changing)
+                && damaged(&views, shard).is_empty()
+        })
     }
 }
 

@@ -1,5 +1,5 @@
-//! A node whose disk has no space for commands hands over what it leads, for its followers may have
-//! some; and one that has space takes none where most voters have not. Followers store whatever their
+//! A node whose disk has no space for commands, or hangs, hands over what it leads, for those of its followers may
+//! be better; and one that has space takes none where most voters have not. Followers store whatever their
 //! leader does, out of their reserve, and stop when that is used up: then nothing could even be read.
 //!
 //! Owns the moment for both. Refuses to hand anything to a node that has no space either, and to
@@ -12,7 +12,6 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 
 use super::Steward;
-use super::conduct::leader_view;
 use super::moves::{HandedOver, MOST_LAG, Need};
 use crate::cluster::NodeId;
 use crate::cluster::status::{NodeView, ShardView};
@@ -31,6 +30,10 @@ impl Steward {
             for _ in 0..OWN_LOOKS {
                 rounds.tick().await;
                 self.hand_over_for_space().await;
+                if self.groups.is_full() {
+                    // A shard may stand still until this node sees that it is needed.
+                    break;
+                }
             }
             self.spare_voters().await;
         }
@@ -71,35 +74,52 @@ impl Steward {
         }
     }
 
-    /// Hands over what others have space for, if this node has none.
+    /// Hands over what others have space for, if this node has none or its disk hangs.
     pub(super) async fn hand_over_for_space(&self) {
-        if !self.groups.is_full() || self.leaders.led_by(self.membership.me).is_empty() {
+        let (full, hangs) = (self.groups.is_full(), self.groups.is_stalled());
+        if !(full || hangs) || self.leaders.led_by(self.membership.me).is_empty() {
             return;
         }
         let HandedOver { moved, kept, .. } = self.hand_over_all(Need::None).await;
         if moved.is_empty() {
-            tracing::debug!(?kept, "no space here, and nobody to hand over to");
+            tracing::debug!(
+                ?kept,
+                full,
+                hangs,
+                "the disk is unfit, and there is nobody to hand over to"
+            );
         } else {
             let (moved, kept) = (moved.len(), kept.len());
-            tracing::info!(moved, kept, "handed shards over: no space here");
+            tracing::info!(
+                moved,
+                kept,
+                full,
+                hangs,
+                "handed shards over: the disk is unfit"
+            );
         }
     }
 }
 
-/// Whether the voters of a shard that have all of it, or nearly, are a majority without `me`; `None` while nobody
-/// leads it.
+/// Whether the voters of a shard that have all of it, or nearly, and go on following are a majority without `me`;
+/// `None` while nobody leads it.
 fn does_without(views: &[NodeView], shard: ShardId, me: NodeId) -> Option<bool> {
-    let leads = leader_view(views, shard)?;
-    let is_whole = |voter: &&NodeId| {
-        let view = views.iter().find(|view| view.node == **voter);
-        let at = view.and_then(|view| view.shards.iter().find(|at| at.shard == shard));
-        at.is_some_and(|at| {
-            let last = at.last_log_index.map(|last| last + MOST_LAG);
-            at.refusal.is_none() && last >= leads.last_log_index
-        })
-    };
-    let others = leads.voters.iter().filter(|voter| **voter != me);
-    Some(others.filter(is_whole).count() * 2 > leads.voters.len())
+    let copies = views
+        .iter()
+        .filter_map(|view| Some((view, view.shards.iter().find(|at| at.shard == shard)?)));
+    // It need not serve: it may lack nothing for that but this node's confirmation.
+    let elected = copies
+        .clone()
+        .filter(|(view, at)| at.leader == Some(view.node));
+    let (_, leads) = elected.max_by_key(|(_, at)| at.term)?;
+    let whole = copies.filter(|(view, at)| {
+        let last = at.last_log_index.map(|last| last + MOST_LAG);
+        leads.voters.contains(&view.node) && at.refusal.is_none() && last >= leads.last_log_index
+    });
+    // Another one without space may count on this copy in turn.
+    let is_counted_on = whole.clone().any(|(view, _)| view.node == me);
+    let others = whole.filter(|(view, _)| view.node != me && !(view.full && is_counted_on));
+    Some(others.count() * 2 > leads.voters.len())
 }
 
 #[cfg(test)]
@@ -152,5 +172,22 @@ mod tests {
         assert_eq!(does_without(&damaged, 0, 2), Some(false));
         let two: Vec<NodeView> = (1..=2).map(|node| view(node, &[1, 2], 5)).collect();
         assert_eq!(does_without(&two, 0, 2), Some(false));
+    }
+
+    #[test]
+    fn a_leader_that_cannot_serve_without_this_copy_gets_it() {
+        let mut views = [1, 2].map(|node| view(node, &[1, 2, 3], 1000));
+        views[0].shards[0].serving = false;
+        assert_eq!(does_without(&views, 0, 2), Some(false));
+    }
+
+    #[test]
+    fn two_without_space_never_count_on_each_other() {
+        let mut views = [1, 2, 3].map(|node| view(node, &[1, 2, 3], 1000));
+        (views[1].full, views[2].full) = (true, true);
+        let spared = |views: &[NodeView]| [2, 3].map(|me| does_without(views, 0, me).unwrap());
+        assert_eq!(spared(&views), [false, false]);
+        views[2].shards[0].last_log_index = Some(10);
+        assert_eq!(spared(&views), [false, true], "it has no space to catch up");
     }
 }

@@ -15,6 +15,8 @@ use crate::cluster::status::{NodeView, ShardView};
 /// What a node with damaged copies says when it asks others how they are; the others ask without a word.
 /// A peer of an older release does not listen.
 pub const WITH_DAMAGE: Bytes = Bytes::from_static(b"damaged");
+/// What a node says that asks about another one itself, and not about its shards. An older release sends them anyway.
+pub const WITHOUT_SHARDS: Bytes = Bytes::from_static(b"brief");
 
 /// In versions that know nothing of space.
 #[derive(Serialize, Deserialize)]

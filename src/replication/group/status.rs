@@ -95,8 +95,8 @@ impl Group {
         self.is_in(&now.membership_config)
     }
 
-    /// Whether the copy here, if there is one, has nearly all that the leader had committed when it was
-    /// heard last.
+    /// Whether the copy here, if there is one, has all that was committed when a leader was heard first, and
+    /// nearly all since. A few entries may be many megabytes.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -106,7 +106,7 @@ impl Group {
         }
         let told = self.told.load(Ordering::Relaxed);
         let has = now.last_log_index.map_or(0, |last| last + 1);
-        told != u64::MAX && told <= has + MOST_LAG
+        self.told_first.get().is_some_and(|first| *first <= has) && told <= has + MOST_LAG
     }
 
     /// Whether this node counts in a membership, and that membership is not one of the past.

@@ -1,6 +1,7 @@
 //! Three groups of one shard, each with a transport and a simulated disk of its own.
 
 mod late;
+mod probes;
 mod rests;
 mod thrown;
 

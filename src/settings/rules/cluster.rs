@@ -66,6 +66,10 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
     let mut addresses =
         HashMap::from([(settings.cluster.advertised_address(), own_key.to_owned())]);
     for (index, peer) in settings.cluster.peers.iter().enumerate() {
+        // With another address, it is rather `node.id` that was forgotten.
+        if peer.id == settings.node.id && peer.address == settings.cluster.advertised_address() {
+            continue;
+        }
         let id_key = format!("cluster.peers[{index}].id");
         let address_key = format!("cluster.peers[{index}].address");
         if peer.id == 0 || i64::try_from(peer.id).is_err() {
@@ -85,7 +89,7 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// Members are told apart by id and by address, and this node is not its own peer.
+/// Members are told apart by id and by address.
 fn unique<T: Eq + Hash + std::fmt::Debug>(
     seen: &mut HashMap<T, String>,
     value: T,
@@ -93,8 +97,10 @@ fn unique<T: Eq + Hash + std::fmt::Debug>(
     found: &mut Vec<Violation>,
 ) {
     if let Some(other) = seen.get(&value) {
-        let rule =
-            format!("`{key}` = {value:?} must differ from `{other}`: list each other member once");
+        let rule = format!(
+            "`{key}` = {value:?} must differ from `{other}`: list each member once, and this node only \
+ under its own id and address"
+        );
         found.push(Violation::new(&[&key, other], rule));
     } else {
         seen.insert(value, key);

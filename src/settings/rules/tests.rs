@@ -219,10 +219,11 @@ fn the_listeners_do_not_share_a_port() {
 }
 
 #[test]
-fn peers_are_told_apart_and_are_not_this_node() {
+fn peers_are_told_apart_from_each_other_and_from_this_node() {
     let broken = |peers: Vec<Peer>| broken_by(|settings| settings.cluster.peers = peers);
 
     assert!(broken(vec![peer(2, "b:7080"), peer(3, "[::1]:7080")]).is_empty());
+    assert!(broken(vec![peer(1, "127.0.0.1:7080"), peer(2, "b:7080")]).is_empty());
     assert_eq!(broken(vec![peer(1, "b:7080")]), ["cluster.peers[0].id"]);
     assert_eq!(broken(vec![peer(0, "b:7080")]), ["cluster.peers[0].id"]);
     assert_eq!(

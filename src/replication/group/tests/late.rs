@@ -1,6 +1,7 @@
 //! A leader whose followers' answers come late: followers that a script speaks for.
 
 use std::path::Path;
+use std::sync::atomic::AtomicUsize;
 
 use futures_util::StreamExt as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
@@ -11,7 +12,7 @@ use crate::replication::types::{RaftLogId, RaftVote};
 
 pub(super) const LEASE: Duration = Duration::from_millis(300);
 
-/// One follower: it votes for whoever asks, and has everything at once.
+/// One follower: it votes for whoever asks, and stores at once what follows upon its log.
 #[derive(Debug)]
 pub(super) struct Follower {
     pub(super) calls: Arc<Calls>,
@@ -21,6 +22,12 @@ pub(super) struct Follower {
     is_deaf: AtomicBool,
     /// The lane and the length of each append.
     pub(super) appends: Mutex<Vec<(Lane, usize)>>,
+    /// The number of entries in each append that had any.
+    pub(super) entries: Mutex<Vec<u64>>,
+    /// What other shards have on their way to it.
+    backlog: AtomicUsize,
+    /// The index of its last entry.
+    pub(super) last: AtomicU64,
 }
 
 impl Follower {
@@ -28,7 +35,8 @@ impl Follower {
         let mut payload = request.payload.clone();
         assert_eq!(wire::take_shard(&mut payload).unwrap(), SHARD);
         if request.kind == CallKind::Append as u8 {
-            return wire::append_answer_to_bytes(&AppendEntriesResponse::Success).unwrap();
+            let answer = self.store(&wire::append_from_bytes(payload).unwrap());
+            return wire::append_answer_to_bytes(&answer).unwrap();
         }
         if request.kind == CallKind::TakeOver as u8 {
             return wire::take_over_answer_to_bytes(None).unwrap();
@@ -36,6 +44,27 @@ impl Follower {
         let asked = wire::vote_ask_from_bytes(&payload).unwrap();
         let granted = VoteResponse::new(asked.vote, asked.last_log_id, true);
         wire::vote_answer_to_bytes(&granted).unwrap()
+    }
+
+    fn store(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> AppendEntriesResponse<TypeConfig> {
+        let count = request.entries.len() as u64;
+        self.entries.lock().extend((count > 0).then_some(count));
+        let from = request.prev_log_id.map_or(0, |prev| prev.index() + 1);
+        if from > self.last.load(Ordering::Acquire) + 1 {
+            return AppendEntriesResponse::Conflict;
+        }
+        self.last
+            .fetch_max((from + count).saturating_sub(1), Ordering::AcqRel);
+        AppendEntriesResponse::Success
+    }
+
+    /// Has a log up to this index, and was sent nothing.
+    pub(super) fn begin_with(&self, last: u64) {
+        self.last.store(last, Ordering::Release);
+        self.entries.lock().clear();
     }
 
     fn say(&self, answer: Frame) {
@@ -78,6 +107,9 @@ impl Script {
                 calls,
                 held: Mutex::default(),
                 is_deaf: AtomicBool::new(false),
+                entries: Mutex::default(),
+                backlog: AtomicUsize::new(0),
+                last: AtomicU64::new(0),
                 appends: Mutex::default(),
             });
             let speaks = Arc::clone(&follower);
@@ -105,6 +137,10 @@ impl Peers for Script {
 
     fn state(&self, peer: NodeId) -> Option<PeerState> {
         self.0.get(&peer).map(|_| PeerState::Connected)
+    }
+
+    fn backlog(&self, peer: NodeId, _lane: Lane) -> usize {
+        self.0[&peer].backlog.load(Ordering::Acquire)
     }
 
     fn begin(
@@ -264,6 +300,36 @@ async fn the_index_is_read_after_an_answer_to_a_later_request() {
     group.shutdown().await;
 }
 
+/// The answer to the second entry passes openraft's gate, as one to the news that the first is committed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_among_writes_waits_for_its_own_answer() {
+    let script = Script::new([2, 3]);
+    let options = GroupOptions {
+        election_timeout_min_ms: 30_000,
+        election_timeout_max_ms: 60_000,
+        ..first_of_three(ReadMode::ReadIndex)
+    };
+    let (group, term, _dir) = leader_with(&script, options).await;
+    let settle = || tokio::time::sleep(Duration::from_millis(100));
+    settle().await;
+    script.0.values().for_each(|follower| follower.hold());
+    for position in [1, 2] {
+        let records = vec![record(position)].into();
+        group.propose(term, Batch { records }, Box::new(drop)).await;
+        settle().await;
+    }
+    let (leads, ()) = tokio::join!(group.confirm_leadership(term), async {
+        for _entry in [1, 2] {
+            settle().await;
+            script.0[&2].let_one_go().await;
+        }
+        settle().await;
+        script.0[&2].let_all_go();
+    });
+    assert!(leads);
+    group.shutdown().await;
+}
+
 /// Heartbeats and small commands of other shards go past what is large.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_entries_take_a_lane_of_their_own() {
@@ -287,6 +353,45 @@ async fn large_entries_take_a_lane_of_their_own() {
             assert_eq!(lane, expected, "{len} bytes");
         }
     }
+    group.shutdown().await;
+}
+
+#[tokio::test]
+async fn entries_leave_the_raft_lane_when_other_shards_have_filled_it() {
+    let script = Script::new([2, 3]);
+    let options = GroupOptions {
+        // No heartbeats renew the lease here.
+        election_timeout_max_ms: 60_000,
+        ..first_of_three(ReadMode::Lease)
+    };
+    let (group, term, _dir) = leader_with(&script, options).await;
+    let third = &script.0[&3];
+    third.backlog.store(100_000, Ordering::Release);
+    let records = vec![record_with(1, &"e".repeat(50_000))].into();
+    group.propose(term, Batch { records }, Box::new(drop)).await;
+    for (follower, expected) in [(2, Lane::Raft), (3, Lane::Bulk)] {
+        let appends = &script.0[&follower].appends;
+        let sent = eventually("the entry", || {
+            appends
+                .lock()
+                .iter()
+                .copied()
+                .find(|(_, len)| *len > 50_000)
+        });
+        assert_eq!(sent.await.0, expected);
+    }
+    group.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_copy_that_lacks_a_few_of_the_entries_that_it_missed_is_behind() {
+    let (group, term, _dir) = leader_of(&Script::new([2, 3]), ReadMode::Lease).await;
+    group.stand_aside(true);
+    group
+        .append(heartbeat_of_second(term + 1, Some((term + 1, 9))))
+        .await
+        .unwrap();
+    eventually("it is behind", || (!group.has_caught_up()).then_some(())).await;
     group.shutdown().await;
 }
 
@@ -342,7 +447,7 @@ fn heartbeat_of_second(term: u64, commit: Option<(u64, u64)>) -> Bytes {
         entries: Vec::new(),
         leader_commit: commit.map(|(term, index)| RaftLogId::new_term_index(term, index)),
     };
-    let (mut bytes, _) = wire::append_to_bytes(SHARD, &request).unwrap();
+    let mut bytes = wire::append_to_bytes(SHARD, &request).unwrap();
     wire::take_shard(&mut bytes).unwrap();
     bytes
 }

@@ -2,12 +2,12 @@
 
 use futures_util::{StreamExt as _, stream};
 use openraft::entry::RaftEntry as _;
+use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EntryPayload, RaftNetworkFactory as _};
+use openraft::{EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
 
-use super::late::{Script, first_of_three, leader_with};
+use super::late::{Script, first_of_three, journal_on, leader_with};
 use super::*;
-use crate::replication::pipeline::Pipeline;
 use crate::replication::types::{RaftEntry, RaftVote};
 
 /// Longer than a test waits for anything.
@@ -129,9 +129,14 @@ async fn a_follower_rests_only_once_it_has_caught_up() {
         leader_commit: Some(at(COMMITTED)),
     });
     let (peers, pace) = (Arc::new(Script::new([3])), Arc::new(Pace::new(ENDLESS)));
-    let mut network = Network::new(SHARD, peers, Arc::default(), pace, LONG);
-    let way = network.new_client(3, &BasicNode::default()).await;
-    let answers = Pipeline::new(way, requests).into_stream();
+    let dir = tempfile::tempdir().unwrap();
+    let log = ShardLog::new(journal_on(&MemoryDisk::default(), dir.path()), SHARD);
+    let mut network = Network::new(SHARD, log, peers, Arc::default(), pace, LONG);
+    let mut client = network.new_client(3, &BasicNode::default()).await;
+    let answers = client
+        .stream_append(requests, RPCOption::new(LONG))
+        .await
+        .unwrap();
     let answered = answers.take_until(tokio::time::sleep(LONG)).count().await;
     assert_eq!(answered as u64, COMMITTED);
 }

@@ -1,0 +1,108 @@
+//! Config files that cannot lead to the cluster that was meant: somebody says so, and what to do.
+
+use std::net::SocketAddr;
+
+use crate::cli;
+use crate::fixture::{Cluster, SOON};
+use crate::support::node::NodeSetup;
+use crate::support::{client, ports, temp_dir, wait};
+
+fn addresses() -> Vec<(u64, SocketAddr)> {
+    (1..=3).map(|id| (id, ports::free_address())).collect()
+}
+
+fn assert_cannot_wait(setup: NodeSetup, advice: &str) {
+    let mut node = setup.set("CLUSTER__BOOTSTRAP", false).spawn();
+    let code = node.wait_end(SOON).and_then(|status| status.code());
+    assert!(
+        code == Some(1) && node.log().contains(advice),
+        "{}",
+        node.log()
+    );
+}
+
+#[test]
+fn a_newcomer_that_knows_nobody_does_not_start() {
+    let directory = temp_dir();
+    assert_cannot_wait(NodeSetup::new(directory.path()), "it knows no member");
+}
+
+#[test]
+fn a_newcomer_that_has_run_alone_does_not_start() {
+    let (directory, all) = (temp_dir(), addresses());
+    NodeSetup::member(directory.path(), 1, &all[..1])
+        .start()
+        .stop();
+    assert_cannot_wait(
+        NodeSetup::member(directory.path(), 1, &all),
+        "holds a cluster of its own",
+    );
+}
+
+#[test]
+fn nothing_is_founded_while_a_shard_would_have_no_founder() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| setup.set("CLUSTER__REPLICATION_FACTOR", 2));
+    for at in [1, 2] {
+        let waiting = cluster.setups[at].clone().set("CLUSTER__BOOTSTRAP", false);
+        cluster.nodes[at] = Some(waiting.spawn());
+    }
+    cluster.start(1);
+    cluster.wait_log(1, "Set cluster.bootstrap = true on all founders");
+    for node in 1..=3 {
+        cluster.kill(node);
+    }
+    cluster.start_ready();
+}
+
+#[test]
+fn two_clusters_of_one_name_cannot_be_joined() {
+    let (directory, all) = (temp_dir(), addresses());
+    let setup = |id, members| NodeSetup::member(directory.path(), id, members);
+    let mut alone = setup(1, &all[..1]).start();
+    client::store(&mut alone.client(), &client::open("of-the-first"));
+    alone.stop();
+    let mut cluster = Cluster {
+        setups: (1..=3).map(|id| setup(id, &all)).collect(),
+        nodes: vec![None, None, None],
+    };
+    cluster.start(2);
+    cluster.start(3);
+    cluster.wait_log(2, "the members of the cluster");
+    cluster.start(1);
+    cluster.wait_ready(1);
+    let address = all[1].1.to_string();
+    let mut join = cli(
+        &cluster,
+        1,
+        &[
+            "join",
+            "--id",
+            "2",
+            "--address",
+            &address,
+            "--patience",
+            "5",
+        ],
+    );
+    let ended = wait::until("the command ends", SOON, || {
+        join.try_wait().expect("it is a child")
+    });
+    let told = join.wait_with_output().expect("its output can be read");
+    let told = String::from_utf8_lossy(&told.stderr);
+    assert!(
+        ended.code() == Some(1) && told.contains("two histories"),
+        "{told}"
+    );
+    for node in [1, 2] {
+        cluster.wait_log(node, "two histories");
+    }
+    cluster.store_at(1, &client::deposit("of-the-first", 1));
+    assert_eq!(
+        cluster
+            .store_at(2, &client::open("of-the-first"))
+            .header("Idempotent-Replay"),
+        None
+    );
+}

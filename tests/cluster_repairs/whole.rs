@@ -1,0 +1,124 @@
+//! Not one copy is damaged but the database as a whole, or the data directory is one of the past.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crate::fixture::{Cluster, SOON};
+use crate::support::fault::run;
+use crate::support::node::was_killed;
+use crate::support::{client, seeded, skipped, temp_dir, wait};
+use crate::{ILL, Site, refuses};
+
+/// Kills the node and flips a bit early in the largest file of its database whose name has this in it; gives
+/// where that database will be kept.
+fn flip(site: &mut Site, kind: &str) -> PathBuf {
+    site.cluster.kill(ILL);
+    let data = &site.cluster.setups[2].data_dir;
+    let files = fs::read_dir(data.join("db")).expect("a database").flatten();
+    let files = files.filter(|file| file.file_name().to_string_lossy().contains(kind));
+    let largest = files.max_by_key(|file| file.metadata().expect("a file").len());
+    let path = largest.expect("such a file").path();
+    let mut bytes = fs::read(&path).expect("it can be read");
+    bytes[10] ^= 4;
+    fs::write(path, bytes).expect("it can be written");
+    data.join("damaged")
+}
+
+fn wait_deleted(kept: &Path) {
+    wait::until("the damaged database is deleted", SOON, || {
+        (!kept.exists()).then_some(())
+    });
+}
+
+#[test]
+fn a_database_that_does_not_open_is_kept_until_the_others_have_replaced_it() {
+    let directory = temp_dir();
+    let mut site = Site::start(directory.path(), &mut seeded("a damaged database"));
+    let kept = flip(&mut site, ".log");
+    site.cluster.kill(2);
+    site.cluster.start(ILL);
+    site.cluster.wait_log(ILL, "the database is set aside");
+    // With a vote of its empty copies, node 1 would be a majority.
+    wait::let_pass(Duration::from_secs(5));
+    let shards = wait::until("node 1 shows its shards", SOON, || site.cluster.shards(1));
+    assert!(
+        shards.iter().all(|shard| shard["serving"] == false),
+        "{shards:?}"
+    );
+    assert!(refuses(&site.cluster, 0) && kept.join("db").exists());
+    let since = Instant::now();
+    site.cluster.start(2);
+    site.wait_repaired(4, since);
+    wait_deleted(&kept);
+    site.audit();
+}
+
+#[test]
+fn killed_while_it_sets_a_database_aside_it_goes_on_at_the_next_start() {
+    if !cfg!(feature = "failpoints") {
+        return skipped(
+            "killed while a database is set aside",
+            "there are no crash points",
+        );
+    }
+    let directory = temp_dir();
+    let mut site = Site::start(directory.path(), &mut seeded("kills in a quarantine"));
+    let kept = flip(&mut site, "MANIFEST");
+    let mark = fs::read(kept.with_file_name("mark")).expect("a mark");
+    for step in ["marked", "moved"] {
+        let action = format!("journal::quarantine_{step}=return");
+        let mut node = site.cluster.setups[2]
+            .clone()
+            .variable("FAILPOINTS", &action)
+            .spawn();
+        assert!(
+            node.wait_end(SOON).is_some_and(was_killed),
+            "{}",
+            node.log()
+        );
+    }
+    assert_eq!(fs::read(kept.join("mark")).expect("it is kept"), mark);
+    let since = Instant::now();
+    site.cluster.start(ILL);
+    site.wait_repaired(4, since);
+    wait_deleted(&kept);
+    site.audit();
+}
+
+#[test]
+fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    // A new leader would not know what it had confirmed.
+    cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0));
+    cluster.start_ready();
+    cluster.kill(ILL);
+    let (data, backup) = (
+        cluster.setups[2].data_dir.clone(),
+        directory.path().join("backup"),
+    );
+    run(
+        "cp",
+        &["-a", &data.to_string_lossy(), &backup.to_string_lossy()],
+    )
+    .expect("a copy");
+    let accounts = cluster.open_accounts(20);
+    cluster.start(ILL);
+    cluster.wait_same_logs();
+    cluster.kill(ILL);
+    fs::remove_dir_all(&data).expect("it can be deleted");
+    fs::rename(backup, data).expect("it can be put back");
+    cluster.start(ILL);
+    cluster.wait_same_logs();
+    assert!(
+        cluster
+            .logs()
+            .contains("lacks entries that it had confirmed")
+    );
+    cluster.kill(2);
+    for (id, _) in &accounts {
+        let stored = cluster.store_at(ILL, &client::deposit(id, 1).key("afterwards"));
+        assert_eq!(stored.json()["sequence_number"], 2);
+    }
+}
