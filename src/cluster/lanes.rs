@@ -451,6 +451,26 @@ fn backoff(failures: u32, most: Duration) -> Duration {
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_socket_takes_little_that_it_cannot_send() {
+        let deaf = tokio::net::TcpSocket::new_v4().unwrap();
+        deaf.set_recv_buffer_size(PIECE_BYTES).unwrap();
+        deaf.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let deaf = deaf.listen(2).unwrap();
+        let address = deaf.local_addr().unwrap();
+        let takes = async |socket: TcpStream| -> usize {
+            socket.writable().await.unwrap();
+            std::iter::from_fn(|| socket.try_write(&[0; 4096]).ok()).sum()
+        };
+        let ours = takes(dial(&[address], LOOKUP).await.unwrap()).await;
+        let plain = takes(TcpStream::connect(address).await.unwrap()).await;
+        assert!(
+            ours < BUFFER_BYTES,
+            "{ours} bytes, and {plain} without the bound"
+        );
+    }
+
     #[test]
     fn pauses_grow_up_to_their_bound() {
         let most = Duration::from_millis(150);

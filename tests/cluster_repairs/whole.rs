@@ -66,8 +66,8 @@ fn killed_while_it_sets_a_database_aside_it_goes_on_at_the_next_start() {
     let mut site = Site::start(directory.path(), &mut seeded("kills in a quarantine"));
     let kept = flip(&mut site, "MANIFEST");
     let mark = fs::read(kept.with_file_name("mark")).expect("a mark");
-    for step in ["marked", "moved"] {
-        let action = format!("journal::quarantine_{step}=return");
+    for step in ["journal::quarantine_marked", "journal::quarantine_moved"] {
+        let action = format!("{step}=return");
         let mut node = site.cluster.setups[2]
             .clone()
             .variable("FAILPOINTS", &action)
