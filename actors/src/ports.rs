@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 
@@ -220,6 +221,11 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// acknowledged by now. Those that do not answer soon are left out.
     fn look_around(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
+    }
+
+    /// For how long events may have been committed of which this node cannot hear; zero while it would.
+    fn isolated_for(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// The shards whose newest events can be had from nowhere at the moment.

@@ -23,6 +23,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -87,6 +88,11 @@ pub trait Copies: Debug + Send + Sync + 'static {
     /// The newest position that a reply of this node has told of, which its copy shows a moment later.
     fn released_position(&self, _shard: ShardId) -> u64 {
         0
+    }
+
+    /// See [`Feed::isolated_for`].
+    fn isolated_for(&self) -> Duration {
+        Duration::ZERO
     }
 }
 
@@ -291,6 +297,10 @@ impl Feed for ClusterFeed {
 
     fn look_around(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.0.look_around())
+    }
+
+    fn isolated_for(&self) -> Duration {
+        self.0.copies.isolated_for()
     }
 
     fn unreadable_shards(&self) -> Vec<ShardId> {

@@ -179,6 +179,14 @@ impl Router {
         cluster.map_or(Ok(()), |at| at.readiness.caught_up(&at.leaders))
     }
 
+    /// For how long, at most, this running node has not reached a majority of some shard's voters, who may have
+    /// committed anything meanwhile. Zero while it reaches one of each.
+    #[must_use]
+    pub fn isolated_for(&self) -> Duration {
+        let cluster = self.0.cluster.as_ref();
+        cluster.map_or(Duration::ZERO, |at| at.readiness.isolated_for())
+    }
+
     /// Keeps in mind how long the shards have been ready, until it is dropped: whoever asks for
     /// [`Self::readiness`] need not have asked before.
     pub async fn watch_readiness(self) {

@@ -64,4 +64,8 @@ impl Copies for NodeCopies {
     fn released_position(&self, shard: ShardId) -> u64 {
         self.router.released_position(shard)
     }
+
+    fn isolated_for(&self) -> Duration {
+        self.router.isolated_for()
+    }
 }

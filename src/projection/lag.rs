@@ -1,5 +1,7 @@
 //! How far a view is behind.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use phalanx_actors::ports::{Clock, Feed, FeedCursor};
@@ -9,9 +11,10 @@ use super::build::Build;
 /// How far a view is behind what is committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
 pub struct Lag {
-    /// Committed events that are not in the rows yet.
+    /// Committed events that are not in the rows yet, as far as this node has heard of them.
     pub events: u64,
-    /// For how long the oldest of them has been waiting.
+    /// For how long the oldest of them has been waiting; at a node that is cut off, at least for how long it
+    /// has been.
     pub seconds: f64,
 }
 
@@ -51,9 +54,10 @@ impl Reached {
         }
         let now_us = clock.now().as_microsecond();
         let since_us = oldest_us.map_or(0, |oldest_us| now_us.saturating_sub(oldest_us).max(0));
+        let waiting = Duration::from_micros(since_us.unsigned_abs());
         Lag {
             events,
-            seconds: std::time::Duration::from_micros(since_us.unsigned_abs()).as_secs_f64(),
+            seconds: waiting.max(feed.isolated_for()).as_secs_f64(),
         }
     }
 }

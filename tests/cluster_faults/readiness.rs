@@ -128,6 +128,32 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
+    let Some(mut site) = Site::start("lag of a node that is cut off") else {
+        return;
+    };
+    let address = site.cluster.address(1);
+    let lag = || {
+        let page = Http::new(address).send_until_answered(&Request::get("/v1/views/accounts"));
+        let seconds = page.json()["lag"]["seconds"].as_f64();
+        Duration::from_secs_f64(seconds.expect("a page says its lag"))
+    };
+    wait::until("the view is up to date", SOON, || {
+        lag().is_zero().then_some(())
+    });
+    site.net.harm(&Site::ways_of(1), Harm::Cut);
+    let cut = Instant::now();
+    wait_says(&site, 1, 503, SAID_WITHIN);
+    let (since, said) = (cut.elapsed(), lag());
+    if site.calm.held(cut, Instant::now()) {
+        assert!(said >= since, "{said:?}, and cut off for {since:?}");
+    }
+    assert!(!said.is_zero());
+    site.mend();
+    wait::until("it is again", BACK_WITHIN, || lag().is_zero().then_some(()));
+}
+
+#[test]
 fn the_others_stay_ready_while_one_dies_or_is_restarted() {
     let Some(mut site) = Site::start("readiness of the others") else {
         return;

@@ -32,6 +32,8 @@ pub(super) const ROUND: Duration = Duration::from_millis(200);
 pub(super) struct Readiness {
     lapse: Duration,
     good: Mutex<Vec<Option<Instant>>>,
+    /// The first of the looks in a row at which most voters of some shard were out of reach.
+    isolated_since: Mutex<Option<Instant>>,
 }
 
 /// What is wrong with a shard.
@@ -49,6 +51,7 @@ impl Readiness {
         Self {
             lapse,
             good: Mutex::new(vec![None; shards]),
+            isolated_since: Mutex::default(),
         }
     }
 
@@ -61,6 +64,9 @@ impl Readiness {
         let sight = Sight::now(model, cluster);
         let now = Instant::now();
         let mut all = self.good.lock();
+        let is_isolated = (0..model.shards()).any(|shard| sight.minority(shard).is_some());
+        let mut since = self.isolated_since.lock();
+        *since = is_isolated.then(|| since.unwrap_or(now));
         let shards = (0..).zip(all.iter_mut());
         let judged = shards.map(|(shard, good)| {
             let judged = match sight.state(shard) {
@@ -74,6 +80,12 @@ impl Readiness {
             (shard, judged)
         });
         judged.collect()
+    }
+
+    /// See [`Router::isolated_for`](super::Router::isolated_for). Finding it out has taken less than a lapse.
+    pub(super) fn isolated_for(&self) -> Duration {
+        let since = *self.isolated_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed() + self.lapse)
     }
 
     /// Whether the copies here have what was stored while this node was away; otherwise which have not.
@@ -130,16 +142,20 @@ impl<'a> Sight<'a> {
                 return passing("this node leads it, but no majority answers".to_owned());
             }
         }
-        let voters = leaders.voters(shard);
+        match self.minority(shard) {
+            None => Ok(()),
+            Some((reached, voters)) => passing(format!(
+                "node {leader} led it, but this node reaches only {reached} of its {voters} voters: it may be \
+                 led by somebody else by now, or by nobody"
+            )),
+        }
+    }
+
+    /// How many voters of a shard are reached and how many there are, unless that is a majority.
+    fn minority(&self, shard: ShardId) -> Option<(usize, usize)> {
+        let voters = self.cluster.leaders.voters(shard);
         let reached = voters.iter().filter(|v| self.reached.contains(v)).count();
         // Who votes may not be known yet; then the leader was named by a member that is connected.
-        if voters.is_empty() || reached * 2 > voters.len() {
-            return Ok(());
-        }
-        passing(format!(
-            "node {leader} led it, but this node reaches only {reached} of its {} voters: it may be \
-             led by somebody else by now, or by nobody",
-            voters.len()
-        ))
+        (!voters.is_empty() && reached * 2 <= voters.len()).then_some((reached, voters.len()))
     }
 }

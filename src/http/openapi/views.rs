@@ -392,7 +392,8 @@ pub(super) fn components(schemas: &mut Map<String, Value>) {
                 },
                 "seconds": {
                     "type": "number",
-                    "description": "For how long the oldest of them has been waiting.",
+                    "description": "For how long the oldest of them has been waiting. A node that is cut off \
+                                    hears of no events; it says for how long that has been so.",
                 },
             },
         }),

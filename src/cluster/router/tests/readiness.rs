@@ -42,6 +42,22 @@ async fn a_leader_that_was_known_is_none_for_a_node_that_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_is_isolated_for_as_long_as_it_reaches_no_majority() {
+    let cell = Cell::new().await;
+    let isolated_for = |node| cell.router(node).isolated_for();
+    cell.net(2).cut.lock().push(1);
+    pass(&cell, LONG).await;
+    assert_eq!(isolated_for(2), Duration::ZERO, "the other one tells it");
+    cell.net(2).cut.lock().push(3);
+    pass(&cell, LONG * 4).await;
+    assert!((LONG * 4..LONG * 5).contains(&isolated_for(2)));
+    assert_eq!(isolated_for(1), Duration::ZERO);
+    cell.net(2).cut.lock().clear();
+    pass(&cell, MOMENT).await;
+    assert_eq!(isolated_for(2), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_no_majority_answers_is_not_ready() {
     let cell = Cell::new().await;
     assert_eq!(fault(&cell, 1), None);
