@@ -1,8 +1,13 @@
-//! Small files that must be whole after a crash.
+//! Small files that must be whole after a crash, and those that a node cannot start without.
+//!
+//! Each of the latter has a spare beside it, which takes its place when it is damaged. Refuses to let the spare stand in
+//! for a file that is missing: that was deleted on purpose, or is a reason to stop. Invariant: the spare is written
+//! second, so it is never newer, and is older only by what was never reported as stored.
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Gives a file new contents, all or nothing, and puts that on disk.
 pub(crate) fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -12,4 +17,108 @@ pub(crate) fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&draft, path)?;
     File::open(path.with_file_name("."))?.sync_all()
+}
+
+fn spare_of(path: &Path) -> PathBuf {
+    path.with_extension("spare")
+}
+
+/// [`replace_synced`] for a file and its spare.
+pub(crate) fn replace_with_spare(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_synced(path, bytes)?;
+    replace_synced(&spare_of(path), bytes)
+}
+
+/// The bytes of a file; those of its spare if `open` takes these and not those. Changes nothing.
+pub(crate) fn read_or_spare<T, E>(
+    path: &Path,
+    open: impl Fn(&[u8]) -> Result<T, E>,
+) -> io::Result<Vec<u8>> {
+    let bytes = fs::read(path)?;
+    if open(&bytes).is_ok() {
+        return Ok(bytes);
+    }
+    let spare = fs::read(spare_of(path)).ok();
+    Ok(spare.filter(|spare| open(spare).is_ok()).unwrap_or(bytes))
+}
+
+/// Reads a file or its spare, and writes whichever of them differs anew; `None` when there is no such file.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidData`], with what `open` says of the file, when neither is whole.
+pub(crate) fn open_and_mend<T, E: Display>(
+    path: &Path,
+    open: impl Fn(&[u8]) -> Result<T, E>,
+) -> io::Result<Option<T>> {
+    let bytes = match read_or_spare(path, &open) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+    let opened = open(&bytes).map_err(|error| {
+        let text = format!("{} is damaged: {error}", path.display());
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    })?;
+    mend(path, &bytes);
+    Ok(Some(opened))
+}
+
+/// Sees to it that a file and its spare hold these bytes. A disk without space for that is no reason not to start.
+pub(crate) fn mend(path: &Path, bytes: &[u8]) {
+    for file in [path, &spare_of(path)] {
+        match fs::read(file) {
+            Ok(found) if found == bytes => continue,
+            Ok(_) => {
+                tracing::warn!(file = %file.display(), "it is damaged or old, and is written anew")
+            }
+            Err(_) => {}
+        }
+        if let Err(error) = replace_synced(file, bytes) {
+            tracing::warn!(file = %file.display(), %error, "failed to write it anew");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn number(path: &Path) -> io::Result<Option<u32>> {
+        open_and_mend(path, |bytes| String::from_utf8_lossy(bytes).parse())
+    }
+
+    #[test]
+    fn either_of_the_two_mends_the_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        // As a release without spares has left it.
+        replace_synced(&file, b"7").unwrap();
+        assert_eq!(number(&file).unwrap(), Some(7));
+        for damaged in [&file, &spare_of(&file), &file] {
+            fs::write(damaged, "x").unwrap();
+            assert_eq!(number(&file).unwrap(), Some(7));
+            assert_eq!(fs::read(damaged).unwrap(), b"7");
+        }
+    }
+
+    #[test]
+    fn a_spare_stands_in_for_no_file_that_is_whole_or_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        replace_with_spare(&file, b"7").unwrap();
+        replace_synced(&file, b"8").unwrap();
+        assert_eq!(number(&file).unwrap(), Some(8));
+        assert_eq!(fs::read(spare_of(&file)).unwrap(), b"8");
+        fs::remove_file(&file).unwrap();
+        assert_eq!(number(&file).unwrap(), None);
+    }
+
+    #[test]
+    fn two_that_are_damaged_are_reported_and_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        replace_with_spare(&file, b"x").unwrap();
+        let refused = number(&file).unwrap_err().to_string();
+        assert!(refused.contains("file is damaged"), "{refused}");
+        assert_eq!(fs::read(&file).unwrap(), b"x");
+    }
 }

@@ -6,7 +6,6 @@
 //! changes.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +14,7 @@ use phalanx_actors::codec::{self, ValueType};
 use uuid::Uuid;
 
 use super::NodeId;
-use crate::files::replace_synced;
+use crate::files::{open_and_mend, replace_with_spare};
 
 const FILE: &str = "peers";
 const SCHEMA: u16 = 1;
@@ -44,15 +43,8 @@ pub(crate) struct Pins {
 impl Pins {
     /// Reads the pins of a data directory, none when it is new.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        let file = dir.join(FILE);
-        let known = match fs::read(&file) {
-            Ok(bytes) => codec::unseal(ValueType::Peers, &bytes).map_err(|error| {
-                let text = format!("{} is damaged: {error}", file.display());
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-            Err(error) => return Err(error),
-        };
+        let unseal = |bytes: &[u8]| codec::unseal(ValueType::Peers, bytes);
+        let known = open_and_mend(&dir.join(FILE), unseal)?.unwrap_or_default();
         Ok(Self {
             dir: dir.to_owned(),
             known: Mutex::new(known),
@@ -92,12 +84,14 @@ impl Pins {
 
     fn save(&self, known: &BTreeMap<NodeId, [u8; 16]>) -> io::Result<()> {
         let bytes = codec::seal(ValueType::Peers, SCHEMA, known).map_err(io::Error::other)?;
-        replace_synced(&self.dir.join(FILE), &bytes)
+        replace_with_spare(&self.dir.join(FILE), &bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -127,7 +121,7 @@ mod tests {
         let mut bytes = fs::read(&file).unwrap();
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        fs::write(&file, bytes).unwrap();
+        replace_with_spare(&file, &bytes).unwrap();
         assert!(
             Pins::open(dir.path())
                 .unwrap_err()

@@ -7,7 +7,6 @@
 //! begins with what it knew.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use uuid::Uuid;
 
 use super::NodeId;
 use super::members::{Founder, MemberState, MembersState, Standing};
-use crate::files::replace_synced;
+use crate::files::{open_and_mend, read_or_spare, replace_with_spare};
 
 const FILE: &str = "members";
 /// Before there were roles; still written where every member does everything, so that the release
@@ -129,15 +128,7 @@ impl Roster {
         founds: bool,
         is_blank: bool,
     ) -> io::Result<Self> {
-        let file = dir.join(FILE);
-        let stored = match fs::read(&file) {
-            Ok(bytes) => Some(Stored::read(&bytes).map_err(|error| {
-                let text = format!("{} is damaged: {error}", file.display());
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
+        let stored = open_and_mend(&dir.join(FILE), Stored::read)?;
         // A file that was mistaken may be corrected.
         let stored = stored.filter(|stored| stored.heard.is_some() || !is_blank);
         let found = stored.is_some();
@@ -156,7 +147,7 @@ impl Roster {
     /// How many members hold copies of shards, by what a data directory has heard; 0 where it cannot tell.
     #[must_use]
     pub fn holders_known_in(dir: &Path) -> usize {
-        let stored = fs::read(dir.join(FILE)).ok();
+        let stored = read_or_spare(&dir.join(FILE), Stored::read).ok();
         let heard = stored.and_then(|bytes| Stored::read(&bytes).ok()?.heard);
         heard.map_or(0, |Heard { members, .. }| {
             let joined = members
@@ -319,12 +310,14 @@ impl Roster {
             heard: heard.cloned(),
         };
         let bytes = stored.write().map_err(io::Error::other)?;
-        replace_synced(&dir.join(FILE), &bytes)
+        replace_with_spare(&dir.join(FILE), &bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::cluster::roles::Role;
 
@@ -494,7 +487,7 @@ mod tests {
         let mut bytes = fs::read(&file).unwrap();
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        fs::write(&file, bytes).unwrap();
+        replace_with_spare(&file, &bytes).unwrap();
         let refused = Roster::open(dir.path(), 1, configured(&[1]), true, false).unwrap_err();
         assert!(refused.to_string().contains("damaged"));
     }

@@ -2,12 +2,12 @@
 //!
 //! Owns: the lock file, the format file and the mark file's first bytes. Refuses: a directory in
 //! use, one that belongs to another cluster, node or shard count, and one that holds data without a
-//! format file. Invariant: the format file is the last thing that formatting writes, so a directory
+//! format file. Invariant: the format file and its spare are the last that formatting writes, so a directory
 //! has either no identity or a whole one.
 //!
 //! ```text
 //! data_dir/lock      held while a process uses the directory; holds its process id
-//! data_dir/format    identity, incarnation, format version
+//! data_dir/format    identity, incarnation, format version; `format.spare` is the same
 //! data_dir/mark      see `mark`
 //! data_dir/db/       RocksDB
 //! data_dir/damaged/  see `quarantine`
@@ -26,6 +26,7 @@ use uuid::Uuid;
 use super::mark::{self, Marks};
 use super::quarantine::Quarantine;
 use super::types::{Identity, OpenError};
+use crate::files::{mend, read_or_spare, replace_with_spare};
 
 /// The newest format that this release reads, and the one that it writes.
 const FORMAT_VERSION: u32 = 1;
@@ -138,13 +139,17 @@ impl Directory {
     pub(crate) fn open(path: &Path, identity: &Identity) -> Result<Self, OpenError> {
         fs::create_dir_all(path).map_err(|error| io(path, error))?;
         let lock = lock(path)?;
-        let format = match fs::read(path.join(FORMAT)) {
-            Ok(bytes) => Format::open(&bytes)
-                .map_err(|error| damaged(&path.join(FORMAT), identity, &error))?,
+        let format = match read_or_spare(&path.join(FORMAT), Format::open) {
+            Ok(bytes) => {
+                let format = Format::open(&bytes)
+                    .map_err(|error| damaged(&path.join(FORMAT), identity, &error))?;
+                format.check(identity, path)?;
+                mend(&path.join(FORMAT), &bytes);
+                format
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => format(path, identity)?,
             Err(error) => return Err(io(&path.join(FORMAT), error)),
         };
-        format.check(identity, path)?;
         let file = path.join(mark::FILE_NAME);
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,
@@ -164,7 +169,8 @@ impl Directory {
     /// Takes a directory to read it, whoever's it is. Changes nothing in it; as long as it is taken, no
     /// node can use it.
     pub(crate) fn open_read_only(path: &Path) -> Result<Self, OpenError> {
-        let bytes = fs::read(path.join(FORMAT)).map_err(|error| match error.kind() {
+        let bytes = read_or_spare(&path.join(FORMAT), Format::open);
+        let bytes = bytes.map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => OpenError::Missing {
                 data_dir: path.to_owned(),
                 file: FORMAT,
@@ -277,14 +283,12 @@ fn format(dir: &Path, identity: &Identity) -> Result<Format, OpenError> {
     let format = Format::new(identity, Uuid::new_v4());
     let marks = mark::initial_file(identity.shards).map_err(encode)?;
     write_synced(&dir.join(mark::FILE_NAME), &marks)?;
-    let draft = dir.join(FORMAT_DRAFT);
-    write_synced(&draft, &format.seal().map_err(encode)?)?;
     let target = dir.join(FORMAT);
-    fs::rename(&draft, &target).map_err(|error| io(&target, error))?;
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    for dir in [Some(dir), parent].into_iter().flatten() {
-        let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(|error| io(dir, error))?;
+    replace_with_spare(&target, &format.seal().map_err(encode)?)
+        .map_err(|error| io(&target, error))?;
+    if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        let synced = File::open(parent).and_then(|parent| parent.sync_all());
+        synced.map_err(|error| io(parent, error))?;
     }
     Ok(format)
 }

@@ -122,3 +122,25 @@ fn a_follower_whose_directory_was_put_back_gets_again_what_it_had_confirmed() {
         assert_eq!(stored.json()["sequence_number"], 2);
     }
 }
+
+#[test]
+fn a_member_whose_small_files_are_damaged_mends_them_and_counts_again() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(8);
+    cluster.kill(ILL);
+    for name in ["format", "members", "peers"] {
+        let file = cluster.setups[2].data_dir.join(name);
+        let mut bytes = fs::read(&file).expect("it can be read");
+        *bytes.last_mut().expect("it is not empty") ^= 4;
+        fs::write(file, bytes).expect("it can be written");
+    }
+    cluster.start(ILL);
+    cluster.wait_same_logs();
+    cluster.wait_log(ILL, "is written anew");
+    cluster.kill(2);
+    for (id, _) in &accounts {
+        cluster.store_at(ILL, &client::deposit(id, 1).key("afterwards"));
+    }
+}

@@ -177,7 +177,8 @@ fn a_flipped_bit_in_any_file_is_reported_or_harmless() {
     ] {
         assert!(kinds.contains_key(needed), "no {needed} among {kinds:?}");
     }
-    for reporting in ["format", "MANIFEST-", ".sst", ".blob", ".log"] {
+    assert_eq!(kinds["format"].1, 0, "its spare stands in");
+    for reporting in ["MANIFEST-", ".sst", ".blob", ".log"] {
         assert!(
             kinds[reporting].1 > 0,
             "nothing reported in {reporting}: {kinds:?}"

@@ -116,6 +116,15 @@ fn a_lost_database_is_noticed() {
 }
 
 #[test]
+fn a_format_file_that_is_damaged_together_with_its_spare_is_reported() {
+    let bench = Bench::rocks();
+    drop(bench.open());
+    crate::files::replace_with_spare(&bench.path().join("format"), b"rubbish").unwrap();
+    let refused = bench.try_open(&kit::options(&bench.path())).unwrap_err();
+    assert!(matches!(refused, OpenError::Damaged { .. }), "{refused}");
+}
+
+#[test]
 fn a_newer_format_is_refused() {
     let bench = Bench::rocks();
     drop(bench.open());
