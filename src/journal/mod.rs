@@ -36,6 +36,7 @@ mod run;
 mod shard;
 mod shared;
 mod space;
+mod steady;
 mod stream_read;
 #[cfg(test)]
 mod tests;
@@ -67,6 +68,7 @@ use self::log_read::read_rows;
 use self::queue::{IndexWork, LogWork, LogWorkKind};
 use self::shard::{LogEnd, Shard};
 use self::shared::{NoSuchShard, Shared};
+use self::steady::SteadyClock;
 use self::writer::Writer;
 
 /// What a journal lies on.
@@ -107,6 +109,8 @@ impl Journal {
         storage: Storage,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, OpenError> {
+        let lifetime = options.idempotency_retention;
+        let clock: Arc<dyn Clock> = Arc::new(SteadyClock::new(clock, lifetime));
         let mut opened = match storage {
             Storage::RocksDb => open::open_rocks(options, &clock)?,
             Storage::Memory(disk) => open::open_memory(options, &disk)?,

@@ -259,7 +259,7 @@ impl Shared {
             return Ok(None);
         };
         let row = DedupRow::open(&value).map_err(|error| shard.corrupt(what(), error))?;
-        if row.expires_us <= now.as_microsecond() {
+        if row.expires_us <= now.min(self.clock.now()).as_microsecond() {
             return Ok(None);
         }
         let key = rows::log_key(shard.id, row.index, row.slot);

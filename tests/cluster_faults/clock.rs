@@ -1,4 +1,4 @@
-//! A leader whose wall clock jumps under load: an hour ahead, then a day back, then right again.
+//! A leader whose wall clock jumps under load: a day ahead, then two days back, then right again.
 //!
 //! One node runs under `libfaketime`, which reads what to add to the time of day from a file that the
 //! test replaces; its monotonic clock is left alone, as by an operator or a time server that sets a
@@ -34,8 +34,9 @@ const LEADERS: [u64; SHARDS] = [JUMPS, JUMPS, 2, 3];
 /// A shard of it, which is handed to the heir while the clock is wrong.
 const SHARD: usize = 0;
 const HEIR: u64 = 2;
-const AHEAD: SignedDuration = SignedDuration::from_hours(1);
-/// A day before that. The heir's clock is right, so for it a key that is used now has an hour to live.
+/// By more than keys live.
+const AHEAD: SignedDuration = SignedDuration::from_hours(25);
+/// Two days before that. The heir's clock is right, so for it a key that is used now has an hour to live.
 const BEHIND: SignedDuration = SignedDuration::from_hours(-23);
 /// Those at which sentries stand: the ones that the node with the clock leads at first.
 const WATCHED_SHARDS: usize = 2;
@@ -312,7 +313,7 @@ fn jump(
 /// All jumps and a move of a shard to a node whose clock is right; those after which leaders stayed.
 fn jumps(site: &Site, clock: &Clock, witness: &mut Witness) -> Vec<Watched> {
     let mut watched = Vec::new();
-    for (offset, when) in [(AHEAD, "an hour ahead"), (BEHIND, "a day back")] {
+    for (offset, when) in [(AHEAD, "a day ahead"), (BEHIND, "two days back")] {
         match jump(site, clock, offset, when, witness) {
             Some(period) => watched.push(period),
             None => return watched,

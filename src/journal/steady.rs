@@ -1,0 +1,118 @@
+//! The time by which idempotency keys expire.
+//!
+//! A wall clock that is set a day ahead by mistake would end all keys at once, and a retry would be carried out again.
+//! So a jump ahead is believed only when it has lasted for a key's lifetime; until then time goes on as the monotonic
+//! clock says. Refuses to doubt the clock at the start: it has nothing to compare it with. Invariant: never ahead of
+//! the wall clock, so a key is kept longer, if anything.
+
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use phalanx_actors::ports::Clock;
+
+/// What the two clocks may drift apart between two looks without a jump.
+const DRIFT: SignedDuration = SignedDuration::from_secs(1);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct SteadyClock {
+    clock: Arc<dyn Clock>,
+    lifetime: SignedDuration,
+    belief: Mutex<Belief>,
+}
+
+#[derive(Debug)]
+struct Belief {
+    /// The time of day at which the monotonic clock began.
+    origin: Timestamp,
+    /// Since when, by the monotonic clock, the wall clock says that it was later.
+    doubted_since: Option<SignedDuration>,
+}
+
+impl SteadyClock {
+    /// For keys that live so long.
+    pub(crate) fn new(clock: Arc<dyn Clock>, lifetime: std::time::Duration) -> Self {
+        let belief = Belief {
+            origin: look(&*clock).0,
+            doubted_since: None,
+        };
+        Self {
+            clock,
+            lifetime: lifetime.try_into().unwrap_or(SignedDuration::MAX),
+            belief: Mutex::new(belief),
+        }
+    }
+}
+
+/// When the monotonic clock began, as the wall clock has it now, and how long it has run.
+fn look(clock: &dyn Clock) -> (Timestamp, SignedDuration) {
+    let now = clock.now();
+    let run = SignedDuration::from_nanos(clock.monotonic_ns().cast_signed());
+    (now.checked_sub(run).unwrap_or(now), run)
+}
+
+impl Clock for SteadyClock {
+    fn now(&self) -> Timestamp {
+        let mut belief = self.belief.lock();
+        let (origin, run) = look(&*self.clock);
+        let has_jumped = origin.duration_since(belief.origin) > DRIFT;
+        if !has_jumped || run - *belief.doubted_since.get_or_insert(run) >= self.lifetime {
+            *belief = Belief {
+                origin,
+                doubted_since: None,
+            };
+        }
+        belief.origin.checked_add(run).unwrap_or(belief.origin)
+    }
+
+    fn monotonic_ns(&self) -> u64 {
+        self.clock.monotonic_ns()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3600;
+
+    /// The time of day and the monotonic one, in seconds.
+    #[derive(Debug, Default)]
+    struct Hands(Mutex<(i64, i64)>);
+
+    impl Clock for Hands {
+        fn now(&self) -> Timestamp {
+            Timestamp::from_second(self.0.lock().0).unwrap()
+        }
+
+        fn monotonic_ns(&self) -> u64 {
+            self.0.lock().1.cast_unsigned() * 1_000_000_000
+        }
+    }
+
+    /// Each step is what the two clocks say and what is made of it, in hours; keys live for 24.
+    fn check(steps: &[(i64, i64, i64)]) {
+        let hands = Arc::<Hands>::default();
+        let steady = SteadyClock::new(hands.clone(), std::time::Duration::from_hours(24));
+        for (wall, run, expected) in steps {
+            *hands.0.lock() = (wall * HOUR, run * HOUR);
+            assert_eq!(steady.now().as_second(), expected * HOUR, "after {run}");
+        }
+    }
+
+    #[test]
+    fn a_jump_ahead_counts_when_it_has_lasted_for_a_lifetime() {
+        check(&[(30, 30, 30), (131, 31, 31), (154, 54, 54), (155, 55, 155)]);
+    }
+
+    #[test]
+    fn a_jump_that_was_taken_back_does_not_count_for_the_next() {
+        check(&[(101, 1, 1), (2, 2, 2), (130, 30, 30), (154, 54, 154)]);
+    }
+
+    #[test]
+    fn keys_from_a_time_that_was_behind_have_their_lifetime() {
+        check(&[(-47, 1, -47), (2, 2, -46), (25, 25, -23), (26, 26, 26)]);
+    }
+}
