@@ -4,6 +4,7 @@
 //! [`Replicator`](phalanx_actors::ports::Replicator); towards the disk it uses the journal's log,
 //! votes and index.
 
+mod ballot;
 pub mod fence;
 pub mod group;
 pub mod heartbeat;

@@ -7,10 +7,10 @@
 mod candidacy;
 mod reshape;
 mod status;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::candidacy::Candidacy;
+use super::ballot::Ballot;
 use super::fence;
 use super::log_store::ShardLog;
 use super::network::Network;
@@ -35,7 +36,7 @@ use super::pace::Pace;
 use super::promises::{Promise, Promises};
 use super::responder::ProposalResponder;
 use super::state_machine::ShardIndex;
-use super::types::{CommandBatch, Committed, NodeId, RaftLogId, TypeConfig};
+use super::types::{CommandBatch, Committed, NodeId, TypeConfig};
 use super::wire;
 use crate::cluster::metrics;
 use crate::cluster::peers::Peers;
@@ -111,6 +112,8 @@ pub struct Group {
     promised_until: Instant,
     /// Whether it stands for elections.
     candidacy: Candidacy,
+    /// Whether an election is still at work on the disk.
+    ballot: Arc<Ballot>,
     /// Held while the voters are being changed.
     reshaping: tokio::sync::Mutex<()>,
     /// Entries that leaders have said to be committed.
@@ -152,6 +155,7 @@ impl Group {
         let behind = note.map(|note| fence::open_note(&note)).transpose();
         let candidacy = Candidacy::new(behind.map_err(|error| failed(error.to_string()))?);
         let log = ShardLog::new(journal.clone(), shard);
+        let ballot = Arc::clone(&log.ballot);
         let index = ShardIndex::open(journal.clone(), shard)
             .map_err(|source| GroupError::Storage { shard, source })?;
         let lease = Duration::from_millis(options.election_timeout_max_ms);
@@ -181,6 +185,7 @@ impl Group {
             promises,
             promised_until: if initialized { now + lease } else { now },
             candidacy,
+            ballot,
             reshaping: tokio::sync::Mutex::default(),
             told: AtomicU64::new(0),
             told_first: OnceLock::new(),
@@ -432,65 +437,6 @@ impl Group {
         wire::append_answer_to_bytes(&answer).map_err(text)
     }
 
-    /// Votes, but not while the process before this one may have promised a leader not to. That
-    /// promise, the lease by which a leader answers reads, is not on disk; openraft forgets it.
-    pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, String> {
-        let request = wire::vote_ask_from_bytes(request).map_err(text)?;
-        self.knows_removal(request.last_log_id)?;
-        // A leader that hands over has given its lease up.
-        if !request.leadership_transfer {
-            self.keep_promises()?;
-        }
-        let mut voted = pin!(self.raft.vote(request));
-        // The candidate waits no longer than the shortest election timeout, and then the call is dropped.
-        let long = Duration::from_millis(self.options.election_timeout_min_ms) * 3 / 4;
-        let answer = match tokio::time::timeout(long, &mut voted).await {
-            Ok(answer) => answer,
-            Err(_) => {
-                tracing::warn!(
-                    shard = self.shard,
-                    "the disk takes so long for a vote that it may come too late; if no leader is elected, raise \
-                     raft.election_timeout_min_ms to four times a sync, and raft.election_timeout_max_ms with it"
-                );
-                voted.await
-            }
-        };
-        wire::vote_answer_to_bytes(&answer.map_err(text)?).map_err(text)
-    }
-
-    /// Says whether it would vote.
-    pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, String> {
-        let request = wire::vote_ask_from_bytes(request).map_err(text)?;
-        self.knows_removal(request.last_log_id)?;
-        self.keep_promises()?;
-        let answer = self.raft.pre_vote(request).await.map_err(text)?;
-        wire::vote_answer_to_bytes(&answer).map_err(text)
-    }
-
-    /// An error where the copy here stands for one that was thrown away, and a candidate's log ends before
-    /// everybody had to know that. The copy before may have confirmed its own removal; to an empty log,
-    /// whoever lacks that and all that came after it looks complete.
-    fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), String> {
-        if self.candidacy.may_lack(last) {
-            return Err(format!(
-                "shard {}: the copy here was thrown away after more was stored than the candidate has",
-                self.shard
-            ));
-        }
-        Ok(())
-    }
-
-    fn keep_promises(&self) -> Result<(), String> {
-        if Instant::now() < self.promised_until {
-            return Err(format!(
-                "shard {}: this node started a moment ago and keeps what it promised the leader \
-                 before",
-                self.shard
-            ));
-        }
-        Ok(())
-    }
-
     /// Whether openraft finds that this node leads in the term.
     async fn passes_read_gate(&self, term: u64) -> bool {
         let policy = match self.options.reads {
@@ -523,14 +469,6 @@ impl Group {
         };
         self.promises
             .hold(term, self.options.node_id, voters, holds)
-    }
-
-    /// Stands for election because the leader wants it to.
-    pub(crate) async fn take_over(&self, request: &[u8]) -> Result<Bytes, String> {
-        let request = wire::take_over_from_bytes(request).map_err(text)?;
-        let answer = self.raft.handle_transfer_leader(request).await;
-        let refusal = answer.map_err(text)?.err().map(text);
-        wire::take_over_answer_to_bytes(refusal).map_err(text)
     }
 
     /// Stops the group.

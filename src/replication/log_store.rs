@@ -6,6 +6,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry as _;
@@ -16,6 +17,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::JournalError;
 use tokio::sync::oneshot;
 
+use super::ballot::Ballot;
 use super::types::{self, CommandBatch, RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::journal::{Done, Journal, LogEntry, LogPayload, StorageFailure};
 
@@ -30,6 +32,7 @@ pub struct ShardLog {
     shard: ShardId,
     /// Where the last read for a follower ended. Each follower has a clone of its own.
     read_to: u64,
+    pub(super) ballot: Arc<Ballot>,
 }
 
 impl ShardLog {
@@ -40,6 +43,7 @@ impl ShardLog {
             journal,
             shard,
             read_to: 0,
+            ballot: Arc::default(),
         }
     }
 
@@ -77,7 +81,7 @@ impl ShardLog {
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, JournalError> {
         fail::fail_point!("replication::read_log", |_| Err(JournalError::Io(
-            std::sync::Arc::new(io::Error::other("a failpoint"))
+            Arc::new(io::Error::other("a failpoint"))
         )));
         self.journal.read_log(self.shard, start..end, max_bytes)
     }
@@ -212,8 +216,8 @@ impl RaftLogStorage<TypeConfig> for ShardLog {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         let bytes = types::vote_to_bytes(vote).map_err(codec_error)?;
-        self.written(|journal, done| journal.save_vote(self.shard, bytes, done))
-            .await
+        let stored = self.written(|journal, done| journal.save_vote(self.shard, bytes, done));
+        self.ballot.store(stored).await
     }
 
     async fn append<I>(

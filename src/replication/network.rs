@@ -1,7 +1,8 @@
 //! Raft's way to another node, over the transport.
 //!
 //! Owns the translation of openraft's calls into calls of the transport and of their failures into
-//! openraft's. It refuses to retry: openraft does, at the pace that [`RETRY_PAUSE`] sets.
+//! openraft's. It refuses to retry: openraft does, at the pace that [`RETRY_PAUSE`] sets. Invariant:
+//! every call has a time limit of its own; those of openraft around them are stretched (`runtime.rs`).
 
 use std::future::Future;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use phalanx_actors::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
+use super::ballot::Ballot;
 use super::log_store::ShardLog;
 use super::pace::Pace;
 use super::pipeline::Pipeline;
@@ -81,8 +83,19 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             pace: Arc::clone(&self.pace),
             patience: self.patience,
         };
-        let survey = Survey::new(self.log.clone());
-        Client { way, survey }
+        Client {
+            way,
+            survey: Survey::new(self.log.clone()),
+            ballot: Arc::clone(&self.log.ballot),
+            is_for_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &BasicNode) -> Client {
+        Client {
+            is_for_heartbeats: true,
+            ..self.new_client(target, node).await
+        }
     }
 }
 
@@ -91,6 +104,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Client {
     way: Way,
     survey: Survey,
+    ballot: Arc<Ballot>,
+    is_for_heartbeats: bool,
 }
 
 impl Client {
@@ -206,7 +221,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<
         's,
         Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
@@ -214,6 +229,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if self.is_for_heartbeats {
+            // The next one waits for this one, and has to arrive within the lease.
+            self.way.patience = option.hard_ttl();
+        }
         let answers = self.answers(input).flatten_stream().boxed();
         Box::pin(std::future::ready(Ok(answers)))
     }
@@ -221,13 +240,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let request = wire::vote_ask_to_bytes(self.way.shard, &rpc);
-        // To the end: a voter whose disk is slow stores its vote first.
+        // A voter stores its vote first, which takes as long as storing entries.
         let answer = self
             .way
-            .ask(CallKind::Vote, request, option.hard_ttl())
+            .ask(CallKind::Vote, request, self.way.patience)
             .await?;
         wire::vote_answer_from_bytes(&answer).map_err(unreadable)
     }
@@ -237,6 +256,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let held_back = |reason: &str| failed(CallError::Refused(reason.to_owned()));
+        self.ballot.allows_another().map_err(held_back)?;
         let request = wire::vote_ask_to_bytes(self.way.shard, &rpc);
         let answer = self
             .way

@@ -5,7 +5,9 @@
 //! next line of a grid that all groups of the process share, so that one wake-up serves many groups.
 //! openraft also waits for a microsecond, to take what was written shortly after one another together:
 //! that is no time at all, and on the grid it would hold up a shard's commits for many times what a sync
-//! takes. Refuses to change anything else: every other part is the stock runtime's.
+//! takes. And it gives a vote no more than the shortest election timeout, in which a slow disk cannot store it; so
+//! its limits on calls are stretched, and those of `network.rs` hold. Refuses to change anything else: every other part
+//! is the stock runtime's.
 //!
 //! Invariant: a wait ends at most [`GRID`] after its moment, and never before it: a group whose wait ends early
 //! asks for the same moment again, without a pause.
@@ -28,6 +30,9 @@ const GRID: Duration = Duration::from_millis(20);
 const INSTANT: Duration = Duration::from_micros(100);
 /// Looks at the clock that take more than a microsecond. The runtime's shortest wait is a thousand of those.
 const LOOKS: usize = 100;
+
+/// By how much limits on calls are stretched: with the default settings, beyond the patience with a follower.
+const STRETCH: u32 = 8;
 
 /// The first line.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -86,7 +91,7 @@ impl AsyncRuntime for GridRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.saturating_mul(STRETCH), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -424,22 +424,23 @@ fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
     site.finish(load);
 }
 
-/// Keeps every sync of a process from beginning, until it is dropped.
+/// Keeps every sync of a process from beginning for a while, until it is dropped.
 struct Hang(Child);
 
 impl Hang {
-    const INJECT: [&str; 6] = [
-        "-f",
-        "-o/dev/null",
-        "-e",
-        "trace=fdatasync",
-        "-e",
-        "inject=fdatasync:delay_enter=100s",
-    ];
+    const TRACE: [&str; 4] = ["-f", "-o/dev/null", "-e", "trace=fdatasync"];
 
-    fn of(process: u32) -> Self {
+    /// Whether that can be done here; if not, says why the test is skipped.
+    fn is_possible(test: &str) -> bool {
+        let tried = run("strace", &[&Self::TRACE[..], &["true"]].concat());
+        tried.map_err(|why| skipped(test, &why)).is_ok()
+    }
+
+    fn of(process: u32, delay: Duration) -> Self {
+        let inject = format!("-einject=fdatasync:delay_enter={}ms", delay.as_millis());
         let mut tracer = Command::new("strace");
-        tracer.args(Self::INJECT).arg(format!("-qp{process}"));
+        tracer.args(Self::TRACE).arg(inject);
+        tracer.arg(format!("-qp{process}"));
         Self(tracer.spawn().expect("strace starts"))
     }
 }
@@ -453,15 +454,16 @@ impl Drop for Hang {
 #[test]
 fn a_leader_whose_disk_hangs_hands_over() {
     let test = "hanging disk of a leader";
-    if let Err(why) = run("strace", &[&Hang::INJECT[..], &["true"]].concat()) {
-        return skipped(test, &why);
+    if !Hang::is_possible(test) {
+        return;
     }
     let Some(mut site) = Site::start(test) else {
         return;
     };
     let load = site.load();
     let (ill, _) = site.busiest();
-    let (hang, began) = (Hang::of(site.cluster.node(ill).process()), Instant::now());
+    let hang = Hang::of(site.cluster.node(ill).process(), IN_THE_END * 2);
+    let began = Instant::now();
     wait::until("others lead", IN_THE_END, || {
         let shards = site.shards(Site::others(ill)[0])?;
         shards
@@ -483,5 +485,49 @@ fn a_leader_whose_disk_hangs_hands_over() {
         format!("{:?}", began.elapsed()),
     );
     drop(hang);
+    site.finish(load);
+}
+
+/// A vote takes longer than the shortest election timeout.
+#[test]
+fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
+    const SYNC: Duration = Duration::from_millis(500);
+    let test = "slow disks and a dead leader";
+    if !Hang::is_possible(test) {
+        return;
+    }
+    let Some(mut site) = Site::start(test) else {
+        return;
+    };
+    let load = site.load();
+    let (dead, led) = site.busiest();
+    let others = Site::others(dead);
+    let slow = |node: &u64| Hang::of(site.cluster.node(*node).process(), SYNC);
+    let hangs: Vec<Hang> = others.iter().map(slow).collect();
+    wait::let_pass(SYNC);
+    let killed = Instant::now();
+    site.cluster.kill(dead);
+    wait::until("the others serve", IN_THE_END, || {
+        let views: Vec<_> = others.iter().filter_map(|at| site.shards(*at)).collect();
+        let is_served = |shard: &usize| views.iter().any(|view| view[*shard]["serving"] == true);
+        led.iter().all(is_served).then_some(())
+    });
+    let served = killed.elapsed();
+    for number in 0..4 {
+        let new = client::open(&format!("new-{number}"));
+        site.cluster.store_at(others[number % 2], &new);
+    }
+    measured(
+        test,
+        format!(
+            "served after {served:?}, four commands after {:?}",
+            killed.elapsed()
+        ),
+    );
+    drop(hangs);
+    site.cluster.start(dead);
+    site.wait_whole();
+    // The rate of the whole run is held against the least.
+    wait::let_pass(LASTS);
     site.finish(load);
 }

@@ -1,0 +1,83 @@
+//! What a group answers those who want to lead.
+//!
+//! Owns the reasons against a vote that openraft does not know of. Refuses to grant one that openraft would not.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Group, text};
+use crate::replication::types::RaftLogId;
+use crate::replication::wire;
+
+impl Group {
+    /// Votes, but not while the process before this one may have promised a leader not to. That
+    /// promise, the lease by which a leader answers reads, is not on disk; openraft forgets it.
+    pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, String> {
+        let request = wire::vote_ask_from_bytes(request).map_err(text)?;
+        self.knows_removal(request.last_log_id)?;
+        // A leader that hands over has given its lease up.
+        if !request.leadership_transfer {
+            self.keep_promises()?;
+        }
+        let mut voted = pin!(self.raft.vote(request));
+        let lease = Duration::from_millis(self.options.election_timeout_max_ms);
+        let answer = match tokio::time::timeout(lease, &mut voted).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                tracing::warn!(
+                    shard = self.shard,
+                    "the disk takes so long for a vote that leaders may not keep their lease; if it stays so, raise \
+                     raft.election_timeout_min_ms to four times a sync, and raft.election_timeout_max_ms with it"
+                );
+                voted.await
+            }
+        };
+        wire::vote_answer_to_bytes(&answer.map_err(text)?).map_err(text)
+    }
+
+    /// Says whether it would vote.
+    pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, String> {
+        let request = wire::vote_ask_from_bytes(request).map_err(text)?;
+        self.knows_removal(request.last_log_id)?;
+        self.keep_promises()?;
+        let answer = self.raft.pre_vote(request).await.map_err(text)?;
+        // Afterwards: the request may have waited behind a vote.
+        self.ballot.allows_another()?;
+        wire::vote_answer_to_bytes(&answer).map_err(text)
+    }
+
+    /// An error where the copy here stands for one that was thrown away, and a candidate's log ends before
+    /// everybody had to know that. The copy before may have confirmed its own removal; to an empty log,
+    /// whoever lacks that and all that came after it looks complete.
+    fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), String> {
+        if self.candidacy.may_lack(last) {
+            return Err(format!(
+                "shard {}: the copy here was thrown away after more was stored than the candidate has",
+                self.shard
+            ));
+        }
+        Ok(())
+    }
+
+    fn keep_promises(&self) -> Result<(), String> {
+        if Instant::now() < self.promised_until {
+            return Err(format!(
+                "shard {}: this node started a moment ago and keeps what it promised the leader \
+                 before",
+                self.shard
+            ));
+        }
+        Ok(())
+    }
+
+    /// Stands for election because the leader wants it to.
+    pub(crate) async fn take_over(&self, request: &[u8]) -> Result<Bytes, String> {
+        let request = wire::take_over_from_bytes(request).map_err(text)?;
+        let answer = self.raft.handle_transfer_leader(request).await;
+        let refusal = answer.map_err(text)?.err().map(text);
+        wire::take_over_answer_to_bytes(refusal).map_err(text)
+    }
+}
