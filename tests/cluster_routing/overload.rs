@@ -104,6 +104,16 @@ fn a_crowd_is_refused_and_leaves_nothing_behind() {
 /// Each read makes a copy of the state, and makes it sooner than a connection takes it.
 #[test]
 fn readers_of_a_large_state_do_not_fill_its_leaders_memory() {
+    read_large_state("readers", |position| format!("?after={position}"));
+}
+
+#[test]
+fn nor_do_those_who_compare_it() {
+    read_large_state("comparisons", |_| "/diff?from=1&to=1".to_owned());
+}
+
+/// `asking` is what follows the path of the aggregate, given the position of its event.
+fn read_large_state(what: &str, asking: fn(&str) -> String) {
     const READERS: u64 = 600;
     const STATE_BYTES: usize = 1_000_000;
     let directory = temp_dir();
@@ -120,8 +130,9 @@ fn readers_of_a_large_state_do_not_fill_its_leaders_memory() {
         &Request::command("order", "large", "CreateOrder", body).key("once"),
     );
     let position = created.header("Phalanx-Position").expect("a position");
-    let read = Request::get(&format!("/v1/aggregates/order/large?after={position}"));
-    let leader = cluster.store_at(1, &read).json()["served_by"]["node"]
+    let get = |rest: String| Request::get(&format!("/v1/aggregates/order/large{rest}"));
+    let (fresh, read) = (get(format!("?after={position}")), get(asking(position)));
+    let leader = cluster.store_at(1, &fresh).json()["served_by"]["node"]
         .as_u64()
         .expect("a node");
     let (node, other) = (cluster.node(leader), cluster.address(leader % 3 + 1));
@@ -139,7 +150,7 @@ fn readers_of_a_large_state_do_not_fill_its_leaders_memory() {
         grown = grown.max(node.resident_bytes().saturating_sub(before));
     }
     measured(
-        "memory for readers of a large state",
+        &format!("memory for {what} of a large state"),
         format!("{} MB", grown / 1_000_000),
     );
     assert!(grown < READERS * STATE_BYTES as u64 / 5, "{grown}");

@@ -148,6 +148,7 @@ impl Router {
         };
         let charge = match &said {
             Said::Answer(Answer::State(view)) => view.charge.clone(),
+            Said::Compared(compared) => compared.after.charge.clone(),
             _ => None,
         };
         let message = self.fitting(said, cluster.limits.answer_bytes, spoken)?;
