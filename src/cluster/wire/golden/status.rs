@@ -2,7 +2,7 @@
 
 use super::super::*;
 use super::Golden;
-use crate::cluster::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_SPACE};
+use crate::cluster::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_PINGS, PROTOCOL_WITH_SPACE};
 use crate::cluster::status::{FollowerView, NodeView, ShardView};
 
 fn sample() -> NodeView {
@@ -85,6 +85,9 @@ fn how_a_node_is_in_every_version() {
         }
         if version >= PROTOCOL_WITH_SPACE {
             golden.check("status.ask", &WITH_DAMAGE);
+        }
+        if version >= PROTOCOL_WITH_PINGS {
+            golden.check("status.ask.brief", &WITHOUT_SHARDS);
         }
         golden.end();
     }
