@@ -57,9 +57,6 @@ impl<'a> Connection<'a> {
     /// Carries messages until the connection ends; says why it did.
     pub(crate) async fn run(mut self, mut outgoing: Outgoing) -> String {
         let (send_answer, mut answered) = mpsc::unbounded_channel();
-        let patience = Duration::from_millis(
-            self.net.options.keepalive_interval_ms + self.net.options.keepalive_timeout_ms,
-        );
         loop {
             let wake = self.wake();
             let (mut request, mut answer) = (None, None);
@@ -95,7 +92,7 @@ impl<'a> Connection<'a> {
             let now = Instant::now();
             if there && back {
                 self.stalls_since = None;
-            } else if now - *self.stalls_since.get_or_insert(now) > patience {
+            } else if now - *self.stalls_since.get_or_insert(now) > self.net.patience() {
                 return "no sign of life".to_owned();
             }
             let held = self.net.is_held(self.from.0, self.to.0, self.lane);

@@ -59,7 +59,7 @@ struct State {
     /// Whom each node takes for the other members.
     contacts: BTreeMap<NodeId, Contacts>,
     /// Whether nothing passes between a node and one that is not among its contacts.
-    refuses_strangers: bool,
+    is_besieged: bool,
     calm: bool,
 }
 
@@ -140,9 +140,17 @@ impl Network {
         self.state.lock().cuts.contains(&(from, to))
     }
 
-    /// Connects only nodes that know each other, as the handshake does.
-    pub(crate) fn refuse_strangers(&self) {
-        self.state.lock().refuses_strangers = true;
+    /// Connects only nodes that know each other, as the handshake does, and has the stock keepalive: waits are measured.
+    pub(crate) fn besiege(&self) {
+        self.state.lock().is_besieged = true;
+    }
+
+    /// How long a connection lasts without a sign of life.
+    pub(crate) fn patience(&self) -> Duration {
+        let stock = TransportSettings::default();
+        let is_besieged = self.state.lock().is_besieged;
+        let options = if is_besieged { &stock } else { &self.options };
+        Duration::from_millis(options.keepalive_interval_ms + options.keepalive_timeout_ms)
     }
 
     pub(crate) fn mend(&self) {
@@ -194,7 +202,7 @@ impl Network {
         state.cuts.clear();
         state.paused.clear();
         state.held.clear();
-        state.refuses_strangers = false;
+        state.is_besieged = false;
         state.calm = true;
     }
 
@@ -215,7 +223,7 @@ impl Network {
                 .get(a)
                 .is_none_or(|of| of.peers.contains_key(b))
         };
-        (!state.refuses_strangers || knows(&from, &to) && knows(&to, &from))
+        (!state.is_besieged || knows(&from, &to) && knows(&to, &from))
             && !state.cuts.contains(&(from, to))
             && !state.paused.contains(&from)
             && !state.paused.contains(&to)

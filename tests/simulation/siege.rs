@@ -26,7 +26,7 @@ const JOIN: Duration = Duration::from_secs(8);
 /// Harms a cluster that is whole, and mends nothing. Gives the longest time that a majority took no commands.
 pub(crate) async fn lay(world: &mut World) -> Duration {
     world.trace.note("a siege begins");
-    world.network.refuse_strangers();
+    world.network.besiege();
     let members = members(world);
     let drained = *world.dice.pick(&members);
     if world.dice.happens(0.3) {
