@@ -2,7 +2,7 @@
 //!
 //! Each of the latter has a spare beside it, which takes its place when it is damaged. Refuses to let the spare stand in
 //! for a file that is missing: that was deleted on purpose, or is a reason to stop. Invariant: the spare is written
-//! second, so it is never newer, and is older only by what was never reported as stored.
+//! second, so it is never newer. A crash, or a release without spares, may leave it older until the next start.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -23,23 +23,26 @@ fn spare_of(path: &Path) -> PathBuf {
     path.with_extension("spare")
 }
 
-/// [`replace_synced`] for a file and its spare.
+/// [`replace_synced`] for a file with a spare. Nobody waits for that one to be on disk: a start mends it.
 pub(crate) fn replace_with_spare(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_synced(path, bytes)?;
-    replace_synced(&spare_of(path), bytes)
+    fs::write(spare_of(path), bytes)
 }
 
-/// The bytes of a file; those of its spare if `open` takes these and not those. Changes nothing.
+/// The bytes of a file; those of its spare if only these can be read and `open` takes them. Changes nothing.
 pub(crate) fn read_or_spare<T, E>(
     path: &Path,
     open: impl Fn(&[u8]) -> Result<T, E>,
 ) -> io::Result<Vec<u8>> {
-    let bytes = fs::read(path)?;
-    if open(&bytes).is_ok() {
-        return Ok(bytes);
+    let read = fs::read(path);
+    let needs_spare = match &read {
+        Ok(bytes) => open(bytes).is_err(),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
+    match needs_spare.then(|| fs::read(spare_of(path))) {
+        Some(Ok(spare)) if open(&spare).is_ok() => Ok(spare),
+        Some(_) | None => read,
     }
-    let spare = fs::read(spare_of(path)).ok();
-    Ok(spare.filter(|spare| open(spare).is_ok()).unwrap_or(bytes))
 }
 
 /// Reads a file or its spare, and writes whichever of them differs anew; `None` when there is no such file.
@@ -110,6 +113,15 @@ mod tests {
         assert_eq!(fs::read(spare_of(&file)).unwrap(), b"8");
         fs::remove_file(&file).unwrap();
         assert_eq!(number(&file).unwrap(), None);
+    }
+
+    #[test]
+    fn a_spare_stands_in_for_a_file_that_cannot_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        fs::write(spare_of(&file), "7").unwrap();
+        fs::create_dir(&file).unwrap();
+        assert_eq!(number(&file).unwrap(), Some(7));
     }
 
     #[test]

@@ -179,7 +179,7 @@ impl Router {
         cluster.map_or(Ok(()), |at| at.readiness.caught_up(&at.leaders))
     }
 
-    /// For how long, at most, this running node has not reached a majority of some shard's voters, who may have
+    /// For how long this running node has not reached a majority of some shard's voters, who may have
     /// committed anything meanwhile. Zero while it reaches one of each.
     #[must_use]
     pub fn isolated_for(&self) -> Duration {

@@ -26,8 +26,8 @@ pub(crate) struct SteadyClock {
 struct Belief {
     /// The time of day at which the monotonic clock began.
     origin: Timestamp,
-    /// Since when, by the monotonic clock, the wall clock says that it was later.
-    doubted_since: Option<SignedDuration>,
+    /// The later one that the wall clock says, and since when by the monotonic clock.
+    doubted: Option<(Timestamp, SignedDuration)>,
 }
 
 impl SteadyClock {
@@ -35,7 +35,7 @@ impl SteadyClock {
     pub(crate) fn new(clock: Arc<dyn Clock>, lifetime: std::time::Duration) -> Self {
         let belief = Belief {
             origin: look(&*clock).0,
-            doubted_since: None,
+            doubted: None,
         };
         Self {
             clock,
@@ -56,12 +56,16 @@ impl Clock for SteadyClock {
     fn now(&self) -> Timestamp {
         let mut belief = self.belief.lock();
         let (origin, run) = look(&*self.clock);
-        let has_jumped = origin.duration_since(belief.origin) > DRIFT;
-        if !has_jumped || run - *belief.doubted_since.get_or_insert(run) >= self.lifetime {
-            *belief = Belief {
-                origin,
-                doubted_since: None,
-            };
+        let has_jumped_from = |before: Timestamp| origin.duration_since(before) > DRIFT;
+        // Each jump has to last by itself.
+        let since = match belief.doubted {
+            Some((before, since)) if !has_jumped_from(before) => since,
+            Some(_) | None => run,
+        };
+        if has_jumped_from(belief.origin) && run - since < self.lifetime {
+            belief.doubted = Some((origin, since));
+        } else {
+            (belief.origin, belief.doubted) = (origin, None);
         }
         belief.origin.checked_add(run).unwrap_or(belief.origin)
     }
@@ -109,6 +113,11 @@ mod tests {
     #[test]
     fn a_jump_that_was_taken_back_does_not_count_for_the_next() {
         check(&[(101, 1, 1), (2, 2, 2), (130, 30, 30), (154, 54, 154)]);
+    }
+
+    #[test]
+    fn a_second_jump_does_not_count_by_the_time_of_the_first() {
+        check(&[(2, 1, 1), (124, 24, 24), (126, 26, 26), (148, 48, 148)]);
     }
 
     #[test]

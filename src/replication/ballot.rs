@@ -7,8 +7,13 @@
 //!
 //! Invariant: only pre-votes are held back. They change no term and no vote, so nothing but time is at stake.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+/// How long an election stays open at most once the vote is stored: a disk that stood still may be quick again.
+const MOST: Duration = Duration::from_secs(2);
 
 /// See the file's description. One for a group, which stores one vote at a time.
 #[derive(Debug, Default)]
@@ -28,7 +33,7 @@ impl Ballot {
         let began = Instant::now();
         *self.0.lock() = Stage::Storing;
         let outcome = stored.await;
-        *self.0.lock() = Stage::OpenUntil(Instant::now() + began.elapsed());
+        *self.0.lock() = Stage::OpenUntil(Instant::now() + began.elapsed().min(MOST));
         outcome
     }
 
@@ -47,8 +52,6 @@ impl Ballot {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::time::sleep;
 
     use super::*;
@@ -65,6 +68,14 @@ mod tests {
         sleep(sync / 2).await;
         assert!(ballot.allows_another().is_err());
         sleep(sync / 2).await;
+        assert!(ballot.allows_another().is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_stood_still_holds_nothing_back_for_long() {
+        let ballot = Ballot::default();
+        ballot.store(sleep(MOST * 30)).await;
+        sleep(MOST).await;
         assert!(ballot.allows_another().is_ok());
     }
 }

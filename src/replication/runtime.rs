@@ -31,8 +31,9 @@ const INSTANT: Duration = Duration::from_micros(100);
 /// Looks at the clock that take more than a microsecond. The runtime's shortest wait is a thousand of those.
 const LOOKS: usize = 100;
 
-/// By how much limits on calls are stretched: with the default settings, beyond the patience with a follower.
-const STRETCH: u32 = 8;
+/// By how much openraft's limits are stretched. The one on a vote is then longer than the patience with a follower,
+/// unless the longest election timeout is more than three times the shortest.
+const STRETCH: u32 = 16;
 
 /// The first line.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);

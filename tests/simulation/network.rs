@@ -58,7 +58,7 @@ struct State {
     answers: BTreeMap<(NodeId, u8), oneshot::Sender<NodeId>>,
     /// Whom each node takes for the other members.
     contacts: BTreeMap<NodeId, Contacts>,
-    /// Whether nothing passes between a node and one that is not among its contacts.
+    /// Whether nothing passes between a node and one that is not among its contacts, and the keepalive is the stock one.
     is_besieged: bool,
     calm: bool,
 }

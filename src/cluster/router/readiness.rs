@@ -64,7 +64,7 @@ impl Readiness {
         let sight = Sight::now(model, cluster);
         let now = Instant::now();
         let mut all = self.good.lock();
-        let is_isolated = (0..model.shards()).any(|shard| sight.minority(shard).is_some());
+        let is_isolated = (0..model.shards()).any(|shard| sight.is_isolated(shard));
         let mut since = self.isolated_since.lock();
         *since = is_isolated.then(|| since.unwrap_or(now));
         let shards = (0..).zip(all.iter_mut());
@@ -82,7 +82,8 @@ impl Readiness {
         judged.collect()
     }
 
-    /// See [`Router::isolated_for`](super::Router::isolated_for). Finding it out has taken less than a lapse.
+    /// See [`Router::isolated_for`](super::Router::isolated_for). A lapse is added for finding it out, which with
+    /// the stock settings takes less.
     pub(super) fn isolated_for(&self) -> Duration {
         let since = *self.isolated_since.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed() + self.lapse)
@@ -149,6 +150,15 @@ impl<'a> Sight<'a> {
                  led by somebody else by now, or by nobody"
             )),
         }
+    }
+
+    /// Whether a shard may commit without anybody whom this node reaches. Where its voters are not known, any
+    /// member may be one.
+    fn is_isolated(&self, shard: ShardId) -> bool {
+        if self.cluster.leaders.voters(shard).is_empty() {
+            return self.reached.len() * 2 <= self.cluster.peers.peers().len() + 1;
+        }
+        self.minority(shard).is_some()
     }
 
     /// How many voters of a shard are reached and how many there are, unless that is a majority.

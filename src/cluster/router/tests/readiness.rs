@@ -52,6 +52,10 @@ async fn a_node_is_isolated_for_as_long_as_it_reaches_no_majority() {
     pass(&cell, LONG * 4).await;
     assert!((LONG * 4..LONG * 5).contains(&isolated_for(2)));
     assert_eq!(isolated_for(1), Duration::ZERO);
+    // As at a node without a copy that was started meanwhile.
+    cell.boards[1].set_voters(0, &[]);
+    pass(&cell, MOMENT).await;
+    assert!(isolated_for(2) > LONG * 4);
     cell.net(2).cut.lock().clear();
     pass(&cell, MOMENT).await;
     assert_eq!(isolated_for(2), Duration::ZERO);
