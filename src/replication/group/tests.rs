@@ -25,6 +25,7 @@ use crate::cluster::transport::{
 use crate::journal::{Identity, JournalOptions, LogPayload, MemoryDisk, Storage};
 use crate::replication::heartbeat;
 use crate::replication::service::RaftCalls;
+use crate::replication::types::RaftLogId;
 
 const SHARD: ShardId = 0;
 const LONG: Duration = Duration::from_secs(20);
