@@ -244,7 +244,9 @@ impl Router {
         }
         let shard = stream.shard(model.shards());
         let mut unknown_in = None;
-        if let Some(term) = cluster.served_here(model, shard) {
+        if let Some(term) = model.serving_term(shard)
+            && cluster.is_here(model.node_id(), shard, !keyed.dry_run)
+        {
             let sent = model.command_in(Some(term), stream.clone(), keyed.clone());
             let answer = sent.await;
             match failed(&answer) {
@@ -286,7 +288,7 @@ impl Router {
         };
         let span = Span::from_now(within);
         let shard = stream.shard(model.shards());
-        if cluster.is_here(model, shard) {
+        if cluster.is_here(model.node_id(), shard, false) {
             let answer = tokio::select! {
                 biased;
                 answer = model.read(stream.clone()) => answer,
@@ -512,22 +514,34 @@ impl Cluster {
         if let Some(mut news) = self.leaders.watch(shard) {
             until(&mut news, |_| self.leaders.is_cut_off(shard)).await;
         }
-        let reason = format!(
-            "this node leads shard {shard} and has no connection to a majority of its voters"
-        );
-        Failure::new(FailureKind::NoLeader, reason)
+        Failure::new(FailureKind::NoLeader, no_majority(shard))
     }
 
-    /// Whether this node should answer for a shard: it leads, and is not cut off from the others.
-    fn is_here(&self, model: &CommandModel, shard: ShardId) -> bool {
-        self.leaders.is_leader(shard, model.node_id()) && !self.leaders.is_cut_off(shard)
+    /// Whether this node is connected to enough voters for the shard to have a leader among them.
+    fn reaches_majority(&self, me: NodeId, shard: ShardId) -> bool {
+        let voters = self.leaders.voters(shard);
+        if voters.is_empty() {
+            // Who votes is not known yet; whoever is connected may know.
+            return self.peers.peers().iter().any(|peer| self.reaches(*peer));
+        }
+        let mut reached = voters.iter().filter(|v| **v == me || self.reaches(**v));
+        reached.nth(voters.len() / 2).is_some()
     }
 
-    /// The term in which this node serves a shard, if it should answer for it.
-    fn served_here(&self, model: &CommandModel, shard: ShardId) -> Option<u64> {
-        let term = model.serving_term(shard)?;
-        self.is_here(model, shard).then_some(term)
+    /// Whether this node can answer as a shard's leader. A lease outlasts the connections on which it was
+    /// given, and does for reads; a command that entered the log then would wait for nobody, its outcome unknown.
+    fn can_answer(&self, me: NodeId, shard: ShardId, stores: bool) -> bool {
+        !self.leaders.is_cut_off(shard) && (!stores || self.reaches_majority(me, shard))
     }
+
+    /// Whether this node leads a shard and can answer for it.
+    fn is_here(&self, me: NodeId, shard: ShardId, stores: bool) -> bool {
+        self.leaders.is_leader(shard, me) && self.can_answer(me, shard, stores)
+    }
+}
+
+fn no_majority(shard: ShardId) -> String {
+    format!("this node leads shard {shard} and has no connection to a majority of its voters")
 }
 
 fn failed(answer: &Answer) -> Option<FailureKind> {

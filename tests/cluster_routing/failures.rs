@@ -77,7 +77,13 @@ fn a_node_that_is_left_alone_says_so_at_once() {
         (away.count() == 2).then_some(())
     });
     assert!(lonely.is_some(), "{}", cluster.node(1).log());
-    wait::let_pass(Duration::from_secs(1));
+    // Also for the shards that it leads, on a lease that is not over yet.
+    std::thread::scope(|scope| {
+        for (id, _) in &opened {
+            let mut http = Http::new(cluster.address(1));
+            scope.spawn(move || assert_eq!(http.send(&client::deposit(id, 1)).code(), "no-leader"));
+        }
+    });
     wait::until("nothing is said to be served", SOON, || {
         let served = shards(&cluster, 1).iter().any(|s| s["serving"] == true);
         let metrics = http.get("/metrics").text();

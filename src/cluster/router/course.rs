@@ -15,7 +15,7 @@ use phalanx_actors::request::{Answer, Failure, FailureKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Cluster, Router};
+use super::{Cluster, Router, no_majority};
 use crate::cluster::NodeId;
 use crate::cluster::leaders::Known;
 use crate::cluster::transport::CallError;
@@ -198,8 +198,8 @@ impl<'a> Course<'a> {
         let model = &self.router.0.model;
         let me = model.node_id();
         self.attempts += 1;
-        let serving = model.serving_term(self.shard);
-        if let Some(term) = serving.filter(|_| !self.cluster.leaders.is_cut_off(self.shard)) {
+        let (serving, stores) = (model.serving_term(self.shard), self.question.stores());
+        if let Some(term) = serving.filter(|_| self.cluster.can_answer(me, self.shard, stores)) {
             // It takes a permit of its own.
             self.permit = None;
             self.sent = Sent {
@@ -222,6 +222,9 @@ impl<'a> Course<'a> {
             }
         }
         match known.led() {
+            Some(led) if led.node == me && !self.cluster.can_answer(me, self.shard, stores) => {
+                Step::Nobody(no_majority(self.shard))
+            }
             Some(led) if led.node == me => Box::pin(self.begin(led, news)).await,
             Some(led) if self.cluster.reaches(led.node) => {
                 self.ask(led.node, led.term, 0, news).await
@@ -423,7 +426,10 @@ impl<'a> Course<'a> {
     fn give_up(&mut self) -> Option<Failure> {
         let now = Instant::now();
         let leaders = &self.cluster.leaders;
-        if !self.reaches_majority() {
+        if !self
+            .cluster
+            .reaches_majority(self.router.node_id(), self.shard)
+        {
             // It took a while to find that out.
             self.isolated_since = Some(self.span.began);
         } else if leaders.is_cut_off(self.shard) && self.is_voter(self.router.node_id()) {
@@ -498,22 +504,6 @@ impl<'a> Course<'a> {
             .collect();
         let turn = self.attempts.checked_rem(connected.len())?;
         connected.get(turn).copied()
-    }
-
-    /// Whether this node is connected to enough voters for the shard to have a leader among them.
-    fn reaches_majority(&self) -> bool {
-        let voters = self.cluster.leaders.voters(self.shard);
-        let me = self.router.node_id();
-        if voters.is_empty() {
-            // Who votes is not known yet; whoever is connected may know.
-            let peers = self.cluster.peers.peers();
-            return peers.iter().any(|peer| self.cluster.reaches(*peer));
-        }
-        let reached = voters
-            .iter()
-            .filter(|voter| **voter == me || self.cluster.reaches(**voter))
-            .count();
-        reached * 2 > voters.len()
     }
 }
 

@@ -205,10 +205,10 @@ impl Router {
         let any_term = !asked.question().stores();
         let serving = self.0.model.serving_term(shard);
         if serving.is_some_and(|term| any_term || term == heading.term) {
-            return if cluster.leaders.is_cut_off(shard) {
-                Way::None
-            } else {
+            return if cluster.can_answer(self.node_id(), shard, !any_term) {
                 Way::Here
+            } else {
+                Way::None
             };
         }
         match cluster.leaders.known(shard).led() {

@@ -162,6 +162,20 @@ async fn a_node_without_a_majority_does_not_keep_its_clients_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_whose_connections_have_ended_stores_nothing_while_its_lease_lasts() {
+    let cell = Cell::new().await;
+    accepted(cell.send(1, support::add(1)).await);
+    cell.net(1).cut.lock().extend([2, 3]);
+    for asked in [1, 2] {
+        let told = failure(cell.send(asked, support::add(1)).await);
+        assert_eq!(told.kind, FailureKind::NoLeader);
+    }
+    assert_eq!(cell.total().await, 1, "reads go on");
+    cell.net(1).cut.lock().pop();
+    accepted(cell.send(1, support::add(1)).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_comes_upon_damage_is_left_for_the_next_one() {
     for node in 1..=2 {
         let cell = Cell::new().await;
