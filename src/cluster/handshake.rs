@@ -138,8 +138,8 @@ pub(crate) struct Identity {
     pub(crate) removed: RwLock<BTreeSet<NodeId>>,
     /// A member has said that this node was removed.
     cast_out: AtomicBool,
-    /// A member has said that it knows this node from before its data directory was emptied.
-    emptied: AtomicBool,
+    /// Those whose data directories were emptied: peers that came so, and this node if a member has said so.
+    emptied: RwLock<BTreeSet<NodeId>>,
     /// The nodes that have ever said that they do not know this one.
     strange_to: RwLock<BTreeSet<NodeId>>,
     /// This node has heard of a cluster that was founded and has members.
@@ -169,7 +169,7 @@ impl Identity {
             members: RwLock::default(),
             removed: RwLock::default(),
             cast_out: AtomicBool::new(false),
-            emptied: AtomicBool::new(false),
+            emptied: RwLock::default(),
             strange_to: RwLock::default(),
             founders: AtomicUsize::new(0),
             founded: AtomicBool::new(false),
@@ -213,7 +213,7 @@ impl Identity {
     /// together with others whose disks were emptied it would found a new one beside the old. Once
     /// founded, a node that comes back from the past cannot put the others out of service.
     pub(crate) fn admits(&self, node: NodeId) -> Result<(), Refusal> {
-        if self.emptied.load(Ordering::Acquire) && !self.founded.load(Ordering::Acquire) {
+        if !self.founded.load(Ordering::Acquire) && self.is_emptied(self.me.node) {
             let me = self.me.node;
             return Err(Refusal::Emptied { node, me });
         }
@@ -235,9 +235,16 @@ impl Identity {
                 self.strange_to.write().insert(by);
             }
             REMOVED => self.cast_out.store(true, Ordering::Release),
-            EMPTIED => self.emptied.store(true, Ordering::Release),
+            EMPTIED => {
+                self.emptied.write().insert(self.me.node);
+            }
             _ => {}
         }
+    }
+
+    /// Whether a node, which may be this one, was refused for its emptied data directory, and not let in since.
+    pub(crate) fn is_emptied(&self, node: NodeId) -> bool {
+        self.emptied.read().contains(&node)
     }
 
     /// Whether another node has ever said that it does not know this one.
@@ -397,17 +404,21 @@ impl Identity {
         self.admits(node)?;
         let found = Uuid::from_bytes(other.incarnation);
         self.pins.check(node, found).map_err(|error| match error {
-            PinError::Other { known } => Refusal::Incarnation {
-                node,
-                me,
-                found,
-                known,
-            },
+            PinError::Other { known } => {
+                self.emptied.write().insert(node);
+                Refusal::Incarnation {
+                    node,
+                    me,
+                    found,
+                    known,
+                }
+            }
             PinError::Io(error) => Refusal::Pin {
                 node,
                 reason: error.to_string(),
             },
         })?;
+        self.emptied.write().remove(&node);
         let attendance = self.twins.attend(node, process);
         attendance.ok_or(Refusal::Twin { node, me })
     }

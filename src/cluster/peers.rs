@@ -83,6 +83,11 @@ pub trait Peers: Debug + Send + Sync + 'static {
         false
     }
 
+    /// Whether a peer has come with an emptied data directory, or this node was told that it has.
+    fn is_emptied(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Returns when this process must end because another one of its node is connected to others. Safe to
     /// cancel.
     fn displaced(&self) -> BoxFuture<'_, ()> {
@@ -141,6 +146,10 @@ impl Peers for Transport {
 
     fn is_strange_to(&self, peer: NodeId) -> bool {
         Self::is_strange_to(self, peer)
+    }
+
+    fn is_emptied(&self, node: NodeId) -> bool {
+        Self::is_emptied(self, node)
     }
 
     fn displaced(&self) -> BoxFuture<'_, ()> {

@@ -120,7 +120,7 @@ pub struct MemberView {
     pub id: NodeId,
     /// Where the others reach it.
     pub address: String,
-    /// Made when its data directory was formatted; unknown while it cannot be asked.
+    /// Made when its data directory was formatted; unknown until it has said so.
     pub incarnation: Option<String>,
     /// How it is reached from the node that says so.
     pub state: MemberState,

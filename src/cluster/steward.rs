@@ -307,10 +307,17 @@ impl Steward {
                 let some = shards.filter(|s| (s.leader == Some(*id)) == leads).count();
                 u32::try_from(some).unwrap_or(u32::MAX)
             };
+            let noted = survey
+                .heard
+                .as_ref()
+                .and_then(|heard| heard.members.nodes.get(id));
+            let announced = noted
+                .map(|noted| &noted.incarnation)
+                .filter(|said| !said.is_empty());
             MemberView {
                 id: *id,
                 address: address.clone(),
-                incarnation: view.map(|view| view.incarnation.clone()),
+                incarnation: view.map(|view| &view.incarnation).or(announced).cloned(),
                 state,
                 reason,
                 role: match (standing, view) {

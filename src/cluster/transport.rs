@@ -370,6 +370,12 @@ impl Transport {
         self.0.identity.is_strange_to(peer)
     }
 
+    /// Whether a peer has come with an emptied data directory, or this node was told that it has.
+    #[must_use]
+    pub fn is_emptied(&self, node: NodeId) -> bool {
+        self.0.identity.is_emptied(node)
+    }
+
     /// Returns when members have said, for longer than it can be a mistake, that another process of this
     /// node is connected to them: this one must end. Safe to cancel.
     pub async fn displaced(&self) {

@@ -2,10 +2,18 @@
 
 use std::fs;
 
+use serde_json::{Value, json};
+
 use super::fixture::{Cluster, SOON};
 use super::support::client;
-use super::support::http::{Http, Request};
+use super::support::http::{Http, Request, Response};
 use super::support::{temp_dir, wait};
+
+/// Asks the first node to let a member of `/v1/cluster` join.
+fn join(cluster: &Cluster, member: &Value) -> Response {
+    let body = json!({"id": member["id"], "address": member["address"]});
+    cluster.ask(1, &Request::post("/v1/nodes", body.to_string()))
+}
 
 #[test]
 fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do() {
@@ -21,6 +29,10 @@ fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do()
             (third["state"] == "connected" && third["incarnation"].is_string()).then_some(())
         });
     }
+    let before = cluster.ask(1, &Request::get("/v1/cluster")).json()["members"][2].clone();
+    wait::until("the members are written down", SOON, || {
+        (join(&cluster, &before).json()["standing"] == "member").then_some(())
+    });
     cluster.kill(3);
     fs::remove_dir_all(&cluster.setups[2].data_dir).expect("the data can be removed");
     cluster.start(3);
@@ -28,13 +40,22 @@ fn a_node_with_an_emptied_disk_is_refused_under_its_old_id_and_told_what_to_do()
         cluster.wait_log(node, "was emptied or replaced");
         cluster.wait_log(node, "Give it a new node.id");
     }
-    // Whoever asks the node itself why it is not ready hears the same.
-    wait::until("readiness names the reason", SOON, || {
-        let request = Request::get("/readyz?verbose");
-        let said = cluster.node(3).client().try_send(&request).ok()?;
-        assert_eq!(said.status, 503, "{}", said.text());
-        said.text().contains("Give it a new node.id").then_some(())
-    });
+    // Whoever asks the node itself why it is not ready hears the same, also when it was started to join.
+    for founds in [true, false] {
+        wait::until("readiness names the reason", SOON, || {
+            let request = Request::get("/readyz?verbose");
+            let said = cluster.node(3).client().try_send(&request).ok()?;
+            assert_eq!(said.status, 503, "{}", said.text());
+            said.text().contains("Give it a new node.id").then_some(())
+        });
+        if founds {
+            cluster.kill(3);
+            cluster.setups[2] = cluster.setups[2].clone().set("CLUSTER__BOOTSTRAP", false);
+            cluster.start(3);
+        }
+    }
+    let joined = join(&cluster, &before);
+    assert_eq!(joined.json()["rejection"], "id-taken", "{}", joined.text());
     // The others go on, and the refused node leads nothing.
     let mut http = cluster.anywhere();
     for (id, _) in &accounts {

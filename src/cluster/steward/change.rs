@@ -60,6 +60,18 @@ impl Steward {
         id: NodeId,
         address: String,
     ) -> Result<MemberChange, ChangeError> {
+        let is_member = self.membership.roster.standing(id) == Some(Standing::Member);
+        if is_member && self.peers.is_emptied(id) && !self.peers.is_connected(id) {
+            // The members would take it for a repetition.
+            return Err(ChangeError::Rejected {
+                code: "id-taken".to_owned(),
+                detail: format!(
+                    "node {id} is a member already, and its data directory was emptied or replaced: what it \
+                     once confirmed is gone, so it cannot come back under this id"
+                ),
+                fields: Map::from_iter([("id".to_owned(), json!(id))]),
+            });
+        }
         self.change(router, id, &MembersCommand::AddNode { id, address })
             .await
     }

@@ -72,6 +72,10 @@ impl Steward {
             ));
         }
         if standing.is_none() {
+            if self.peers.is_emptied(me) {
+                // To join under this id is no remedy.
+                self.is_let_in()?;
+            }
             let address = self.membership.roster.own_address();
             return Err(format!(
                 "node {me} waits to be added to the cluster: phalanx cluster join --id {me} \

@@ -100,3 +100,12 @@ async fn a_node_that_has_read_of_its_removal_tells_of_it_without_asking_anybody(
     let told = house.steward.remove_node(&router, 1).await.unwrap();
     assert_eq!(told.standing, Standing::Removed);
 }
+
+#[tokio::test]
+async fn a_member_that_is_away_is_shown_with_the_incarnation_that_it_announced() {
+    let away = vec![3];
+    let house = house(Others { away, ..ALL_THERE }, &[], None);
+    house.steward.hear(with_fourth(9, Standing::Member));
+    let third = house.steward.cluster().await.members.remove(2);
+    assert_eq!(third.incarnation.as_deref(), Some("incarnation 3"));
+}
