@@ -159,7 +159,9 @@ fn dies_at(setup: &NodeSetup, failpoint: &str, rng: &mut StdRng) -> bool {
         _ => rng.random_range(0..150),
     };
     let action = format!("{failpoint}={passes}*off->return");
-    let mut node: Node = setup.clone().variable("FAILPOINTS", &action).spawn();
+    // Nobody reads the read models, so they would be committed only once a second.
+    let setup = setup.clone().set("PROJECTIONS__UNREAD_INTERVAL_MS", 50);
+    let mut node: Node = setup.variable("FAILPOINTS", &action).spawn();
     match node.wait_end(GETS_THERE_WITHIN) {
         Some(status) => {
             assert!(
