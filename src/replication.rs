@@ -12,6 +12,7 @@ pub mod log_store;
 mod network;
 pub mod pace;
 mod pipeline;
+mod precedence;
 mod promises;
 pub mod responder;
 mod runtime;

@@ -33,6 +33,7 @@ use super::fence;
 use super::log_store::ShardLog;
 use super::network::Network;
 use super::pace::Pace;
+use super::precedence::Precedence;
 use super::promises::{Promise, Promises};
 use super::responder::ProposalResponder;
 use super::state_machine::ShardIndex;
@@ -114,6 +115,8 @@ pub struct Group {
     candidacy: Candidacy,
     /// Whether an election is still at work on the disk.
     ballot: Arc<Ballot>,
+    /// Who goes first when several stand at once.
+    precedence: Arc<Precedence>,
     /// Held while the voters are being changed.
     reshaping: tokio::sync::Mutex<()>,
     /// Entries that leaders have said to be committed.
@@ -161,6 +164,8 @@ impl Group {
         let lease = Duration::from_millis(options.election_timeout_max_ms);
         let promises = Arc::<Promises>::default();
         let (pace, patience) = (Arc::clone(&options.pace), lease * APPEND_PATIENCE);
+        let shortest = Duration::from_millis(options.election_timeout_min_ms);
+        let precedence = Arc::new(Precedence::new(options.node_id, shortest));
         let network = Network::new(
             shard,
             log.clone(),
@@ -168,6 +173,7 @@ impl Group {
             Arc::clone(&promises),
             pace,
             patience,
+            Arc::clone(&precedence),
         );
         let raft = ShardRaft::new(options.node_id, Arc::new(config), network, log, index)
             .await
@@ -186,6 +192,7 @@ impl Group {
             promised_until: if initialized { now + lease } else { now },
             candidacy,
             ballot,
+            precedence,
             reshaping: tokio::sync::Mutex::default(),
             told: AtomicU64::new(0),
             told_first: OnceLock::new(),

@@ -27,6 +27,7 @@ use super::ballot::Ballot;
 use super::log_store::ShardLog;
 use super::pace::Pace;
 use super::pipeline::Pipeline;
+use super::precedence::Precedence;
 use super::promises::{Promise, Promises};
 use super::survey::Survey;
 use super::types::{NodeId, RaftVote, TypeConfig};
@@ -48,6 +49,7 @@ pub(crate) struct Network {
     promises: Arc<Promises>,
     pace: Arc<Pace>,
     patience: Duration,
+    precedence: Arc<Precedence>,
 }
 
 impl Network {
@@ -59,6 +61,7 @@ impl Network {
         promises: Arc<Promises>,
         pace: Arc<Pace>,
         patience: Duration,
+        precedence: Arc<Precedence>,
     ) -> Self {
         Self {
             shard,
@@ -67,6 +70,7 @@ impl Network {
             promises,
             pace,
             patience,
+            precedence,
         }
     }
 }
@@ -87,6 +91,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             way,
             survey: Survey::new(self.log.clone()),
             ballot: Arc::clone(&self.log.ballot),
+            precedence: Arc::clone(&self.precedence),
             is_for_heartbeats: false,
         }
     }
@@ -105,6 +110,7 @@ pub(crate) struct Client {
     way: Way,
     survey: Survey,
     ballot: Arc<Ballot>,
+    precedence: Arc<Precedence>,
     is_for_heartbeats: bool,
 }
 
@@ -257,6 +263,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let held_back = |reason: &str| failed(CallError::Refused(reason.to_owned()));
+        self.precedence.ask().await;
         self.ballot.allows_another().map_err(held_back)?;
         let request = wire::vote_ask_to_bytes(self.way.shard, &rpc);
         let answer = self

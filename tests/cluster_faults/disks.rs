@@ -531,3 +531,28 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
     wait::let_pass(LASTS);
     site.finish(load);
 }
+
+#[test]
+fn a_disk_that_takes_longer_for_a_vote_than_the_lease_is_named_in_the_log() {
+    let test = "a slow vote";
+    if !Hang::is_possible(test) {
+        return;
+    }
+    // Who leads is the test's to say.
+    let site = Site::start_with(test, |_, setup| {
+        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    });
+    let Some(site) = site else {
+        return;
+    };
+    let others = Site::others(ILL);
+    site.transfer(0, others[0]);
+    let _hang = Hang::of(site.cluster.node(ILL).process(), Duration::from_secs(2));
+    let mut turns = others.iter().rev().cycle();
+    wait::until("the log says what to do", IN_THE_END, || {
+        site.transfer(0, *turns.next()?);
+        wait::let_pass(Duration::from_secs(1));
+        let log = site.cluster.node(ILL).log();
+        log.contains("takes so long for a vote").then_some(())
+    });
+}

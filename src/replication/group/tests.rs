@@ -4,6 +4,7 @@ mod late;
 mod probes;
 mod rests;
 mod thrown;
+mod ties;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

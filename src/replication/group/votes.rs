@@ -43,7 +43,11 @@ impl Group {
         let request = wire::vote_ask_from_bytes(request).map_err(text)?;
         self.knows_removal(request.last_log_id)?;
         self.keep_promises()?;
-        let answer = self.raft.pre_vote(request).await.map_err(text)?;
+        let asker = request.vote.leader_id.voted_for;
+        let mut answer = self.raft.pre_vote(request.clone()).await.map_err(text)?;
+        if answer.vote_granted && self.precedence.grant(asker).await {
+            answer = self.raft.pre_vote(request).await.map_err(text)?;
+        }
         // Afterwards: the request may have waited behind a vote.
         self.ballot.allows_another()?;
         wire::vote_answer_to_bytes(&answer).map_err(text)

@@ -131,7 +131,8 @@ async fn a_follower_rests_only_once_it_has_caught_up() {
     let (peers, pace) = (Arc::new(Script::new([3])), Arc::new(Pace::new(ENDLESS)));
     let dir = tempfile::tempdir().unwrap();
     let log = ShardLog::new(journal_on(&MemoryDisk::default(), dir.path()), SHARD);
-    let mut network = Network::new(SHARD, log, peers, Arc::default(), pace, LONG);
+    let precedence = Arc::new(Precedence::new(1, LONG));
+    let mut network = Network::new(SHARD, log, peers, Arc::default(), pace, LONG, precedence);
     let mut client = network.new_client(3, &BasicNode::default()).await;
     let answers = client
         .stream_append(requests, RPCOption::new(LONG))
