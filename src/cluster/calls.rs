@@ -150,6 +150,19 @@ impl Calls {
         let _gone = waiting.send(answer);
     }
 
+    /// Ends the calls from this one on, at which the peer does not look, and begins no further one.
+    pub(crate) fn go_away(&self, first: u64, reason: &str) {
+        let mut table = self.table.lock();
+        table.ended.get_or_insert_with(|| reason.to_owned());
+        let unheard = table.waiting.keys().filter(|id| **id >= first);
+        for id in unheard.copied().collect::<Vec<u64>>() {
+            let (to, reason) = (self.to, reason.to_owned());
+            if let Some(sender) = table.remove(id) {
+                let _gone = sender.send(Err(CallError::NotSent { to, reason }));
+            }
+        }
+    }
+
     /// Ends every call: the connection is gone.
     pub fn end(&self, reason: &str) {
         let (waiting, left) = {

@@ -39,6 +39,9 @@ pub enum Tag {
     Failure = 6,
     /// It did not reach the service.
     Busy = 7,
+    /// Neither this call nor any later one reaches the service; those before it are still answered. As the frame of
+    /// that name in HTTP/2 (RFC 9113, 6.8).
+    GoAway = 8,
 }
 
 impl Tag {
@@ -51,6 +54,7 @@ impl Tag {
             5 => Self::Answer,
             6 => Self::Failure,
             7 => Self::Busy,
+            8 => Self::GoAway,
             _ => return None,
         })
     }

@@ -30,7 +30,7 @@ mod refusal;
 pub const PROTOCOL_MIN: u32 = 1;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
-pub const PROTOCOL_MAX: u32 = 3;
+pub const PROTOCOL_MAX: u32 = 4;
 /// The first version in which a node says whether it has space.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -42,6 +42,11 @@ pub const PROTOCOL_WITH_FEEDS: u32 = 2;
 pub const PROTOCOL_WITH_UNDRAIN: u32 = 2;
 /// The first version in which nodes ping one another ([`CallKind::Ping`](super::transport::CallKind::Ping)).
 pub const PROTOCOL_WITH_PINGS: u32 = 3;
+/// The first version in which a node says whom it reaches.
+pub const PROTOCOL_WITH_REACH: u32 = 4;
+/// The first version in which a caller is told from which call on nobody listened
+/// ([`Tag::GoAway`]).
+pub const PROTOCOL_WITH_GO_AWAY: u32 = 4;
 
 /// The header in which a caller tells [`Contacts::founders`](super::roster::Contacts::founders). Older releases
 /// neither send nor read it.
@@ -275,9 +280,9 @@ impl Identity {
         Ok(caller)
     }
 
-    /// Whether a member has said that this node was removed.
+    /// Whether a member has said that this node was removed, or the members do.
     pub(crate) fn is_cast_out(&self) -> bool {
-        self.cast_out.load(Ordering::Acquire)
+        self.cast_out.load(Ordering::Acquire) || self.removed.read().contains(&self.me.node)
     }
 
     /// Checks the caller of a new connection: what it says of itself, and the number of its process.

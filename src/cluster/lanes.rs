@@ -325,6 +325,9 @@ impl LaneLink {
                     identity.refused(self.to, frame.id);
                     return LaneError::refused(&frame);
                 }
+                Ok(Some(frame)) if frame.tag == Tag::GoAway => {
+                    calls.go_away(frame.id, &text(&frame.payload));
+                }
                 Ok(Some(frame)) => calls.answered(frame),
                 Ok(None) => return LaneError::Broken("the peer closed the connection".to_owned()),
                 Err(status) => return LaneError::Broken(status.message().to_owned()),

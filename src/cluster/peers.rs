@@ -73,7 +73,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
     /// all nodes beforehand need not care.
     fn follow(&self, _contacts: &Contacts) {}
 
-    /// Whether a member has said that this node was removed from the cluster.
+    /// Whether this node has learned that it was removed from the cluster.
     fn is_cast_out(&self) -> bool {
         false
     }

@@ -519,13 +519,11 @@ impl Cluster {
 
     /// Whether this node is connected to enough voters for the shard to have a leader among them.
     fn reaches_majority(&self, me: NodeId, shard: ShardId) -> bool {
-        let voters = self.leaders.voters(shard);
-        if voters.is_empty() {
-            // Who votes is not known yet; whoever is connected may know.
-            return self.peers.peers().iter().any(|peer| self.reaches(*peer));
-        }
-        let mut reached = voters.iter().filter(|v| **v == me || self.reaches(**v));
-        reached.nth(voters.len() / 2).is_some()
+        let is_reached = |node| node == me || self.reaches(node);
+        // Who votes may not be known yet; whoever is connected may know.
+        let reaches_any = || self.peers.peers().iter().any(|peer| self.reaches(*peer));
+        let is_quorum = self.leaders.is_quorum(shard, is_reached);
+        is_quorum.unwrap_or_else(reaches_any)
     }
 
     /// Whether this node can answer as a shard's leader. A lease outlasts the connections on which it was

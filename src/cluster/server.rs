@@ -41,7 +41,7 @@ use super::NodeId;
 use super::beside::Beside;
 use super::calls::text;
 use super::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use super::handshake::{Caller, FOUNDERS, Identity, Refusal, Ways};
+use super::handshake::{Caller, FOUNDERS, Identity, PROTOCOL_WITH_GO_AWAY, Refusal, Ways};
 use super::lanes::{BUFFER_BYTES, PIECE_BYTES, WINDOW_BYTES, tune};
 use super::strangers::{Eviction, Guarded, Place, Strangers};
 use super::tls::{Proof, SecurityError, Socket, refused_from};
@@ -307,7 +307,7 @@ impl Server {
             }
         };
         place.welcome();
-        let (from, lane) = (hello.from.node, hello.lane);
+        let (from, lane, protocol) = (hello.from.node, hello.lane, welcome.protocol);
         self.identity.note_ways(from, ways);
         let welcome = match phalanx_actors::codec::to_bytes(&welcome) {
             Ok(welcome) => self.identity.introduction(Tag::Welcome, welcome.into()),
@@ -339,11 +339,8 @@ impl Server {
             match message {
                 Ok(Some(frame)) if frame.tag == Tag::Request => {
                     if let Err(refusal) = self.identity.admits(from) {
-                        tracing::info!(%refusal, "closed the connection of a peer");
-                        let text = refusal.to_string();
-                        let frame = Frame::plain(Tag::Refusal, refusal.code(), text);
-                        let _gone = out.send(frame).await;
-                        return;
+                        let first = (protocol >= PROTOCOL_WITH_GO_AWAY).then_some(frame.id);
+                        return see_off(&refusal, first, calls, &out).await;
                     }
                     match self.call(from, &line, frame, calls.len()).await {
                         Call::Said(answer) => {
@@ -442,6 +439,27 @@ enum Call {
     Begun(BoxFuture<'static, Option<Frame>>),
     /// The peer has a newer connection: the call was not looked at.
     Late,
+}
+
+/// Ends the connection of a peer that is not admitted any more, so that it knows what became of every call: those
+/// from `first` on were not looked at, and the others are answered.
+async fn see_off(
+    refusal: &Refusal,
+    first: Option<u64>,
+    mut calls: FuturesUnordered<BoxFuture<'static, Option<Frame>>>,
+    out: &mpsc::Sender<Frame>,
+) {
+    tracing::info!(%refusal, "closes the connection of a peer");
+    let say = |tag, id| out.send(Frame::plain(tag, id, refusal.to_string()));
+    if let Some(first) = first {
+        let _gone = say(Tag::GoAway, first).await;
+    }
+    while let Some(answer) = calls.next().await {
+        if let Some(answer) = answer {
+            let _gone = out.send(answer).await;
+        }
+    }
+    let _gone = say(Tag::Refusal, refusal.code()).await;
 }
 
 fn answered(id: u64, said: Result<Bytes, String>) -> Frame {

@@ -63,6 +63,9 @@ pub struct NodeView {
     pub shards: Vec<ShardView>,
     /// Whether its disk has no space for commands.
     pub full: bool,
+    /// The nodes that it can ask, itself included; an older release does not say. A leader may reach a node
+    /// that reaches nobody: each one opens its own connections.
+    pub reached: Option<Vec<NodeId>>,
 }
 
 /// The end of a leader's log: of two, the later one knows more.
@@ -86,6 +89,12 @@ impl ShardView {
 }
 
 impl NodeView {
+    /// Whether it can ask a node, for all that it has said.
+    #[must_use]
+    pub fn reaches(&self, node: NodeId) -> bool {
+        self.reached.as_ref().is_none_or(|all| all.contains(&node))
+    }
+
     /// Why the node should not be given a shard to lead now, if there is a reason.
     #[must_use]
     pub fn declines(&self) -> Option<&'static str> {

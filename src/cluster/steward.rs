@@ -3,8 +3,8 @@
 //!
 //! It owns what the parts below share. It refuses to touch data, and to remember how far a change of
 //! the members is: it looks. Invariant: a leader is moved only to a connected voter that has nearly all
-//! of the log, so a move never waits for somebody to catch up, and to one that is draining only if the
-//! leader or its copy goes and nobody else is left.
+//! of the log and reaches a quorum, so a move never waits for somebody to catch up, and to one that is draining
+//! only if the leader or its copy goes and nobody else is left.
 //!
 //! `found` agrees with the other founders; `moves`, `drain`, `balance` and `space` move leaders; `follow` learns
 //! who the members are, `conduct` moves copies accordingly, in the order of `turns`, `change` is asked to add and
@@ -209,12 +209,16 @@ impl Steward {
     }
 
     fn view_with(&self, shards: Vec<ShardView>) -> NodeView {
+        let mut reached = self.peers.peers();
+        reached.retain(|peer| self.reaches(*peer));
+        reached.push(self.membership.me);
         NodeView {
             node: self.membership.me,
             incarnation: self.membership.incarnation.clone(),
             draining: self.is_draining(),
             shards,
             full: self.groups.is_full(),
+            reached: Some(reached),
         }
     }
 
@@ -289,13 +293,14 @@ impl Steward {
     /// The members, as this node sees them.
     pub async fn cluster(&self) -> ClusterView {
         let views = self.look_around().await;
-        let own = self.groups.shards();
+        let own = self.known_shards();
         let survey = self.survey(&views);
         let factor = self.copies_wanted(&views);
         let left = pending(&survey.members, &survey.copies, factor);
         let member = |(id, address): &(NodeId, String)| {
             let view = views.iter().find(|view| view.node == *id);
             let (state, mut reason) = self.state_of(*id);
+            reason = reason.or_else(|| cut_from(view?, &views));
             let standing = self.membership.roster.standing(*id);
             let holds = |found: &Copies| found.voters.contains(id);
             if standing == Some(Standing::Leaving) && left == 0 && survey.copies.iter().any(holds) {
@@ -367,10 +372,23 @@ impl Steward {
         }
     }
 
+    /// The shards with the leaders that requests go to. After an election that was lost here, that may be one of an
+    /// earlier term than the copy's; other nodes are not told so, for they count who knows of no later term.
+    #[must_use]
+    pub fn known_shards(&self) -> Vec<ShardView> {
+        let mut shards = self.groups.shards();
+        for shard in shards.iter_mut().filter(|shard| shard.leader.is_none()) {
+            if let Some(led) = self.leaders.known(shard.shard).led() {
+                (shard.leader, shard.term) = (Some(led.node), led.term);
+            }
+        }
+        shards
+    }
+
     /// The shards as this node sees them; how far the copies are comes from each shard's leader.
     pub async fn shards(&self) -> Vec<ShardView> {
         let views = self.look_around().await;
-        let mut shards = self.groups.shards();
+        let mut shards = self.known_shards();
         for shard in &mut shards {
             let Some(leader) = shard.leader.filter(|l| *l != self.membership.me) else {
                 continue;
@@ -434,6 +452,14 @@ impl Steward {
         };
         answer.map_err(|error| error.to_string())
     }
+}
+
+/// Says to which nodes one has no connection, although they run.
+fn cut_from(view: &NodeView, views: &[NodeView]) -> Option<String> {
+    let running = views.iter().map(|other| other.node);
+    let cut: BTreeSet<NodeId> = running.filter(|node| !view.reaches(*node)).collect();
+    let cut: Vec<String> = cut.iter().map(|node| format!("node {node}")).collect();
+    (!cut.is_empty()).then(|| format!("it cannot reach {}; its log says why", cut.join(", ")))
 }
 
 impl Roles for Steward {

@@ -358,7 +358,7 @@ impl Transport {
         }
     }
 
-    /// Whether a member has said that this node was removed from the cluster.
+    /// Whether this node has learned that it was removed from the cluster.
     #[must_use]
     pub fn is_cast_out(&self) -> bool {
         self.0.identity.is_cast_out()

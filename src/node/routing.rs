@@ -38,7 +38,10 @@ impl Routing {
         peers: Arc<dyn Peers>,
         roster: Arc<Roster>,
     ) -> Self {
-        let leaders = Arc::new(Leaders::new(first_voters(settings, &roster)));
+        let leaders = Arc::new(Leaders::new(
+            settings.node.id,
+            first_voters(settings, &roster),
+        ));
         let node_groups = NodeGroups::new(
             shards,
             Arc::clone(groups),

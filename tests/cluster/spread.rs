@@ -1,10 +1,12 @@
 //! Where leaders are, and on how many disks a command is.
 
 use std::collections::BTreeMap;
+use std::fs;
 
 use super::fixture::{Cluster, SOON};
 use super::support::client;
-use super::support::{temp_dir, wait};
+use super::support::http::Request;
+use super::support::{ports, temp_dir, wait};
 
 #[test]
 fn leaders_are_spread_and_commands_are_on_every_disk() {
@@ -45,4 +47,38 @@ fn leaders_are_spread_and_commands_are_on_every_disk() {
         let log = cluster.node(node).log();
         assert!(!log.contains("ERROR"), "node {node}:\n{log}");
     }
+}
+
+/// As behind a firewall, or with a certificate that is good for a server only.
+#[test]
+fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(16);
+    cluster.kill(3);
+    let file = cluster.setups[2].config_file.clone();
+    let mut config = fs::read_to_string(&file).expect("it was written");
+    for other in &cluster.setups[..2] {
+        let nowhere = ports::free_address().to_string();
+        config = config.replace(&other.cluster_address.to_string(), &nowhere);
+    }
+    fs::write(&file, config).expect("it can be written");
+    cluster.start(3);
+    wait::until("the operator is told", SOON, || {
+        let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let reason = view["members"][2]["reason"].as_str()?.to_owned();
+        reason.contains("cannot reach node 1, node 2").then_some(())
+    });
+    let transfer = Request::post("/v1/shards/0/transfer", r#"{"to":3}"#.to_owned());
+    wait::until("a transfer is refused", SOON, || {
+        let refusal = cluster.ask(1, &transfer).text();
+        refusal.contains("too few of its voters").then_some(())
+    });
+    let drain = Request::post("/v1/nodes/1/drain", String::new());
+    wait::until("node 2 leads everything", SOON, || {
+        cluster.ask(1, &drain);
+        let mut leaders = cluster.leaders(&accounts).into_values();
+        leaders.all(|node| node == 2).then_some(())
+    });
 }

@@ -178,3 +178,28 @@ fn a_member_that_missed_a_join_makes_a_majority_with_the_newcomer() {
     }
     leave(&cluster, 3, gone);
 }
+
+#[test]
+fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    let accounts = accounts(&cluster);
+    let (id, address) = newcomer(&mut cluster, directory.path());
+    join(&cluster, 1, id, address);
+    cluster.wait_ready(id);
+    // Every other deposit goes to it, and is tried once more at the other one: without a key, only if it was
+    // certainly not stored.
+    let load = Load::start(32, &[id, 1].map(|node| cluster.address(node)), &accounts);
+    load.goes_on();
+    leave(&cluster, 1, id);
+    cluster.wait_log(id, "was removed from the cluster");
+    load.goes_on();
+    let deposits = load.stop();
+    measured("the clients of a member that leaves", summary(&deposits));
+    assert_unharmed(&deposits, 200);
+    audit(Http::new(cluster.address(1)), &deposits);
+    wait::until("it says why it serves no more", SOON, || {
+        let answer = cluster.ask(id, &client::deposit(&accounts[0], 1)).text();
+        answer.contains("removed from the cluster").then_some(())
+    });
+}

@@ -179,7 +179,7 @@ fn outage(world: &mut World, node: NodeId, at: usize) -> impl Future<Output = Du
 async fn knows_leader(world: &World, shard: u32, nodes: &[NodeId]) {
     let knows = |node: &NodeId| {
         let core = world.nodes[world.place(*node)].core().unwrap();
-        let named = core.steward.node_view().shards[shard as usize].leader;
+        let named = core.steward.known_shards()[shard as usize].leader;
         world
             .led(shard)
             .is_some_and(|(leader, _)| named == Some(leader))

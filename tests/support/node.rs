@@ -29,7 +29,7 @@ pub(crate) struct NodeSetup {
     pub(crate) address: SocketAddr,
     /// Where other members connect.
     pub(crate) cluster_address: SocketAddr,
-    config_file: PathBuf,
+    pub(crate) config_file: PathBuf,
     log_file: PathBuf,
     variables: Vec<(String, String)>,
     wrapper: Vec<String>,

@@ -442,7 +442,8 @@ impl<'a> Course<'a> {
         let hopeless = !self.unresolved.any()
             && (lasts(self.isolated_since, limits.isolated_wait)
                 || lasts(self.leaderless_since, limits.leader_wait));
-        (hopeless || self.is_too_late()).then(|| self.ending())
+        let is_over = self.is_too_late() || self.cluster.peers.is_cast_out();
+        (hopeless || is_over).then(|| self.ending())
     }
 
     /// Whether an attempt that begins now could not be answered in time.
@@ -456,6 +457,9 @@ impl<'a> Course<'a> {
         let last = self.last.clone().unwrap_or_else(|| no_leader(self.shard));
         if self.unresolved.any() {
             unknown(&last)
+        } else if self.cluster.peers.is_cast_out() {
+            let reason = "this node was removed from the cluster; ask a member";
+            Failure::new(FailureKind::NotReady, reason)
         } else if let Some(reason) = self.router.0.model.refusal(self.shard) {
             Failure::new(FailureKind::NotReady, reason)
         } else {

@@ -143,29 +143,28 @@ impl<'a> Sight<'a> {
                 return passing("this node leads it, but no majority answers".to_owned());
             }
         }
-        match self.minority(shard) {
-            None => Ok(()),
-            Some((reached, voters)) => passing(format!(
-                "node {leader} led it, but this node reaches only {reached} of its {voters} voters: it may be \
-                 led by somebody else by now, or by nobody"
-            )),
+        // Who votes may not be known yet; then the leader was named by a member that is connected.
+        if self.reaches_quorum(shard) != Some(false) {
+            return Ok(());
         }
+        let voters = leaders.voters(shard);
+        let reached = voters.iter().filter(|v| self.reached.contains(v)).count();
+        passing(format!(
+            "node {leader} led it, but this node reaches only {reached} of its {} voters: it may be \
+             led by somebody else by now, or by nobody",
+            voters.len()
+        ))
     }
 
     /// Whether a shard may commit without anybody whom this node reaches. Where its voters are not known, any
     /// member may be one.
     fn is_isolated(&self, shard: ShardId) -> bool {
-        if self.cluster.leaders.voters(shard).is_empty() {
-            return self.reached.len() * 2 <= self.cluster.peers.peers().len() + 1;
-        }
-        self.minority(shard).is_some()
+        let reaches_most = || self.reached.len() * 2 > self.cluster.peers.peers().len() + 1;
+        !self.reaches_quorum(shard).unwrap_or_else(reaches_most)
     }
 
-    /// How many voters of a shard are reached and how many there are, unless that is a majority.
-    fn minority(&self, shard: ShardId) -> Option<(usize, usize)> {
-        let voters = self.cluster.leaders.voters(shard);
-        let reached = voters.iter().filter(|v| self.reached.contains(v)).count();
-        // Who votes may not be known yet; then the leader was named by a member that is connected.
-        (!voters.is_empty() && reached * 2 <= voters.len()).then_some((reached, voters.len()))
+    fn reaches_quorum(&self, shard: ShardId) -> Option<bool> {
+        let is_reached = |node| self.reached.contains(&node);
+        self.cluster.leaders.is_quorum(shard, is_reached)
     }
 }

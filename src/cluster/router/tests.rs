@@ -149,7 +149,7 @@ impl Cell {
                 fates: Mutex::default(),
                 calls: Mutex::default(),
             });
-            let board = Arc::new(Leaders::new(vec![vec![1, 2, 3]]));
+            let board = Arc::new(Leaders::new(node, vec![vec![1, 2, 3]]));
             let peers: Arc<dyn Peers> = Arc::clone(&net) as _;
             let model = world.model.clone();
             routers.push(Router::new(model, peers, Arc::clone(&board), LIMITS));

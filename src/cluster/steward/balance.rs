@@ -1,8 +1,9 @@
 //! Keeps leaders spread: a node that leads too many shards hands some to one that leads few.
 //!
 //! Each node looks after itself only. It refuses to move anything for a difference of one, and to trust a node
-//! that has just come back or is slow. What it has led longest goes first, so that a leader that a person has
-//! moved stays. Invariant: every move makes the loads of two nodes more alike, so moving ends.
+//! that has just come back, is slow, or has failed to take a shard over a while ago. What it has led longest goes
+//! first, so that a leader that a person has moved stays. Invariant: every move makes the loads of two nodes more
+//! alike, so moving ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +14,39 @@ use phalanx_actors::names::ShardId;
 use super::Steward;
 use super::moves::{Need, as_asked};
 use crate::cluster::NodeId;
+use crate::cluster::status::MoveError;
 
 /// A node with this many more leaders than another one gives it some.
 const IMBALANCE: usize = 2;
+/// The most rounds for which a node is passed over.
+const LONGEST_BACKOFF: u32 = 256;
+
+/// The nodes that were handed a shard and did not come to lead it. Each time the shard stood still for an election,
+/// so each time they are passed over for twice as many rounds.
+#[derive(Debug, Default)]
+pub(super) struct Backoffs(BTreeMap<NodeId, Backoff>);
+
+#[derive(Debug, Default)]
+struct Backoff {
+    rounds: u32,
+    left: u32,
+}
+
+impl Backoffs {
+    fn failed(&mut self, node: NodeId) {
+        let backoff = self.0.entry(node).or_default();
+        backoff.rounds = (backoff.rounds * 2).clamp(2, LONGEST_BACKOFF);
+        backoff.left = backoff.rounds;
+    }
+
+    /// Counts a round, and takes out whoever is passed over in it.
+    fn pass_over(&mut self, candidates: &mut BTreeSet<NodeId>) {
+        for (node, backoff) in self.0.iter_mut().filter(|(_, backoff)| backoff.left > 0) {
+            backoff.left -= 1;
+            candidates.remove(node);
+        }
+    }
+}
 
 /// The next leader to move away from `me`, and where to: the first shard that can go, to its voter
 /// among `candidates` that leads least. `led` says how many each node leads,
@@ -43,6 +74,7 @@ impl Steward {
         let mut rounds = tokio::time::interval(interval);
         // Whoever was connected a round ago as well is back for good.
         let mut settled = BTreeSet::new();
+        let mut backoffs = Backoffs::default();
         loop {
             rounds.tick().await;
             let connected: BTreeSet<NodeId> = self
@@ -54,13 +86,18 @@ impl Steward {
             let candidates: BTreeSet<NodeId> = connected.intersection(&settled).copied().collect();
             settled = connected;
             if !self.is_draining() {
-                self.move_some(candidates).await;
+                self.move_some(candidates, &mut backoffs).await;
             }
         }
     }
 
-    pub(super) async fn move_some(&self, mut candidates: BTreeSet<NodeId>) {
+    pub(super) async fn move_some(
+        &self,
+        mut candidates: BTreeSet<NodeId>,
+        backoffs: &mut Backoffs,
+    ) {
         let me = self.membership.me;
+        backoffs.pass_over(&mut candidates);
         for _ in 0..self.moves_at_once() {
             let members = self.membership.roster.members().into_iter();
             let led: BTreeMap<NodeId, usize> = members
@@ -87,6 +124,12 @@ impl Steward {
             match moved.and_then(|moved| as_asked(moved, to)) {
                 Ok(moved) => {
                     tracing::info!(shard, from = me, to = moved.to, "spread the leaders");
+                    backoffs.0.remove(&to);
+                }
+                Err(error @ (MoveError::TooSlow { .. } | MoveError::Elsewhere { .. })) => {
+                    tracing::warn!(shard, to, %error, "a node did not take a shard over");
+                    backoffs.failed(to);
+                    candidates.remove(&to);
                 }
                 Err(error) => {
                     // It lags, or drains, or is gone: another look in the next round.

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use super::Steward;
 use super::conduct::{Round, leader_view};
-use crate::cluster::leaders::Known;
 use crate::cluster::members::{Members, MembersCommand, Standing};
 use crate::cluster::roles;
 use crate::cluster::roster::Heard;
@@ -176,6 +175,8 @@ impl Steward {
                     && let Err(reason) = self.belongs()
                 {
                     tracing::error!("{reason}");
+                    // The others end the connections, once they have answered what is on its way.
+                    return;
                 }
                 self.peers.follow(&self.membership.roster.contacts());
             }
@@ -306,9 +307,9 @@ impl Steward {
                 self.hear_second_hand(&views, shard);
                 continue;
             };
-            self.leaders.set_voters(shard, &view.voters);
-            let known: Known = self.leaders.known(shard);
-            if let Some(node) = view.leader.filter(|_| view.term >= known.term) {
+            let voters = view.voters.iter().copied().collect();
+            self.leaders.set_voters(shard, &[voters]);
+            if let Some(node) = view.leader {
                 let term = view.term;
                 self.leaders.hear(shard, Led { node, term });
             }

@@ -247,6 +247,7 @@ mod tests {
             draining: false,
             shards,
             full: false,
+            reached: None,
         };
         let mut poll = Poll::default();
         poll.count(&view, &planned);

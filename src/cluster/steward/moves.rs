@@ -219,7 +219,8 @@ impl Steward {
         let followers = own.map(|own| own.followers).unwrap_or_default();
         let candidates = voters.iter().filter_map(|voter| {
             let view = views.iter().find(|view| view.node == *voter)?;
-            self.takes(view, need).is_ok().then_some((voter, view))
+            let takes = self.takes(view, shard, need);
+            takes.is_ok().then_some((voter, view))
         });
         let best = candidates.min_by_key(|(voter, view)| {
             let follower = followers.iter().find(|f| f.node == **voter);
@@ -234,8 +235,12 @@ impl Steward {
     }
 
     /// Whether a node is given a shard, or why not. It is not given what it would have to give back at
-    /// once, as one that goes itself would.
-    fn takes(&self, there: &NodeView, need: Need) -> Result<(), &'static str> {
+    /// once, as one that goes itself would. Nor one that cannot be elected: the shard would stand still until the
+    /// others have elected somebody.
+    fn takes(&self, there: &NodeView, shard: ShardId, need: Need) -> Result<(), &'static str> {
+        if !self.is_electable(there, shard) {
+            return Err("reaches too few of its voters to be elected");
+        }
         let Some(reason) = there.declines() else {
             return Ok(());
         };
@@ -250,13 +255,21 @@ impl Steward {
         (need >= least).then_some(()).ok_or(reason)
     }
 
+    fn is_electable(&self, there: &NodeView, shard: ShardId) -> bool {
+        self.leaders.is_quorum(shard, |voter| there.reaches(voter)) != Some(false)
+    }
+
     /// Whether nobody can take a shard by waiting, when nobody can now: its voters stay as they are, and
     /// each of the others has said that it does not or has been out of reach for a while.
     fn is_hopeless(&self, shard: ShardId, others: &[NodeId], views: &[NodeView]) -> bool {
         let settled = |view: ShardView| !view.changing && view.learners.is_empty();
-        let answered = |voter: &NodeId| views.iter().any(|view| view.node == *voter);
+        // Whoever cannot be elected may be making its connections again.
+        let declined = |voter: &NodeId| {
+            let view = views.iter().find(|view| view.node == *voter);
+            view.is_some_and(|view| view.declines().is_some() || self.is_electable(view, shard))
+        };
         let is_lost = |voter: &NodeId| match self.peers.state(*voter) {
-            Some(PeerState::Connected) => answered(voter),
+            Some(PeerState::Connected) => declined(voter),
             Some(PeerState::Unreachable { since, .. }) => since.elapsed() >= BLIP,
             Some(PeerState::Refused(_)) | None => true,
         };
@@ -276,7 +289,9 @@ impl Steward {
         };
         let led = self.leaders.known(shard).led();
         let led = led.ok_or_else(|| kept("it has no leader at the moment"))?;
-        let to = to.ok_or_else(|| kept("no other voter can be asked and is not draining"))?;
+        let to = to.ok_or_else(|| {
+            kept("the other voters are out of reach, cannot be elected, or are draining")
+        })?;
         self.move_away(led, shard, to, need)
             .await
             .map_err(|error| kept(&error.to_string()))
@@ -357,7 +372,7 @@ impl Steward {
         let Some(there) = self.ask_view(to, wire::WITHOUT_SHARDS).await else {
             return Err(refused(format!("node {to} cannot be asked")));
         };
-        let takes = self.takes(&there, need);
+        let takes = self.takes(&there, shard, need);
         takes.map_err(|reason| refused(format!("node {to} {reason}")))?;
         let Some(lag) = self.lag_of(shard, to).await else {
             return Err(refused(format!("node {to} has confirmed nothing to it")));

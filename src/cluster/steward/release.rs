@@ -22,7 +22,7 @@ impl Steward {
         }
         let views = self.views().await;
         let released = shards.iter().filter_map(|shard| {
-            let known = self.leaders.known(*shard).term;
+            let known = self.leaders.newest_term(*shard);
             let (led, end) = releases(&views, *shard, self.membership.me, known)?;
             Some((*shard, led, end))
         });
@@ -94,6 +94,7 @@ mod tests {
             draining: false,
             shards: vec![shard],
             full: false,
+            reached: None,
         }
     }
 

@@ -147,6 +147,7 @@ mod tests {
                 refusal: None,
             }],
             full: false,
+            reached: None,
         }
     }
 

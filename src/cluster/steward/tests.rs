@@ -7,6 +7,7 @@ use phalanx_actors::names::Position;
 use phalanx_actors::request::{Accepted, Answer, FailureKind};
 use tokio::time::Instant;
 
+use super::balance::Backoffs;
 use super::*;
 use crate::cluster::handshake::PROTOCOL_MAX;
 use crate::cluster::leaders::Known;
@@ -27,6 +28,8 @@ struct Others {
     away: Vec<NodeId>,
     away_for: Duration,
     full: Vec<NodeId>,
+    /// They answer, and can ask nobody.
+    mute: Vec<NodeId>,
     /// Of the first release.
     older: Vec<NodeId>,
 }
@@ -120,9 +123,11 @@ impl Answering for There {
             draining: self.others.draining.contains(&to),
             shards: led.chain(self.followed.lock().clone()).collect(),
             full: self.others.full.contains(&to),
+            reached: self.others.mute.contains(&to).then(|| vec![to]),
         };
         if let Some((shard, voters)) = self.meanwhile.lock().take() {
-            self.leaders.set_voters(shard, &voters);
+            let voters = voters.into_iter().collect();
+            self.leaders.set_voters(shard, &[voters]);
         }
         let protocol = self.protocol(to);
         Box::pin(async move { Ok(wire::node_view(&view, protocol).unwrap()) })
@@ -255,7 +260,7 @@ struct House {
 }
 
 fn house(others: Others, lags: &[(NodeId, u64)], elected: Option<NodeId>) -> House {
-    let leaders = Arc::new(Leaders::new(vec![vec![1, 2, 3]; 4]));
+    let leaders = Arc::new(Leaders::new(1, vec![vec![1, 2, 3]; 4]));
     for shard in 0..4 {
         let leader = Some(1);
         leaders.report(shard, Known { term: 5, leader });
@@ -310,6 +315,7 @@ const ALL_THERE: Others = Others {
     away: Vec::new(),
     away_for: Duration::ZERO,
     full: Vec::new(),
+    mute: Vec::new(),
     older: Vec::new(),
 };
 

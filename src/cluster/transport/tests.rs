@@ -501,6 +501,33 @@ async fn a_removed_peer_is_cut_off_in_the_midst_of_a_connection_and_told() {
 }
 
 #[tokio::test]
+async fn a_removed_node_learns_what_became_of_every_call() {
+    let (one, two) = pair(|_| ()).await;
+    connected(&two, 1).await;
+    let begin = || {
+        let request = Bytes::from_static(b"x");
+        let transport = &two.transport;
+        let begun = transport.begin(1, Lane::Command, CallKind::Read, request, LONG);
+        async { begun?.answer().await }
+    };
+    let begun = begin();
+    let calls = || one.echo.calls.load(Ordering::Relaxed);
+    until("it has arrived", || calls() == 1).await;
+    one.transport.follow(&Contacts {
+        removed: [2].into(),
+        ..Contacts::default()
+    });
+    for late in [begin(), begin()] {
+        let told = late.await.unwrap_err();
+        assert!(matches!(told, CallError::NotSent { .. }), "{told}");
+    }
+    one.echo.may_end.send_replace(true);
+    assert_eq!(begun.await.unwrap(), "x");
+    until("it is told", || two.transport.is_cast_out()).await;
+    assert_eq!(calls(), 1);
+}
+
+#[tokio::test]
 async fn a_peer_that_is_added_later_is_connected_to_in_both_directions() {
     let (one, two) = pair(|_| ()).await;
     connected(&one, 2).await;

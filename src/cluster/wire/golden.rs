@@ -30,6 +30,7 @@ impl Golden {
             1 => include_str!("../../../tests/golden/protocol_1.txt"),
             2 => include_str!("../../../tests/golden/protocol_2.txt"),
             3 => include_str!("../../../tests/golden/protocol_3.txt"),
+            4 => include_str!("../../../tests/golden/protocol_4.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{WireError, housekeeping, read_housekeeping};
 use crate::cluster::NodeId;
-use crate::cluster::handshake::PROTOCOL_WITH_SPACE;
+use crate::cluster::handshake::{PROTOCOL_WITH_REACH, PROTOCOL_WITH_SPACE};
 use crate::cluster::status::{NodeView, ShardView};
 
 /// What a node with damaged copies says when it asks others how they are; the others ask without a word.
@@ -27,21 +27,33 @@ struct WithoutSpace {
     shards: Vec<ShardView>,
 }
 
+/// In versions in which nobody says whom it reaches.
+#[derive(Serialize, Deserialize)]
+struct WithoutReach {
+    earlier: WithoutSpace,
+    full: bool,
+}
+
 /// Writes how a node is, for a peer that speaks this version.
 ///
 /// # Errors
 /// When it cannot be represented.
 pub fn node_view(view: &NodeView, protocol: u32) -> Result<Bytes, WireError> {
-    if protocol >= PROTOCOL_WITH_SPACE {
+    if protocol >= PROTOCOL_WITH_REACH {
         return housekeeping(view);
     }
-    housekeeping(&WithoutSpace {
+    let without_space = |draining| WithoutSpace {
         node: view.node,
         incarnation: view.incarnation.clone(),
-        // What such a peer makes of it is the same: it gives the node nothing to lead.
-        draining: view.declines().is_some(),
+        draining,
         shards: view.shards.clone(),
-    })
+    };
+    if protocol >= PROTOCOL_WITH_SPACE {
+        let (earlier, full) = (without_space(view.draining), view.full);
+        return housekeeping(&WithoutReach { earlier, full });
+    }
+    // What such a peer makes of it is the same: it gives the node nothing to lead.
+    housekeeping(&without_space(view.declines().is_some()))
 }
 
 /// Reads how a peer is that speaks this version.
@@ -49,15 +61,21 @@ pub fn node_view(view: &NodeView, protocol: u32) -> Result<Bytes, WireError> {
 /// # Errors
 /// See [`WireError`].
 pub fn read_node_view(message: &[u8], protocol: u32) -> Result<NodeView, WireError> {
-    if protocol >= PROTOCOL_WITH_SPACE {
+    if protocol >= PROTOCOL_WITH_REACH {
         return read_housekeeping(message);
     }
-    let view: WithoutSpace = read_housekeeping(message)?;
+    let WithoutReach { earlier, full } = if protocol >= PROTOCOL_WITH_SPACE {
+        read_housekeeping(message)?
+    } else {
+        let (earlier, full) = (read_housekeeping(message)?, false);
+        WithoutReach { earlier, full }
+    };
     Ok(NodeView {
-        node: view.node,
-        incarnation: view.incarnation,
-        draining: view.draining,
-        shards: view.shards,
-        full: false,
+        node: earlier.node,
+        incarnation: earlier.incarnation,
+        draining: earlier.draining,
+        shards: earlier.shards,
+        full,
+        reached: None,
     })
 }

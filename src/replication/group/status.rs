@@ -35,8 +35,8 @@ impl Group {
                 // Whoever leads has a copy, whatever somebody who was behind said.
                 if self.is_in(&now.membership_config) || now.state == ServerState::Leader {
                     self.retire(None);
-                    let voters: Vec<NodeId> = now.membership_config.voter_ids().collect();
-                    leaders.set_voters(self.shard, &voters);
+                    let voters = now.membership_config.membership().get_joint_config();
+                    leaders.set_voters(self.shard, voters);
                     leaders.report(self.shard, known);
                 }
             }

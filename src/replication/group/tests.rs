@@ -388,7 +388,7 @@ async fn reshaped(leader: &Member, voters: &BTreeSet<NodeId>) {
 async fn a_node_whose_copy_is_back_leads_and_says_so_though_nobody_told_it() {
     let (members, ..) = three_led_by_the_first().await;
     let back = &members[2].group;
-    let board = Arc::new(Leaders::new(vec![Vec::new()]));
+    let board = Arc::new(Leaders::new(1, vec![Vec::new()]));
     let report = tokio::spawn(Arc::clone(back).report(Arc::clone(&board)));
     reshaped(&members[0], &BTreeSet::from([1, 2])).await;
     back.retire(Some(members[0].log_end()));
@@ -422,7 +422,7 @@ async fn whoever_leads_says_so_though_it_was_told_that_it_does_not_count() {
     let (members, ..) = three_led_by_the_first().await;
     let told = &members[2].group;
     told.retire(Some(NEWEST));
-    let board = Arc::new(Leaders::new(vec![Vec::new()]));
+    let board = Arc::new(Leaders::new(1, vec![Vec::new()]));
     let report = tokio::spawn(Arc::clone(told).report(Arc::clone(&board)));
     members[0].group.hand_over(3).await.unwrap();
     eventually("it says that it leads", || {

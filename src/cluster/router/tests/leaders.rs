@@ -89,6 +89,28 @@ async fn a_node_that_cannot_reach_the_leader_goes_through_another_one() {
     assert_eq!(cell.net(3).calls.lock().len(), before);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_lost_an_election_finds_the_leader_of_the_term_before() {
+    let cell = Cell::new().await;
+    cell.net(2).cut.lock().push(1);
+    let (term, leader) = (2, None);
+    cell.boards[1].report(0, Known { term, leader });
+    accepted(cell.send(2, support::add(4)).await);
+    assert_eq!(cell.total().await, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_stepped_down_believes_nobody_that_it_leads() {
+    let cell = Cell::new().await;
+    Cell::at(&cell.worlds, 1).step_down().await;
+    let (term, leader) = (2, None);
+    cell.boards[0].report(0, Known { term, leader });
+    let told = failure(cell.send(1, support::add(4)).await);
+    assert_eq!(told.kind, FailureKind::NoLeader);
+    assert!(!cell.net(1).calls.lock().is_empty(), "the others say so");
+    assert_eq!(cell.boards[0].known(0), Known { term, leader });
+}
+
 /// Each lane has a connection of its own, and the leader counts as connected without the one for bulk.
 #[tokio::test(start_paused = true)]
 async fn a_lane_that_is_down_is_waited_for_like_a_leader() {

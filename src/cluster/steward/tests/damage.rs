@@ -7,7 +7,7 @@ use super::*;
 async fn a_conductor_looks_when_somebody_says_that_a_copy_is_damaged() {
     let world = World::new(Options::default()).await;
     world.step_down().await;
-    let leaders = Arc::new(Leaders::new(vec![vec![2]]));
+    let leaders = Arc::new(Leaders::new(2, vec![vec![2]]));
     let router = Router::new(world.model.clone(), Arc::new(NoPeers), leaders, LIMITS);
     let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
     house.steward.hear(with_fourth(8, Standing::Member));

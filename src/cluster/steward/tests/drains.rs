@@ -272,3 +272,16 @@ async fn nodes_that_all_stop_do_not_pass_shards_round() {
         (0, 1, NOW)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_waits_for_a_voter_that_may_be_making_its_connections_again() {
+    let others = Others {
+        mute: vec![2],
+        draining: vec![3],
+        ..ALL_THERE
+    };
+    let house = house(others, &[(2, 0), (3, 0)], None);
+    let began = Instant::now();
+    assert_eq!(house.steward.drain_this().await.kept.len(), 4);
+    assert!(began.elapsed() >= Duration::from_secs(1));
+}

@@ -33,14 +33,14 @@ async fn a_copy_that_came_back_while_others_were_asked_is_believed() {
     let leaders = &house.groups.leaders;
     let leader = Some(2);
     leaders.report(1, Known { term: 6, leader });
-    leaders.set_voters(1, &[2, 3]);
+    leaders.set_voters(1, &[[2, 3].into()]);
     // Node 2 has answered when the news of the copy arrives.
     *house.there.meanwhile.lock() = Some((1, vec![1, 2, 3]));
     house.steward.fill_gaps().await;
     assert_eq!(*leaders.voters(1), [1, 2, 3]);
     assert!(house.groups.retired.lock().is_empty());
     // One that does not come back is counted out as before.
-    leaders.set_voters(1, &[2, 3]);
+    leaders.set_voters(1, &[[2, 3].into()]);
     house.steward.fill_gaps().await;
     assert_eq!(house.groups.retired.lock().len(), 1);
 }

@@ -74,7 +74,7 @@ async fn nobody_is_removed_by_a_look_from_before_it_was_told_to_leave() {
 async fn a_change_that_is_noted_is_never_said_to_have_come_to_nothing() {
     let world = World::new(Options::default()).await;
     world.step_down().await;
-    let leaders = Arc::new(Leaders::new(vec![vec![2]]));
+    let leaders = Arc::new(Leaders::new(2, vec![vec![2]]));
     let leader = Some(2);
     leaders.report(0, Known { term: 1, leader });
     let router = Router::new(world.model.clone(), Arc::new(Taker), leaders, LIMITS);
@@ -90,7 +90,7 @@ async fn a_change_that_is_noted_is_never_said_to_have_come_to_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_read_of_its_removal_tells_of_it_without_asking_anybody() {
     let world = World::new(Options::default()).await;
-    let leaders = Arc::new(Leaders::new(vec![vec![2]]));
+    let leaders = Arc::new(Leaders::new(2, vec![vec![2]]));
     let router = Router::new(world.model.clone(), Arc::new(NoPeers), leaders, LIMITS);
     let house = house(ALL_THERE, &[], None);
     let mut heard = with_fourth(9, Standing::Member);

@@ -7,7 +7,7 @@ use crate::cluster::steward::conduct::Round;
 #[tokio::test(start_paused = true)]
 async fn a_refused_step_lets_others_go_first() {
     let world = World::new(Options::default()).await;
-    let leaders = Arc::new(Leaders::new(vec![vec![2]]));
+    let leaders = Arc::new(Leaders::new(2, vec![vec![2]]));
     let router = Router::new(world.model.clone(), Arc::new(NoPeers), leaders, LIMITS);
     let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
     let mut heard = with_fourth(9, Standing::Member);

@@ -97,7 +97,10 @@ async fn it_is_told_whether_a_leader_elsewhere_was_asked_at_all() {
 async fn a_follower_that_lacks_little_for_long_is_the_last_to_get_a_shard() {
     let lags = [(2, 13), (3, 0)];
     let balanced = house(ALL_THERE, &lags, None);
-    balanced.steward.move_some([2, 3].into()).await;
+    balanced
+        .steward
+        .move_some([2, 3].into(), &mut Backoffs::default())
+        .await;
     assert_eq!(*balanced.groups.handed.lock(), [(0, 3), (1, 3)]);
     for (away, heir) in [(vec![], 3), (vec![3], 2)] {
         let house = house(Others { away, ..ALL_THERE }, &lags, None);
@@ -111,6 +114,41 @@ async fn a_shard_that_was_just_moved_here_stays_when_leaders_are_spread() {
     let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
     let leader = Some(1);
     house.groups.leaders.report(0, Known { term: 7, leader });
-    house.steward.move_some([2, 3].into()).await;
+    house
+        .steward
+        .move_some([2, 3].into(), &mut Backoffs::default())
+        .await;
     assert_eq!(*house.groups.handed.lock(), [(1, 2), (2, 3)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_could_not_be_elected_gets_no_shard() {
+    let mute = vec![2];
+    let house = house(Others { mute, ..ALL_THERE }, &[(2, 0), (3, 0)], None);
+    let refused = house.steward.transfer(0, 2).await.unwrap_err().to_string();
+    assert!(refused.ends_with("node 2 reaches too few of its voters to be elected"));
+    house
+        .steward
+        .move_some([2, 3].into(), &mut Backoffs::default())
+        .await;
+    house.steward.drain_this().await;
+    let handed = house.groups.handed.lock().clone();
+    assert_eq!(handed, [(0, 3), (1, 3), (2, 3), (3, 3)]);
+    let reason = house.steward.cluster().await.members.remove(1).reason;
+    assert!(
+        reason
+            .unwrap()
+            .starts_with("it cannot reach node 1, node 3;")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_never_elected_is_tried_less_and_less() {
+    let house = house(ALL_THERE, &[(2, 0), (3, 0)], Some(1));
+    let (mut backoffs, mut tried) = (Backoffs::default(), Vec::new());
+    for round in 0..40 {
+        house.steward.move_some([2].into(), &mut backoffs).await;
+        tried.extend(house.groups.handed.lock().pop().map(|_| round));
+    }
+    assert_eq!(tried, [0, 3, 8, 17, 34]);
 }

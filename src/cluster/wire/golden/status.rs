@@ -2,7 +2,9 @@
 
 use super::super::*;
 use super::Golden;
-use crate::cluster::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_PINGS, PROTOCOL_WITH_SPACE};
+use crate::cluster::handshake::{
+    PROTOCOL_MAX, PROTOCOL_WITH_PINGS, PROTOCOL_WITH_REACH, PROTOCOL_WITH_SPACE,
+};
 use crate::cluster::status::{FollowerView, NodeView, ShardView};
 
 fn sample() -> NodeView {
@@ -51,6 +53,7 @@ fn sample() -> NodeView {
         draining: true,
         shards: vec![led, elsewhere],
         full: false,
+        reached: None,
     }
 }
 
@@ -62,6 +65,7 @@ fn how_a_node_is_in_every_version() {
             let view = NodeView {
                 draining,
                 full,
+                reached: (version >= PROTOCOL_WITH_REACH).then(|| vec![2, 4]),
                 ..sample()
             };
             let name = match (draining, full) {
