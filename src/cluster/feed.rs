@@ -47,6 +47,9 @@ const TOTAL_BYTES: usize = 64 << 20;
 const PAGE_BYTES: usize = 512 << 10;
 /// The smallest, in a cluster with very many shards.
 const LEAST_PAGE_BYTES: usize = 16 << 10;
+/// For how long a copy that went elsewhere is as good as one that counts: it takes a moment to notice that, and to
+/// follow the others.
+const JUST_LEFT: Duration = Duration::from_secs(1);
 
 /// What this node has of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +60,7 @@ pub enum Copy {
     Damaged,
     /// One that is being built, and may be far behind.
     Building,
-    /// One that counts, and hears nothing of the majority: others may have more.
+    /// One that counts, and hears nothing of the majority or stands still: others may have more.
     Stranded,
     /// One that counts.
     Full,
@@ -134,6 +137,8 @@ struct State {
     source: Option<NodeId>,
     /// Who failed to, and until when others are preferred.
     blamed: BTreeMap<NodeId, Instant>,
+    /// When the copy here was last seen to count.
+    counted: Option<Instant>,
 }
 
 impl ClusterFeed {
@@ -305,8 +310,13 @@ impl Feed for ClusterFeed {
 
     fn unreadable_shards(&self) -> Vec<ShardId> {
         let lacks = |shard: &ShardId| {
-            let nobody = |remote: &Remote| remote.state.lock().heads.is_empty();
-            !self.0.copies.copy(*shard).counts() && self.0.remote(*shard).is_none_or(nobody)
+            let copy = self.0.copies.copy(*shard);
+            let nobody = |remote: &Remote| {
+                let state = remote.state.lock();
+                let just_left = state.counted.is_some_and(|at| at.elapsed() < JUST_LEFT);
+                state.heads.is_empty() && !(just_left && copy.is_readable())
+            };
+            !copy.counts() && self.0.remote(*shard).is_none_or(nobody)
         };
         let shards = u32::try_from(self.0.shards.len()).unwrap_or(u32::MAX);
         (0..shards).filter(lacks).collect()

@@ -65,6 +65,8 @@ struct Slot {
     cut_off: AtomicBool,
     /// This node has missed entries and does not have them yet.
     behind: AtomicBool,
+    /// The copy here does not grow, and may lack something.
+    stranded: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +113,7 @@ impl Leaders {
             voters: RwLock::new(Voters::new(vec![voters.into_iter().collect()])),
             cut_off: AtomicBool::new(false),
             behind: AtomicBool::new(false),
+            stranded: AtomicBool::new(false),
         };
         Self {
             me,
@@ -281,6 +284,20 @@ impl Leaders {
     pub fn set_behind(&self, shard: ShardId, behind: bool) {
         if let Some(slot) = self.slot(shard) {
             slot.behind.store(behind, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the copy here has stood still for a lease, while no leader has said that it has everything.
+    #[must_use]
+    pub fn is_stranded(&self, shard: ShardId) -> bool {
+        self.slot(shard)
+            .is_some_and(|slot| slot.stranded.load(Ordering::Relaxed))
+    }
+
+    /// Sets what [`Self::is_stranded`] says.
+    pub fn set_stranded(&self, shard: ShardId, stranded: bool) {
+        if let Some(slot) = self.slot(shard) {
+            slot.stranded.store(stranded, Ordering::Relaxed);
         }
     }
 

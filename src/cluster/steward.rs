@@ -59,6 +59,9 @@ use super::wire;
 /// Why a member that leaves is still there although nothing is to be moved.
 const NOWHERE_TO_GO: &str =
     "its copies stay until another member may have them, can be reached and has space";
+/// Why a member is looked for where it is no more.
+const CONFIGURED_WINS: &str =
+    "[[cluster.peers]] here names another address: change that and restart this node";
 /// How long a peer may take to say how it is.
 const STATUS_WAIT: Duration = Duration::from_millis(500);
 
@@ -232,7 +235,8 @@ impl Steward {
             } else if shard.voters.contains(&me) {
                 let leader = self.leaders.known(shard.shard).leader;
                 let is_away = leader.is_some_and(|leader| !self.reaches(leader));
-                if is_away || self.leaders.is_cut_off(shard.shard) {
+                let stands_still = self.leaders.is_stranded(shard.shard);
+                if is_away || stands_still || self.leaders.is_cut_off(shard.shard) {
                     Copy::Stranded
                 } else {
                     Copy::Full
@@ -316,6 +320,15 @@ impl Steward {
                 .heard
                 .as_ref()
                 .and_then(|heard| heard.members.nodes.get(id));
+            if let Some(own) = noted.map(|noted| &noted.address)
+                && own != address
+                && state == MemberState::Unreachable
+            {
+                let before = reason.map_or_else(String::new, |reason| reason + "; ");
+                reason = Some(format!(
+                    "{before}it says that it is at {own}, but {CONFIGURED_WINS}"
+                ));
+            }
             let announced = noted
                 .map(|noted| &noted.incarnation)
                 .filter(|said| !said.is_empty());
@@ -459,7 +472,12 @@ fn cut_from(view: &NodeView, views: &[NodeView]) -> Option<String> {
     let running = views.iter().map(|other| other.node);
     let cut: BTreeSet<NodeId> = running.filter(|node| !view.reaches(*node)).collect();
     let cut: Vec<String> = cut.iter().map(|node| format!("node {node}")).collect();
-    (!cut.is_empty()).then(|| format!("it cannot reach {}; its log says why", cut.join(", ")))
+    (!cut.is_empty()).then(|| {
+        format!(
+            "it cannot reach {}; its own status says why",
+            cut.join(", ")
+        )
+    })
 }
 
 impl Roles for Steward {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -29,6 +30,8 @@ const MAX_REFUSALS: usize = 64;
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Wait after `accept` failed for want of file handles or memory: trying again at once would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How often is looked whether this node was removed.
+const REMOVAL_LOOK: Duration = Duration::from_millis(500);
 
 /// Serves HTTP on `listener` until `shutdown` is ready; then takes no more connections, answers one
 /// more request of each, closes those that send none for a while, and returns.
@@ -50,10 +53,16 @@ pub async fn serve(
     let _desk = SiteDesk::open(&site);
     let (winding_down, wind_down) = watch::channel(false);
     let mut shutdown = pin!(shutdown);
+    let mut removed = pin!(removal(app).fuse());
     loop {
         let socket = tokio::select! {
             biased;
             () = &mut shutdown => break,
+            // No further event comes here; readers find them at a member.
+            () = &mut removed => {
+                app.farewell.send_replace(true);
+                continue;
+            }
             accepted = listener.accept() => match accepted {
                 Ok((socket, _)) => socket,
                 Err(error) => {
@@ -77,6 +86,13 @@ pub async fn serve(
     winding_down.send(true).ok();
     drop(wind_down);
     winding_down.closed().await;
+}
+
+/// Returns when this node is no member of its cluster any more.
+async fn removal(app: &App) {
+    while !app.steward.is_removed() {
+        tokio::time::sleep(REMOVAL_LOOK).await;
+    }
 }
 
 /// Starts a task for a connection.

@@ -86,20 +86,23 @@ impl NodeGroups {
         }
     }
 
-    /// Notes which groups lead in vain, which have caught up after the start and whether the disk hangs,
-    /// and keeps the gauges, until
-    /// the task is aborted. A leader that no majority has answered for `silence` is cut off: whatever it is
+    /// Notes which groups lead in vain, which have caught up after the start, which stand still and whether the disk
+    /// hangs, and keeps the gauges, until the task is aborted.
+    ///
+    /// A leader that no majority has answered for `silence` is cut off: whatever it is
     /// asked would wait for ever. What waits there already is given up after a while, so that it does not
     /// keep its share of what may be in flight.
     pub(super) async fn watch(self, silence: Duration) {
         let mut rounds = tokio::time::interval(ROUND);
         let mut lags = Lags::default();
         let mut debts = vec![Debt::default(); self.shards.len()];
+        let mut standstills = vec![Standstill::default(); self.shards.len()];
         loop {
             rounds.tick().await;
             let (mut led, mut is_stalled) = (0, false);
             lags.begin();
-            for (handle, debt) in self.shards.iter().zip(&mut debts) {
+            let notes = debts.iter_mut().zip(&mut standstills);
+            for (handle, (debt, standstill)) in self.shards.iter().zip(notes) {
                 let Some(group) = self.groups.get(handle.shard()) else {
                     self.leaders.set_cut_off(handle.shard(), false);
                     *debt = Debt::default();
@@ -119,7 +122,11 @@ impl NodeGroups {
                 let view = group.view(handle);
                 lags.add(&view.followers);
                 let committed = view.applied_index.filter(|_| view.serving);
-                is_stalled |= debt.is_overdue(committed, self.journal.synced_index(view.shard));
+                let synced = self.journal.synced_index(view.shard);
+                is_stalled |= debt.is_overdue(committed, synced);
+                let told = committed.or(group.take_news().map(|count| count.saturating_sub(1)));
+                let is_stranded = standstill.lasts(told, synced) > silence;
+                self.leaders.set_stranded(view.shard, is_stranded);
             }
             self.is_stalled.store(is_stalled, Ordering::Relaxed);
             metrics::set_shards_led(led);
@@ -146,6 +153,28 @@ impl Debt {
             self.rounds += 1;
         }
         self.rounds >= STALL_ROUNDS
+    }
+}
+
+/// The rounds for which a copy has neither grown nor been known to have everything. That this node reaches the leader
+/// says nothing: the leader may not reach it, or its disk may take nothing.
+#[derive(Debug, Clone, Default)]
+struct Standstill {
+    synced: Option<u64>,
+    rounds: u32,
+}
+
+impl Standstill {
+    /// `committed` is the last entry that is, if a leader has said so in this round.
+    fn lasts(&mut self, committed: Option<u64>, synced: Option<u64>) -> Duration {
+        let has_grown = std::mem::replace(&mut self.synced, synced) != synced;
+        let goes_on = has_grown || committed.is_some() && committed <= synced;
+        self.rounds = if goes_on {
+            0
+        } else {
+            self.rounds.saturating_add(1)
+        };
+        ROUND * self.rounds
     }
 }
 
@@ -238,6 +267,18 @@ mod tests {
         assert!(!(1..=100).any(|round| debt.is_overdue(Some(round + 3), Some(round))));
         assert!((0..STALL_ROUNDS).any(|_| debt.is_overdue(Some(103), Some(100))));
         assert!(!debt.is_overdue(None, Some(103)));
+    }
+
+    #[test]
+    fn a_copy_stands_still_unless_it_grows_or_is_told_that_it_has_everything() {
+        let mut standstill = Standstill::default();
+        let mut lasts = |committed, synced| standstill.lasts(committed, Some(synced));
+        assert_eq!(
+            [lasts(Some(90), 7), lasts(None, 8), lasts(Some(8), 8)],
+            [Duration::ZERO; 3]
+        );
+        assert_eq!([lasts(None, 8), lasts(Some(9), 8)], [ROUND, ROUND * 2]);
+        assert_eq!(lasts(Some(90), 9), Duration::ZERO);
     }
 
     #[test]

@@ -125,6 +125,8 @@ pub struct Group {
     told_first: OnceLock<u64>,
     /// Whether a leader whom this node follows has spoken since the last beat.
     heard: AtomicBool,
+    /// The same since [`Group::take_news`].
+    has_news: AtomicBool,
     /// The newest term in which this node was seen to lead without an answer, and when first.
     elected: Mutex<(u64, Instant)>,
 }
@@ -197,6 +199,7 @@ impl Group {
             told: AtomicU64::new(0),
             told_first: OnceLock::new(),
             heard: AtomicBool::new(false),
+            has_news: AtomicBool::new(false),
             elected: Mutex::new((0, now)),
         });
         group.begin(initialized, lease).await?;
@@ -440,6 +443,7 @@ impl Group {
         let answer = self.raft.append_entries(request).await.map_err(text)?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             self.heard.store(true, Ordering::Relaxed);
+            self.has_news.store(true, Ordering::Relaxed);
         }
         wire::append_answer_to_bytes(&answer).map_err(text)
     }

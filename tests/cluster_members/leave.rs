@@ -1,6 +1,6 @@
 //! A member leaves, alive or dead.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use phalanx::cluster::members::Members;
 use serde_json::json;
@@ -8,11 +8,14 @@ use serde_json::json;
 use crate::fixture::{Cluster, SOON};
 use crate::load::{Load, assert_unharmed, audit, summary};
 use crate::support::http::{Http, Request};
+use crate::support::sse::Stream;
 use crate::support::{client, measured, temp_dir, wait};
 use crate::{CLIENTS, accounts, assert_spread, cli, finish, members, newcomer, shards, three};
 
 /// For a while without an election, which a busy machine does not have at any time.
 const CALM_WITHIN: Duration = Duration::from_secs(180);
+/// Between two comments of a stream that has nothing to tell.
+const HEARTBEAT: Duration = Duration::from_secs(15);
 
 fn join(cluster: &Cluster, at: u64, id: u64, address: std::net::SocketAddr) {
     let (id, address) = (id.to_string(), address.to_string());
@@ -191,8 +194,16 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
     // certainly not stored.
     let load = Load::start(32, &[id, 1].map(|node| cluster.address(node)), &accounts);
     load.goes_on();
+    let mut stream = Stream::open(
+        cluster.address(id),
+        "/v1/events?after=now&aggregate_type=order",
+        None,
+    );
     leave(&cluster, 1, id);
     cluster.wait_log(id, "was removed from the cluster");
+    let told = Instant::now();
+    stream.drain(SOON);
+    assert!(told.elapsed() < HEARTBEAT / 2, "{:?}", told.elapsed());
     load.goes_on();
     let deposits = load.stop();
     measured("the clients of a member that leaves", summary(&deposits));

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 
 use super::{ClusterFeed, Copy, Inner};
 use crate::cluster::NodeId;
@@ -86,6 +87,9 @@ impl ClusterFeed {
         let mut copies = Vec::with_capacity(self.0.shards.len());
         for (shard, remote) in (0..).zip(&self.0.shards) {
             let copy = self.0.copies.copy(shard);
+            if copy.counts() {
+                remote.state.lock().counted = Some(Instant::now());
+            }
             if before.get(copies.len()) != Some(&copy) {
                 if copy == Copy::Full {
                     remote.state.lock().pages.clear();
@@ -214,7 +218,7 @@ impl Inner {
 /// Answers another member: at once if the copies here are not as it knows them, else when they are.
 pub(super) async fn tell_copies(inner: Arc<Inner>, question: CopiesQuestion) -> CopiesAnswer {
     let wait = Duration::from_millis(u64::from(question.wait_ms)).min(WAIT);
-    let deadline = tokio::time::Instant::now() + wait;
+    let deadline = Instant::now() + wait;
     let known: Vec<(ShardId, u64)> = question
         .wanted
         .iter()
@@ -234,7 +238,7 @@ pub(super) async fn tell_copies(inner: Arc<Inner>, question: CopiesQuestion) -> 
         let kept = question.wanted.iter().map(|(shard, _)| *shard);
         let kept = kept.filter(|shard| inner.copies.copy(*shard).serves_others());
         let copies: Vec<(ShardId, u64)> = kept.map(|shard| (shard, head(shard))).collect();
-        let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+        let left = deadline.saturating_duration_since(Instant::now());
         if copies != known || left.is_zero() {
             return CopiesAnswer { copies };
         }

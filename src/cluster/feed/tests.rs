@@ -371,8 +371,10 @@ fn nothing_is_asked_while_all_is_here_and_little_while_all_is_idle() {
         assert_eq!(asked(), 0);
         assert!(world.feed.unreadable_shards().is_empty());
         world.act(Act::Keep(READER, Copy::None));
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(world.feed.unreadable_shards().is_empty());
+        for _ in 0..200 {
+            assert!(world.feed.unreadable_shards().is_empty(), "for no moment");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let before = asked();
         tokio::time::sleep(Duration::from_secs(100)).await;
         assert!(asked() - before <= 40, "{} calls", asked() - before);

@@ -88,7 +88,8 @@ impl Steward {
     }
 
     /// Whether this node has read that it was removed, or was refused for that.
-    pub(super) fn is_removed(&self) -> bool {
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
         let standing = self.membership.roster.standing(self.membership.me);
         self.peers.is_cast_out() || standing == Some(Standing::Removed)
     }

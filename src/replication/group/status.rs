@@ -109,6 +109,12 @@ impl Group {
         self.told_first.get().is_some_and(|first| *first <= has) && told <= has + MOST_LAG
     }
 
+    /// How many entries are committed, if a leader has spoken since this was asked last.
+    pub fn take_news(&self) -> Option<u64> {
+        let has_news = self.has_news.swap(false, Ordering::Relaxed);
+        has_news.then(|| self.told.load(Ordering::Relaxed))
+    }
+
     /// Whether this node counts in a membership, and that membership is not one of the past.
     fn is_in(&self, stored: &RaftStoredMembership) -> bool {
         let counts = stored.membership().get_node(&self.options.node_id);
