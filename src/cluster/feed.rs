@@ -139,6 +139,8 @@ struct State {
     blamed: BTreeMap<NodeId, Instant>,
     /// When the copy here was last seen to count.
     counted: Option<Instant>,
+    /// When it was last seen to be full, or another member told how far its own is.
+    informed: Option<Instant>,
 }
 
 impl ClusterFeed {
@@ -305,7 +307,17 @@ impl Feed for ClusterFeed {
     }
 
     fn isolated_for(&self) -> Duration {
-        self.0.copies.isolated_for()
+        let informed = self
+            .0
+            .shards
+            .iter()
+            .filter_map(|remote| remote.state.lock().informed);
+        let uninformed = informed.min().map(|at| at.elapsed());
+        // It is looked at in rounds, and following others takes a moment.
+        let uninformed = uninformed
+            .filter(|lasts| *lasts > JUST_LEFT)
+            .unwrap_or_default();
+        self.0.copies.isolated_for().max(uninformed)
     }
 
     fn unreadable_shards(&self) -> Vec<ShardId> {

@@ -145,7 +145,9 @@ impl Server {
                         connections.spawn(this.connection(socket, address, place, eviction));
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "a peer's connection could not be accepted");
+                        if this.told.is_news(&error.to_string()) {
+                            tracing::warn!(%error, "a peer's connection could not be accepted");
+                        }
                         // For instance no file descriptors: others need a moment to close some.
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }

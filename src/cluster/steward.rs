@@ -163,6 +163,10 @@ pub struct Steward {
     unfounding: Mutex<Option<String>>,
     /// Somebody has said so since the last look of [`Steward::follow`]: copies are to be moved.
     heard_of_damage: AtomicBool,
+    /// Who has pinged this node since the last round of [`Steward::ping`].
+    pinged_by: Mutex<BTreeSet<NodeId>>,
+    /// It reaches others, and none of them reaches it.
+    is_unreachable: AtomicBool,
 }
 
 impl Steward {
@@ -190,6 +194,8 @@ impl Steward {
             nudge: tokio::sync::Notify::new(),
             unfounding: Mutex::default(),
             heard_of_damage: AtomicBool::new(false),
+            pinged_by: Mutex::default(),
+            is_unreachable: AtomicBool::new(false),
         }
     }
 
@@ -371,7 +377,11 @@ impl Steward {
             return (MemberState::This, None);
         }
         match self.peers.state(node) {
-            Some(PeerState::Connected) => (MemberState::Connected, None),
+            Some(PeerState::Connected) => {
+                let late = "it does not answer within raft.election_timeout_max_ms";
+                let reason = self.leaders.is_silent(node).then(|| late.to_owned());
+                (MemberState::Connected, reason)
+            }
             Some(PeerState::Refused(reason)) => (MemberState::Refused, Some(reason)),
             Some(PeerState::Unreachable { since, reason }) => {
                 let seconds = since.elapsed().as_secs();
@@ -445,7 +455,7 @@ impl Steward {
                 };
                 wire::housekeeping(&outcome)
             }
-            CallKind::Ping => self.answer_ping(request),
+            CallKind::Ping => self.answer_ping(from, request),
             CallKind::Drain => wire::housekeeping(&self.drain_this().await),
             CallKind::Undrain => wire::housekeeping(&self.undrain_this()),
             CallKind::Reshape => {

@@ -7,7 +7,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,6 +30,8 @@ const MAX_REFUSALS: usize = 64;
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Wait after `accept` failed for want of file handles or memory: trying again at once would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Between two warnings of that.
+const WARN_AGAIN: Duration = Duration::from_secs(10);
 /// How often is looked whether this node was removed.
 const REMOVAL_LOOK: Duration = Duration::from_millis(500);
 
@@ -53,6 +55,7 @@ pub async fn serve(
     let _desk = SiteDesk::open(&site);
     let (winding_down, wind_down) = watch::channel(false);
     let mut shutdown = pin!(shutdown);
+    let mut warned = None;
     let mut removed = pin!(removal(app).fuse());
     loop {
         let socket = tokio::select! {
@@ -66,7 +69,7 @@ pub async fn serve(
             accepted = listener.accept() => match accepted {
                 Ok((socket, _)) => socket,
                 Err(error) => {
-                    pause_after(&error).await;
+                    pause_after(&error, &mut warned).await;
                     continue;
                 }
             },
@@ -146,7 +149,7 @@ fn refuse(mut socket: TcpStream, refusals: &Arc<Semaphore>) {
     });
 }
 
-async fn pause_after(error: &io::Error) {
+async fn pause_after(error: &io::Error, warned: &mut Option<Instant>) {
     let of_one_connection = matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -155,7 +158,10 @@ async fn pause_after(error: &io::Error) {
             | io::ErrorKind::Interrupted
     );
     if !of_one_connection {
-        tracing::warn!(%error, "failed to accept a connection");
+        if warned.is_none_or(|at| at.elapsed() >= WARN_AGAIN) {
+            tracing::warn!(%error, "failed to accept a connection");
+            *warned = Some(Instant::now());
+        }
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
 }

@@ -43,6 +43,8 @@ const TOOLS: [(&str, &str); 4] = [
 pub(crate) enum Harm {
     /// None arrives.
     Cut,
+    /// Those of the sender's own connections do not arrive; its answers on those of the receiver do.
+    Firewall,
     /// So many of a thousand do not arrive, picked at random.
     Loss(u16),
     /// Each is answered with a TCP reset and does not arrive.
@@ -203,6 +205,9 @@ impl Net {
             let way = format!("iifname \"node{from}\" oifname \"node{to}\"");
             let line = match harm {
                 Harm::Cut => writeln!(drops, "{way} drop"),
+                Harm::Firewall => {
+                    writeln!(drops, "{way} meta l4proto tcp tcp dport {MEMBER_PORT} drop")
+                }
                 Harm::Loss(permille) => writeln!(
                     drops,
                     "{way} ether type ip numgen random mod 1000 < {permille} drop"

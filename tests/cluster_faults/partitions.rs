@@ -37,6 +37,27 @@ fn a_node_that_is_cut_off_is_replaced_and_says_so() {
     site.finish(load);
 }
 
+#[test]
+fn a_leader_that_reaches_the_others_and_is_not_reached_hands_over() {
+    let test = "a firewall before a leader";
+    let Some(mut site) = Site::start(test) else {
+        return;
+    };
+    let mut load = site.load();
+    wait::let_pass(Duration::from_millis(700));
+    let (victim, led) = site.busiest();
+    let others = Site::others(victim);
+    let ways: Vec<(u64, u64)> = others.iter().map(|from| (*from, victim)).collect();
+    let cut = Moment::of(|| site.net.harm(&ways, Harm::Firewall));
+    assert_short(test, &site.outages(&load, &led, &others, cut));
+    site.cluster.wait_log(victim, "none of them reaches it");
+    wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
+    load.check();
+    site.mend();
+    wait::let_pass(Duration::from_millis(500));
+    site.finish(load);
+}
+
 /// Holds what a node that was cut off answered against what it may say.
 fn assert_refused(site: &Site, asked: &[Seen], cut: Instant) {
     let stored = asked.iter().find(|seen| seen.is_write() && seen.is_done());

@@ -87,9 +87,14 @@ impl ClusterFeed {
         let mut copies = Vec::with_capacity(self.0.shards.len());
         for (shard, remote) in (0..).zip(&self.0.shards) {
             let copy = self.0.copies.copy(shard);
+            let (now, mut state) = (Some(Instant::now()), remote.state.lock());
             if copy.counts() {
-                remote.state.lock().counted = Some(Instant::now());
+                state.counted = now;
             }
+            if copy == Copy::Full || !state.heads.is_empty() {
+                state.informed = now;
+            }
+            drop(state);
             if before.get(copies.len()) != Some(&copy) {
                 if copy == Copy::Full {
                     remote.state.lock().pages.clear();

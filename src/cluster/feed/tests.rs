@@ -446,3 +446,18 @@ fn records_travel_whole_and_a_message_that_is_cut_is_refused() {
         altered[at] ^= 1;
     }
 }
+
+#[test]
+fn a_stranded_copy_is_as_old_as_the_last_word_of_anybody() {
+    paused().block_on(async {
+        let world = World::new(30, 30, Copy::Stranded);
+        let lasts = Duration::from_secs(20);
+        tokio::time::sleep(lasts).await;
+        assert_eq!(world.feed.isolated_for(), Duration::ZERO);
+        for id in MEMBERS {
+            world.act(Act::Kill(id));
+        }
+        tokio::time::sleep(lasts).await;
+        assert!(world.feed.isolated_for() >= lasts);
+    });
+}

@@ -65,6 +65,8 @@ pub(super) struct Course<'a> {
     isolated_since: Option<Instant>,
     pause: Duration,
     attempts: usize,
+    /// Those of them that another node was to hand on.
+    detours: usize,
 }
 
 /// In which term and how an attempt was to be answered.
@@ -145,6 +147,7 @@ impl<'a> Course<'a> {
             isolated_since: None,
             pause: SHORTEST_PAUSE,
             attempts: 0,
+            detours: 0,
         }
     }
 
@@ -227,7 +230,12 @@ impl<'a> Course<'a> {
             }
             Some(led) if led.node == me => Box::pin(self.begin(led, news)).await,
             Some(led) if self.cluster.reaches(led.node) => {
-                self.ask(led.node, led.term, 0, news).await
+                // It may not know its successor, or one of the lanes to it may be down.
+                let is_stuck = self.leaderless_since.is_some() && !self.sent.indirect;
+                match is_stuck.then(|| self.bystander(Some(led.node))).flatten() {
+                    Some(node) => in_passing(self.ask(node, led.term, 1, news).await),
+                    None => self.ask(led.node, led.term, 0, news).await,
+                }
             }
             led => match self.bystander(led.map(|led| led.node)) {
                 Some(node) => self.ask(node, known.term, 1, news).await,
@@ -493,7 +501,7 @@ impl<'a> Course<'a> {
     /// A connected node other than the leader that can hand a request on; another one each time.
     /// In an election, or when a leader has just died, the others know no more than this node. So
     /// they are asked at first, in case that only this node is cut off, and then now and then.
-    fn bystander(&self, leader: Option<NodeId>) -> Option<NodeId> {
+    fn bystander(&mut self, leader: Option<NodeId>) -> Option<NodeId> {
         let me = self.router.node_id();
         let first = self.attempts == 1 && (leader.is_some() || !self.is_voter(me));
         if !first && self.pause < LONGEST_PAUSE {
@@ -506,8 +514,25 @@ impl<'a> Course<'a> {
             .into_iter()
             .filter(|peer| Some(*peer) != leader && self.cluster.reaches(*peer))
             .collect();
-        let turn = self.attempts.checked_rem(connected.len())?;
+        self.detours += 1;
+        let turn = self.detours.checked_rem(connected.len())?;
         connected.get(turn).copied()
+    }
+}
+
+/// What an attempt by way of another node led to, where the leader can be asked as well: that the other one is busy
+/// or cannot help ends neither the request nor its wait for a leader.
+fn in_passing(step: Step) -> Step {
+    match step {
+        Step::Said(Said::Answer(Answer::Failed(failure)), _)
+            if matches!(
+                failure.kind,
+                FailureKind::NoLeader | FailureKind::Overloaded
+            ) =>
+        {
+            Step::Nobody(failure.detail)
+        }
+        step => step,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pings: which peers are silent, and news of the members from whoever has them.
+//! Pings: which peers are silent, whether this node can be reached, and news of the members from whoever has them.
 //!
 //! A link that is cut looks like a slow one until its keepalive ends it; requests need not wait for that. And a
 //! node that was away during a join cannot learn of it from the leader of the members when there is none without
@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,21 +31,79 @@ struct Ping<'a> {
     rounds: u32,
 }
 
+/// What the pings of one peer, and those to it, have shown.
+#[derive(Default)]
+struct Pulse {
+    /// Answers in a row that were overdue.
+    late: u32,
+    /// Rounds in a row in which it has answered and sent no ping of its own.
+    unasked: u32,
+}
+
 impl Steward {
-    /// Pings all peers until it is dropped. One that has not answered for `silence` is silent until it does.
+    /// Pings all peers until it is dropped. One that has not answered for `silence` is silent until it does; if it is
+    /// late again, until it answers in time: behind a link that is slower than a lease, it is as good as gone.
     pub async fn ping(self: Arc<Self>, silence: Duration) {
-        let mut pings = BTreeMap::new();
+        let mut pings: BTreeMap<NodeId, Ping<'_>> = BTreeMap::new();
+        let mut pulses: BTreeMap<NodeId, Pulse> = BTreeMap::new();
         loop {
-            pings.retain(|_, ping| self.is_unanswered(ping));
-            let overdue = pings.iter().filter(|(_, ping)| ping.rounds >= ROUNDS);
-            let silent: BTreeSet<NodeId> = overdue.map(|(peer, _)| *peer).collect();
+            let askers = std::mem::take(&mut *self.pinged_by.lock());
+            let mut silent = BTreeSet::new();
+            let mut before = std::mem::take(&mut pulses);
+            pings.retain(|peer, ping| {
+                let pulse = pulses
+                    .entry(*peer)
+                    .or_insert(before.remove(peer).unwrap_or_default());
+                let ended = ping.answer.as_mut().now_or_never();
+                match &ended {
+                    None => ping.rounds += 1,
+                    Some(Ok(_)) => {
+                        let is_late = ping.rounds >= ROUNDS;
+                        pulse.late = if is_late {
+                            pulse.late.saturating_add(1)
+                        } else {
+                            0
+                        };
+                        pulse.unasked = pulse.unasked.saturating_add(1);
+                    }
+                    Some(Err(_)) => *pulse = Pulse::default(),
+                }
+                if askers.contains(peer) {
+                    pulse.unasked = 0;
+                }
+                if pulse.late > 1 || ended.is_none() && ping.rounds >= ROUNDS {
+                    silent.insert(*peer);
+                }
+                ended.map(|ended| self.take_news(ended)).is_none()
+            });
             self.leaders.set_silent(silent);
+            self.note_reach(&pulses, silence);
             for peer in self.pinged() {
                 pings
                     .entry(peer)
                     .or_insert_with(|| self.send_ping(peer, PING_WAIT));
             }
             tokio::time::sleep(silence / ROUNDS).await;
+        }
+    }
+
+    /// Notes whether all who answer this node have stopped pinging it: their connections do not get here, and so no
+    /// request does. Its heartbeats would keep it in office all the same.
+    fn note_reach(&self, pulses: &BTreeMap<NodeId, Pulse>, silence: Duration) {
+        let has_stopped = |peer: NodeId| {
+            // Each one goes by its own setting.
+            let lease = self.peers.lease(peer).unwrap_or(silence).max(silence);
+            let pulse = pulses.get(&peer);
+            pulse.is_some_and(|pulse| silence / ROUNDS * pulse.unasked > lease)
+        };
+        let peers = self.peers.peers().into_iter();
+        let mut reached = peers.filter(|peer| self.reaches(*peer)).peekable();
+        let is_unreachable = reached.peek().is_some() && reached.all(has_stopped);
+        if !self.is_unreachable.swap(is_unreachable, Ordering::Relaxed) && is_unreachable {
+            tracing::warn!(
+                "this node reaches other members, and none of them reaches it: look at firewalls, \
+                 cluster.listen, cluster.advertise and the limit of open files"
+            );
         }
     }
 
@@ -72,16 +131,6 @@ impl Steward {
         Ping { answer, rounds: 0 }
     }
 
-    /// Takes a ping's answer, or counts a round without.
-    fn is_unanswered(&self, ping: &mut Ping<'_>) -> bool {
-        let Some(ended) = ping.answer.as_mut().now_or_never() else {
-            ping.rounds += 1;
-            return true;
-        };
-        self.take_news(ended);
-        false
-    }
-
     fn take_news(&self, ended: Result<Bytes, CallError>) {
         if let Ok(answer) = ended
             && let Ok(Some(heard)) = wire::read_housekeeping(&answer)
@@ -91,7 +140,8 @@ impl Steward {
     }
 
     /// Answers with the members, if the peer knows them as of an older sequence number.
-    pub(super) fn answer_ping(&self, request: &[u8]) -> Result<Bytes, WireError> {
+    pub(super) fn answer_ping(&self, from: NodeId, request: &[u8]) -> Result<Bytes, WireError> {
+        self.pinged_by.lock().insert(from);
         let known: u64 = wire::read_housekeeping(request)?;
         let heard = self.membership.roster.heard();
         wire::housekeeping(&heard.as_deref().filter(|heard| heard.sequence > known))

@@ -1,12 +1,14 @@
 //! A node whose disk has no space for commands, or hangs, hands over what it leads, for those of its followers may
-//! be better; and one that has space takes none where most voters have not. Followers store whatever their
-//! leader does, out of their reserve, and stop when that is used up: then nothing could even be read.
+//! be better, as does one that nobody reaches; and one that has space takes none where most voters have not.
+//! Followers store whatever their leader does, out of their reserve, and stop when that is used up: then nothing could
+//! even be read.
 //!
 //! Owns the moment for both. Refuses to hand anything to a node that has no space either, and to
 //! stand aside: a shard whose leader is full can be read, and one without a leader cannot. Invariant:
 //! nobody without space is given a shard unless whoever has it must go.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
@@ -29,7 +31,7 @@ impl Steward {
         loop {
             for _ in 0..OWN_LOOKS {
                 rounds.tick().await;
-                self.hand_over_for_space().await;
+                self.hand_over_if_unfit().await;
                 if self.groups.is_full() {
                     // A shard may stand still until this node sees that it is needed.
                     break;
@@ -74,29 +76,30 @@ impl Steward {
         }
     }
 
-    /// Hands over what others have space for, if this node has none or its disk hangs.
-    pub(super) async fn hand_over_for_space(&self) {
-        let (full, hangs) = (self.groups.is_full(), self.groups.is_stalled());
-        if !(full || hangs) || self.leaders.led_by(self.membership.me).is_empty() {
+    /// Hands over what others have space for, if this node has none, its disk hangs or nobody reaches it.
+    pub(super) async fn hand_over_if_unfit(&self) {
+        let why = if self.groups.is_full() {
+            "its disk is full"
+        } else if self.groups.is_stalled() {
+            "its disk hangs"
+        } else if self.is_unreachable.load(Ordering::Relaxed) {
+            "no member reaches it"
+        } else {
+            return;
+        };
+        if self.leaders.led_by(self.membership.me).is_empty() {
             return;
         }
         let HandedOver { moved, kept, .. } = self.hand_over_all(Need::None).await;
         if moved.is_empty() {
             tracing::debug!(
                 ?kept,
-                full,
-                hangs,
-                "the disk is unfit, and there is nobody to hand over to"
+                why,
+                "this node is unfit, and there is nobody to hand over to"
             );
         } else {
             let (moved, kept) = (moved.len(), kept.len());
-            tracing::info!(
-                moved,
-                kept,
-                full,
-                hangs,
-                "handed shards over: the disk is unfit"
-            );
+            tracing::info!(moved, kept, why, "handed shards over: this node is unfit");
         }
     }
 }

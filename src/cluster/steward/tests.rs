@@ -97,8 +97,9 @@ impl Answering for There {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes, CallError>> {
         if kind == CallKind::Ping && timeout > STATUS_WAIT {
+            let pong = self.pong.notified();
             return Box::pin(async {
-                self.pong.notified().await;
+                pong.await;
                 let members = Some(with_fourth(8, Standing::Member));
                 Ok(wire::housekeeping(&members).unwrap())
             });

@@ -143,16 +143,18 @@ impl Group {
 
     /// Whether this leader keeps its heartbeats back, because it reaches no majority (Ongaro, "Consensus:
     /// Bridging Theory and Practice", 6.2). A follower that hears them votes for nobody, and the others may need
-    /// its vote; of three voters, such a follower is a majority with the leader. openraft's
+    /// its vote. Of three voters, such a follower is a majority with the leader unless its answers come too late, which a
+    /// busy machine is given another lease to get over. openraft's
     /// `quorum_loss_probe_interval` goes by silence alone, and would turn disks that stall into elections.
     pub(super) fn makes_way(&self, reaches: impl Fn(NodeId) -> bool) -> bool {
         let lease = Duration::from_millis(self.options.election_timeout_max_ms);
-        if self.quorum_silence() <= Some(lease) {
+        let Some(silence) = self.quorum_silence().filter(|silence| *silence > lease) else {
             return false;
-        }
+        };
         let voters: Vec<NodeId> = self.raft.voter_ids().collect();
         let reached = voters.iter().filter(|voter| reaches(**voter)).count();
-        voters.len() > 3 && reached * 2 <= voters.len()
+        let is_due = voters.len() > 3 || voters.len() == 3 && silence > lease * 2;
+        is_due && reached * 2 <= voters.len()
     }
 
     /// Asks the group to hand its leadership to a voter.

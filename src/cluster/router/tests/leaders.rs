@@ -111,6 +111,26 @@ async fn a_node_that_has_stepped_down_believes_nobody_that_it_leads() {
     assert_eq!(cell.boards[0].known(0), Known { term, leader });
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_does_not_know_its_successor_is_not_the_only_one_asked() {
+    let cell = Cell::new().await;
+    cell.boards[0].set_cut_off(0, true);
+    Cell::at(&cell.worlds, 3).lead(2).await;
+    let (term, leader) = (2, Some(3));
+    cell.boards[2].report(0, Known { term, leader });
+    accepted(cell.send(2, support::add(4)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_bystander_does_not_end_the_wait_for_a_leader() {
+    let cell = Cell::new().await;
+    let mut fates = vec![Fate::Stays; 5];
+    fates.push(Fate::Full);
+    cell.expect(2, &fates);
+    accepted(cell.send(2, support::add(4)).await);
+    assert_eq!(cell.net(2).calls.lock()[4..], [1, 3, 1]);
+}
+
 /// Each lane has a connection of its own, and the leader counts as connected without the one for bulk.
 #[tokio::test(start_paused = true)]
 async fn a_lane_that_is_down_is_waited_for_like_a_leader() {

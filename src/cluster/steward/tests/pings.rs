@@ -23,6 +23,19 @@ async fn a_peer_is_silent_after_a_lease_until_it_answers_and_an_older_one_never(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_peer_that_is_late_again_and_again_is_silent_until_it_is_in_time() {
+    let house = house(ALL_THERE, &[], None);
+    tokio::spawn(Arc::new(house.steward).ping(LEASE));
+    sleep(LEASE / 6).await;
+    for (takes, is_silent) in [(LEASE, false), (LEASE, true), (Duration::ZERO, false)] {
+        sleep(takes).await;
+        house.there.pong.notify_waiters();
+        sleep(LEASE / 3).await;
+        assert_eq!(house.groups.leaders.is_silent(2), is_silent);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stood_still_itself_blames_nobody() {
     let house = house(ALL_THERE, &[], None);
     tokio::spawn(Arc::new(house.steward).ping(LEASE));
@@ -30,4 +43,24 @@ async fn a_node_that_stood_still_itself_blames_nobody() {
     advance(LEASE * 10).await;
     sleep(LEASE / 6).await;
     assert!(!house.groups.leaders.is_silent(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_nobody_pings_any_more_hands_over() {
+    let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
+    let steward = Arc::new(house.steward);
+    tokio::spawn(Arc::clone(&steward).ping(LEASE));
+    let ping = wire::housekeeping(&0_u64).unwrap();
+    for (pinging, rounds, leads) in [(Some(3), 20, 4), (None, 2, 4), (None, 4, 0)] {
+        for _ in 0..rounds {
+            sleep(LEASE / 6).await;
+            house.there.pong.notify_waiters();
+            if let Some(peer) = pinging {
+                steward.receive(peer, CallKind::Ping, &ping).await.unwrap();
+            }
+            sleep(LEASE / 6).await;
+        }
+        steward.hand_over_if_unfit().await;
+        assert_eq!(house.groups.leaders.led_by(1).len(), leads);
+    }
 }

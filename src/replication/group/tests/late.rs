@@ -234,6 +234,19 @@ async fn a_leader_that_hears_nothing_after_its_votes_knows_of_the_silence() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_of_three_whose_followers_answer_too_late_makes_way() {
+    let script = Script::new([2, 3]);
+    let (group, _, _dir) = leader_of(&script, ReadMode::Lease).await;
+    script.0.values().for_each(|follower| follower.hold());
+    eventually("it makes way", || {
+        group.makes_way(|node| node == 1).then_some(())
+    })
+    .await;
+    assert!(group.quorum_silence() > Some(LEASE * 2));
+    assert!(!group.makes_way(|node| node <= 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_that_has_confirmed_nothing_gets_no_vote_though_the_log_is_short() {
     let script = Script::new([2, 3, 4]);
     script.0[&4].is_deaf.store(true, Ordering::Release);

@@ -35,7 +35,7 @@ async fn terms_until_one_leads() -> u64 {
 async fn two_that_ask_at_the_same_moment_do_not_split_the_vote() {
     let mut terms = Vec::new();
     for _ in 0..7 {
-        terms.push(terms_until_one_leads().await);
+        terms.push(Box::pin(terms_until_one_leads()).await);
     }
     let unsplit = terms.iter().filter(|terms| **terms == 1);
     assert!(unsplit.count() >= 4, "{terms:?}");
