@@ -24,6 +24,7 @@ pub mod queries;
 pub mod roles;
 pub mod roster;
 pub mod router;
+mod segments;
 mod server;
 pub mod status;
 pub mod steward;

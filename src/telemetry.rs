@@ -16,5 +16,7 @@
 mod logging;
 pub mod metrics;
 mod panics;
+mod told;
 
 pub use self::logging::{LoggingError, init};
+pub(crate) use self::told::Told;

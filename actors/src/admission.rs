@@ -3,8 +3,14 @@
 //! Mailboxes are unbounded, so this is where memory is bounded: per node (count and bytes), per
 //! shard and per aggregate. Nothing waits here; without a free permit the caller is told so at once.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::names::StreamName;
 
 /// States up to this size are bounded well enough by the number of requests.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
@@ -54,6 +60,8 @@ pub struct Admission {
     bytes: Gauge,
     /// Apart from `bytes`, so that readers keep no command out.
     state_bytes: Gauge,
+    /// See [`Permit::enter_elsewhere`].
+    elsewhere: Mutex<BTreeMap<StreamName, usize>>,
 }
 
 impl Admission {
@@ -65,6 +73,7 @@ impl Admission {
             requests: Gauge::default(),
             bytes: Gauge::default(),
             state_bytes: Gauge::default(),
+            elsewhere: Mutex::default(),
         }
     }
 
@@ -96,6 +105,7 @@ impl Admission {
             node: Arc::clone(self),
             shard: Arc::clone(shard),
             aggregate: None,
+            elsewhere: None,
             bytes,
         })
     }
@@ -157,6 +167,7 @@ pub struct Permit {
     node: Arc<Admission>,
     shard: Arc<Gauge>,
     aggregate: Option<Arc<Occupancy>>,
+    elsewhere: Option<StreamName>,
     bytes: usize,
 }
 
@@ -174,12 +185,41 @@ impl Permit {
         self.aggregate = Some(Arc::clone(aggregate));
         Ok(())
     }
+
+    /// Adds the share of an aggregate that lives on another node, or on none at the moment: while its leader is
+    /// replaced, a hot one would take the permits of its whole shard. Nothing is counted while the shard has no more in
+    /// flight than one aggregate may, so it gets twice that at most.
+    ///
+    /// # Errors
+    /// When the aggregate has too much in flight already.
+    pub fn enter_elsewhere(&mut self, stream: &StreamName) -> Result<(), Exhausted> {
+        let limit = self.node.limits.aggregate_requests;
+        if self.shard.get() <= limit {
+            return Ok(());
+        }
+        let mut all = self.node.elsewhere.lock();
+        let count = all.entry(stream.clone()).or_default();
+        if *count >= limit {
+            return Err(Exhausted::Aggregate);
+        }
+        *count += 1;
+        self.elsewhere = Some(stream.clone());
+        Ok(())
+    }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         if let Some(aggregate) = &self.aggregate {
             aggregate.in_flight.sub(1);
+        }
+        if let Some(stream) = self.elsewhere.take()
+            && let Entry::Occupied(mut count) = self.node.elsewhere.lock().entry(stream)
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
         }
         self.shard.sub(1);
         self.node.bytes.sub(self.bytes);
@@ -312,6 +352,24 @@ mod tests {
         assert_eq!(node.admit(&shard, 101).unwrap_err(), Exhausted::NodeBytes);
         drop(light);
         assert_eq!(node.bytes.get(), 0);
+    }
+
+    #[test]
+    fn a_hot_aggregate_elsewhere_leaves_room_for_the_others() {
+        let (node, shard) = admission(AdmissionLimits {
+            aggregate_requests: 2,
+            ..WIDE
+        });
+        let admit = |id| {
+            let mut permit = node.admit(&shard, 1)?;
+            permit.enter_elsewhere(&StreamName::new("tally", id).unwrap())?;
+            Ok::<_, Exhausted>(permit)
+        };
+        let hot: Vec<Permit> = (0..10).flat_map(|_| admit("hot")).collect();
+        assert_eq!(hot.len(), 4);
+        assert!(admit("cold").is_ok());
+        drop(hot);
+        assert!(node.elsewhere.lock().is_empty());
     }
 
     #[test]

@@ -165,6 +165,7 @@ impl CommandModel {
         services
             .admission
             .admit(self.handle(stream)?.load(), bytes)
+            .and_then(|mut permit| permit.enter_elsewhere(stream).map(|()| permit))
             .map_err(|exhausted| overloaded(services, exhausted))
     }
 

@@ -56,7 +56,7 @@ impl Calls {
     /// A connection, and the frames that are to be written to it.
     #[must_use]
     pub fn new(to: NodeId, limit: usize) -> (Arc<Self>, Outgoing) {
-        // Room for the first words and a last one beside the calls.
+        // Room for an echo and a last word beside the calls; the first words have left by then.
         let (queue, frames) = mpsc::channel(limit + 2);
         let table = Arc::<Mutex<Table>>::default();
         let calls = Arc::new(Self {

@@ -109,6 +109,8 @@ struct Inner {
     copies: Arc<dyn Copies>,
     peers: Arc<dyn Peers>,
     shards: Vec<Remote>,
+    /// The earliest [`State::informed`], as of the last round.
+    informed: Mutex<Option<Instant>>,
     /// What the pages of a shard may weigh.
     shard_bytes: usize,
     page_bytes: usize,
@@ -163,6 +165,7 @@ impl ClusterFeed {
             copies,
             peers,
             shards: (0..shards).map(remote).collect(),
+            informed: Mutex::default(),
             shard_bytes: share,
             page_bytes: (share / 4).clamp(LEAST_PAGE_BYTES, PAGE_BYTES),
             runtime: tokio::runtime::Handle::current(),
@@ -307,12 +310,7 @@ impl Feed for ClusterFeed {
     }
 
     fn isolated_for(&self) -> Duration {
-        let informed = self
-            .0
-            .shards
-            .iter()
-            .filter_map(|remote| remote.state.lock().informed);
-        let uninformed = informed.min().map(|at| at.elapsed());
+        let uninformed = self.0.informed.lock().map(|at| at.elapsed());
         // It is looked at in rounds, and following others takes a moment.
         let uninformed = uninformed
             .filter(|lasts| *lasts > JUST_LEFT)

@@ -42,6 +42,8 @@ pub enum Tag {
     /// Neither this call nor any later one reaches the service; those before it are still answered. As the frame of
     /// that name in HTTP/2 (RFC 9113, 6.8).
     GoAway = 8,
+    /// Is sent back as it came: it shows that packets of its size get through, both ways.
+    Echo = 9,
 }
 
 impl Tag {
@@ -55,6 +57,7 @@ impl Tag {
             6 => Self::Failure,
             7 => Self::Busy,
             8 => Self::GoAway,
+            9 => Self::Echo,
             _ => return None,
         })
     }

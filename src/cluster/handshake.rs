@@ -30,7 +30,7 @@ mod refusal;
 pub const PROTOCOL_MIN: u32 = 1;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
-pub const PROTOCOL_MAX: u32 = 4;
+pub const PROTOCOL_MAX: u32 = 5;
 /// The first version in which a node says whether it has space.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -47,6 +47,13 @@ pub const PROTOCOL_WITH_REACH: u32 = 4;
 /// The first version in which a caller is told from which call on nobody listened
 /// ([`Tag::GoAway`]).
 pub const PROTOCOL_WITH_GO_AWAY: u32 = 4;
+/// The first version in which a new connection is tried with a large packet ([`Tag::Echo`]).
+pub const PROTOCOL_WITH_ECHO: u32 = 5;
+/// The first version in which the answer to a ping tells the time of day.
+pub const PROTOCOL_WITH_TIME: u32 = 5;
+/// The first version in which a node asks another one on behalf of a third
+/// ([`CallKind::Relay`](super::transport::CallKind::Relay)).
+pub const PROTOCOL_WITH_RELAY: u32 = 5;
 
 /// The header in which a caller tells [`Contacts::founders`](super::roster::Contacts::founders). Older releases
 /// neither send nor read it.

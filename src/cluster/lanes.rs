@@ -23,7 +23,8 @@ use super::NodeId;
 use super::beside::Beside;
 use super::calls::{Calls, Outgoing, text};
 use super::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use super::handshake::{FOUNDERS, Identity, TWIN, Ways};
+use super::handshake::{FOUNDERS, Identity, PROTOCOL_WITH_ECHO, TWIN, Ways};
+use super::segments::Segments;
 use super::tls::{Proof, SecurityError};
 use super::transport::{Lane, PATH, TransportOptions};
 use super::twins::{Attendance, Telling};
@@ -41,6 +42,10 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// How long a name may take to be looked up that nobody knows yet: resolvers ask the next server after five
 /// seconds.
 const LOOKUP: Duration = Duration::from_secs(12);
+
+/// Logged for a connection with small segments; a peer that stood still itself may lead to one as well.
+const SMALL_PACKETS: &str = "uses small packets, for the attempt before stood still at a large one; if every connection \
+     says so, the link drops large packets: look at its MTU";
 
 /// How a lane stands.
 #[derive(Debug, Clone)]
@@ -94,6 +99,7 @@ pub(crate) struct LaneLink {
     told: Telling,
     /// What the peer's address meant when somebody last knew.
     meant: Mutex<Option<(String, Vec<SocketAddr>)>>,
+    segments: Segments,
 }
 
 impl LaneLink {
@@ -108,6 +114,7 @@ impl LaneLink {
             state: Mutex::new(state),
             told,
             meant: Mutex::default(),
+            segments: Segments::default(),
         }
     }
 
@@ -135,6 +142,7 @@ impl LaneLink {
             };
             let began = Instant::now();
             let ended = self.connect(&identity, &address, &options).await;
+            self.segments.end(options.keepalive_timeout);
             if began.elapsed() > options.connect_timeout {
                 failures = 0;
             }
@@ -222,7 +230,7 @@ impl LaneLink {
             Err(error) => return broken(&format!("failed to look {address} up"))(&error),
         };
         let dialled = tokio::time::timeout(options.connect_timeout, async {
-            let socket = dial(&meant, options.connect_timeout).await?;
+            let socket = dial(&self.segments, &meant, options.connect_timeout).await?;
             let security = &identity.security;
             security
                 .connect(self.to, &identity.me.cluster, socket)
@@ -232,7 +240,10 @@ impl LaneLink {
             Ok(Ok(socket)) => socket,
             Ok(Err(SecurityError::Refused(clause))) => return self.refused(&clause),
             Ok(Err(SecurityError::Broken(error))) => return broken("failed to connect")(&error),
-            Err(_) => return LaneError::Broken(format!("{address} does not answer")),
+            Err(_) => {
+                self.segments.timed_out();
+                return LaneError::Broken(format!("{address} does not answer"));
+            }
         };
         let (proof, refusal) = (socket.proof(), socket.refusal());
         let (beside, crew) = Beside::new();
@@ -316,8 +327,11 @@ impl LaneLink {
             }
         };
         self.told.note(false);
-        *self.state.lock() = LaneState::Open(Arc::clone(calls));
         let protocol = identity.spoken.read().get(&self.to).copied();
+        if protocol >= Some(PROTOCOL_WITH_ECHO) {
+            calls.say(self.segments.echo());
+        }
+        *self.state.lock() = LaneState::Open(Arc::clone(calls));
         tracing::info!(peer = self.to, lane = ?self.lane, protocol, "connected");
         loop {
             match frames.message().await {
@@ -327,6 +341,11 @@ impl LaneLink {
                 }
                 Ok(Some(frame)) if frame.tag == Tag::GoAway => {
                     calls.go_away(frame.id, &text(&frame.payload));
+                }
+                Ok(Some(frame)) if frame.tag == Tag::Echo => {
+                    if self.segments.echoed() {
+                        tracing::warn!(peer = self.to, lane = ?self.lane, "{SMALL_PACKETS}");
+                    }
                 }
                 Ok(Some(frame)) => calls.answered(frame),
                 Ok(None) => return LaneError::Broken("the peer closed the connection".to_owned()),
@@ -418,11 +437,15 @@ async fn open_stream(
 
 /// Connects to the first of these that answers. Each has its share of the time: one that is silent does not
 /// keep the others from being tried.
-async fn dial(found: &[SocketAddr], within: Duration) -> std::io::Result<TcpStream> {
+async fn dial(
+    segments: &Segments,
+    found: &[SocketAddr],
+    within: Duration,
+) -> std::io::Result<TcpStream> {
     let mut last = None;
     let share = within / u32::try_from(found.len()).unwrap_or(u32::MAX).max(1);
     for address in found {
-        match tokio::time::timeout(share, TcpStream::connect(address)).await {
+        match tokio::time::timeout(share, segments.connect(*address)).await {
             Ok(Ok(socket)) => {
                 tune(&socket)?;
                 return Ok(socket);
@@ -466,7 +489,12 @@ mod tests {
             socket.writable().await.unwrap();
             std::iter::from_fn(|| socket.try_write(&[0; 4096]).ok()).sum()
         };
-        let ours = takes(dial(&[address], LOOKUP).await.unwrap()).await;
+        let ours = takes(
+            dial(&Segments::default(), &[address], LOOKUP)
+                .await
+                .unwrap(),
+        )
+        .await;
         let plain = takes(TcpStream::connect(address).await.unwrap()).await;
         assert!(
             ours < BUFFER_BYTES,

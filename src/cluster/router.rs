@@ -147,59 +147,6 @@ impl Router {
         self.0.model.released_position(shard)
     }
 
-    /// Each part that must work before this node should get traffic, and why it does not yet. A
-    /// shard is ready when it is served here, or its leader is known and can be alive.
-    #[must_use]
-    pub fn readiness(&self) -> Vec<(String, Result<(), String>)> {
-        let Some(cluster) = &self.0.cluster else {
-            return self.0.model.readiness();
-        };
-        let model = &self.0.model;
-        let admitting = if model.is_stopping() {
-            Err("the node is shutting down".to_owned())
-        } else {
-            Ok(())
-        };
-        let mut checks = vec![("admission".to_owned(), admitting)];
-        let shards = cluster.readiness.look(model, cluster);
-        let named = shards
-            .into_iter()
-            .map(|(shard, state)| (format!("shard {shard}"), state));
-        checks.extend(named);
-        checks
-    }
-
-    /// Whether the copies here have what was stored while this node was away. Traffic may wait for that, and
-    /// whoever restarts nodes one after another must: the next one's copies are counted on in its place.
-    ///
-    /// # Errors
-    /// Which shards' copies have not.
-    pub fn caught_up(&self) -> Result<(), String> {
-        let cluster = self.0.cluster.as_ref();
-        cluster.map_or(Ok(()), |at| at.readiness.caught_up(&at.leaders))
-    }
-
-    /// For how long this running node has not reached a majority of some shard's voters, who may have
-    /// committed anything meanwhile. Zero while it reaches one of each.
-    #[must_use]
-    pub fn isolated_for(&self) -> Duration {
-        let cluster = self.0.cluster.as_ref();
-        cluster.map_or(Duration::ZERO, |at| at.readiness.isolated_for())
-    }
-
-    /// Keeps in mind how long the shards have been ready, until it is dropped: whoever asks for
-    /// [`Self::readiness`] need not have asked before.
-    pub async fn watch_readiness(self) {
-        let Some(cluster) = &self.0.cluster else {
-            return;
-        };
-        let mut rounds = tokio::time::interval(readiness::ROUND);
-        loop {
-            rounds.tick().await;
-            cluster.readiness.look(&self.0.model, cluster);
-        }
-    }
-
     /// Decides a command wherever its shard is led, within this time. Dropping the future does not
     /// undo the command.
     pub async fn command(
@@ -536,6 +483,12 @@ impl Cluster {
     fn is_here(&self, me: NodeId, shard: ShardId, stores: bool) -> bool {
         self.leaders.is_leader(shard, me) && self.can_answer(me, shard, stores)
     }
+}
+
+/// What a node says to requests once it is no member any more.
+pub(crate) fn removed() -> Failure {
+    let reason = "this node was removed from the cluster; ask a member";
+    Failure::new(FailureKind::NotReady, reason)
 }
 
 fn no_majority(shard: ShardId) -> String {

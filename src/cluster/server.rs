@@ -17,7 +17,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
@@ -46,13 +46,10 @@ use super::lanes::{BUFFER_BYTES, PIECE_BYTES, WINDOW_BYTES, tune};
 use super::strangers::{Eviction, Guarded, Place, Strangers};
 use super::tls::{Proof, SecurityError, Socket, refused_from};
 use super::transport::{CallKind, PATH, Services, TWIN_WAITS, TransportOptions};
+use crate::telemetry::Told;
 
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Status>;
 
-/// How long a refusal that was logged is not logged again.
-const TOLD_FOR: Duration = Duration::from_secs(60);
-/// Different refusals that are logged within that time.
-const MOST_TOLD: usize = 64;
 /// What is logged when strangers come faster than they are seen off.
 const CROWD: &str = "connections that no member has opened are closed early, so many are they: \
      only members should reach cluster.listen";
@@ -101,23 +98,6 @@ impl Line {
     fn if_newest<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let newest = self.newest.lock();
         (*newest == self.number).then(act)
-    }
-}
-
-/// Which refusals were logged lately: a peer that is refused comes again every second.
-#[derive(Debug, Default)]
-pub(crate) struct Told(Mutex<HashMap<String, Instant>>);
-
-impl Told {
-    /// Whether this is worth a line.
-    fn is_news(&self, text: &str) -> bool {
-        let mut told = self.0.lock();
-        told.retain(|_, at| at.elapsed() < TOLD_FOR);
-        if told.contains_key(text) || told.len() >= MOST_TOLD {
-            return false;
-        }
-        told.insert(text.to_owned(), Instant::now());
-        true
     }
 }
 
@@ -357,6 +337,11 @@ impl Server {
                         }
                     }
                 }
+                Ok(Some(frame)) if frame.tag == Tag::Echo => {
+                    if out.send(frame).await.is_err() {
+                        return;
+                    }
+                }
                 Ok(Some(frame)) if frame.tag == Tag::Refusal => {
                     self.identity.refused(from, frame.id);
                     return self.refused_by(&frame.payload);
@@ -476,13 +461,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_strangers_say_is_logged_shortly_in_one_line_and_not_again() {
+    fn what_strangers_say_is_logged_shortly_in_one_line() {
         let said = brief(&"a\nb\u{1b}".repeat(MOST_SAID));
         assert_eq!(said.chars().count(), MOST_SAID);
         assert!(!said.chars().any(char::is_control));
-        let told = Told::default();
-        assert!(told.is_news("x") && !told.is_news("x"));
-        let news = (0..10 * MOST_TOLD).filter(|n| told.is_news(&n.to_string()));
-        assert_eq!(news.count(), MOST_TOLD - 1);
     }
 }

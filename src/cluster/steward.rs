@@ -8,16 +8,19 @@
 //!
 //! `found` agrees with the other founders; `moves`, `drain`, `balance` and `space` move leaders; `follow` learns
 //! who the members are, `conduct` moves copies accordingly, in the order of `turns`, `change` is asked to add and
-//! remove members, `release` says when a damaged copy may go, `ping` who is silent.
+//! remove members, `release` says when a damaged copy may go, `ping` who is silent, `clocks` what time it is;
+//! `relay` asks other nodes.
 
 mod balance;
 mod change;
+mod clocks;
 mod conduct;
 mod drain;
 mod follow;
 mod found;
 mod moves;
 mod ping;
+mod relay;
 mod release;
 mod space;
 mod turns;
@@ -31,6 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::BoxFuture;
@@ -88,6 +92,12 @@ pub trait Groups: Debug + Send + Sync + 'static {
     fn is_stalled(&self) -> bool {
         false
     }
+
+    /// What this node's wall clock says.
+    fn time_of_day(&self) -> Timestamp;
+
+    /// Notes how far that clock is ahead of the slowest one among the members.
+    fn set_clock_lead(&self, lead: Duration);
 
     /// Takes commands of a shard only if its voters have space: most of them have none, or have again.
     fn set_short(&self, shard: ShardId, is_short: bool);
@@ -456,6 +466,7 @@ impl Steward {
                 wire::housekeeping(&outcome)
             }
             CallKind::Ping => self.answer_ping(from, request),
+            CallKind::Relay => self.relay(request).await,
             CallKind::Drain => wire::housekeeping(&self.drain_this().await),
             CallKind::Undrain => wire::housekeeping(&self.undrain_this()),
             CallKind::Reshape => {

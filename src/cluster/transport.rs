@@ -28,8 +28,9 @@ use super::handshake::{Identity, Introduction, Ways, spoken};
 use super::lanes::{LaneLink, LaneState};
 use super::pins::Pins;
 use super::roster::Contacts;
-use super::server::{Lines, Server, Told};
+use super::server::{Lines, Server};
 use super::tls::Security;
+use crate::telemetry::Told;
 
 /// Which connection a call takes, so that large messages never delay small ones that others wait
 /// for.
@@ -76,6 +77,8 @@ pub enum CallKind {
     Undrain = 13,
     /// Whether a node answers at all, and the members if it has newer news of them.
     Ping = 14,
+    /// Put a question about leaders or voters to a node that whoever asks does not reach.
+    Relay = 15,
     /// Raft: a vote.
     Vote = 32,
     /// Raft: whether a vote would be given.
@@ -105,6 +108,7 @@ impl CallKind {
             Self::Stream,
             Self::Undrain,
             Self::Ping,
+            Self::Relay,
             Self::Vote,
             Self::PreVote,
             Self::Append,

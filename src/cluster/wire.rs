@@ -14,6 +14,7 @@ mod answer;
 mod feed;
 mod queries;
 mod question;
+mod relay;
 mod status;
 
 use std::time::Duration;
@@ -33,7 +34,9 @@ pub use self::feed::{
 pub use self::queries::{
     Header, QUERIES_SINCE, QueryAnswer, QueryQuestion, query_answer, read_query_answer,
 };
+pub(crate) use self::relay::{Relayed, Unanswered};
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
+pub(crate) use self::status::{pong, read_pong};
 use super::NodeId;
 use super::transport::{CallKind, Lane};
 

@@ -7,7 +7,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +23,7 @@ use super::response::render_and_close;
 use super::service::Site;
 use super::trace::new_trace_id;
 use super::{HttpApp, HttpLimits};
+use crate::telemetry::Told;
 
 /// Refusals that may be in progress at the same time; beyond it connections are just closed.
 const MAX_REFUSALS: usize = 64;
@@ -30,8 +31,6 @@ const MAX_REFUSALS: usize = 64;
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Wait after `accept` failed for want of file handles or memory: trying again at once would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Between two warnings of that.
-const WARN_AGAIN: Duration = Duration::from_secs(10);
 /// How often is looked whether this node was removed.
 const REMOVAL_LOOK: Duration = Duration::from_millis(500);
 
@@ -55,7 +54,7 @@ pub async fn serve(
     let _desk = SiteDesk::open(&site);
     let (winding_down, wind_down) = watch::channel(false);
     let mut shutdown = pin!(shutdown);
-    let mut warned = None;
+    let told = Told::default();
     let mut removed = pin!(removal(app).fuse());
     loop {
         let socket = tokio::select! {
@@ -69,7 +68,7 @@ pub async fn serve(
             accepted = listener.accept() => match accepted {
                 Ok((socket, _)) => socket,
                 Err(error) => {
-                    pause_after(&error, &mut warned).await;
+                    pause_after(&error, &told).await;
                     continue;
                 }
             },
@@ -149,7 +148,7 @@ fn refuse(mut socket: TcpStream, refusals: &Arc<Semaphore>) {
     });
 }
 
-async fn pause_after(error: &io::Error, warned: &mut Option<Instant>) {
+async fn pause_after(error: &io::Error, told: &Told) {
     let of_one_connection = matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -158,9 +157,8 @@ async fn pause_after(error: &io::Error, warned: &mut Option<Instant>) {
             | io::ErrorKind::Interrupted
     );
     if !of_one_connection {
-        if warned.is_none_or(|at| at.elapsed() >= WARN_AGAIN) {
+        if told.is_news(&error.to_string()) {
             tracing::warn!(%error, "failed to accept a connection");
-            *warned = Some(Instant::now());
         }
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }

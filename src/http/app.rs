@@ -98,7 +98,7 @@ pub(crate) struct App {
     pub(crate) public_url: PublicUrl,
     /// Room for event streams.
     pub(crate) streams: Arc<Semaphore>,
-    /// Tells event streams that the node stops.
+    /// Tells streams and queries that the node stops, or was removed.
     pub(crate) farewell: watch::Sender<bool>,
     /// Set once the node has been ready.
     pub(crate) started: AtomicBool,

@@ -34,6 +34,7 @@ use super::{
     body, changes, cluster, command, compare, elsewhere, events, headers, health, history, pages,
     projections, roles, state, types, views, watch,
 };
+use crate::cluster::router::removed;
 
 use crate::cluster::queries::Whom;
 
@@ -168,7 +169,7 @@ fn without_content(parts: &request::Parts, mut response: Outgoing) -> Outgoing {
     response.map(|_| Either::Left(Full::default()))
 }
 
-/// Ends a query with 503 when the node stops before its answer: it holds no permit that a shutdown would wait for.
+/// Ends a query with 503 when the node stops or is removed before its answer: it holds no permit that a shutdown would wait for.
 /// A member that has handed one on asks another member when this one is gone.
 async fn until_closed(
     app: &App,
@@ -179,11 +180,16 @@ async fn until_closed(
         // The sender lives as long as `app`.
         drop(app.farewell.subscribe().wait_for(|over| *over).await);
         tokio::time::sleep(app.limits.shutdown_linger()).await;
+        if app.steward.is_removed() {
+            removed()
+        } else {
+            shutting_down()
+        }
     };
     tokio::select! {
         biased;
         answered = query => answered,
-        () = closed, if !elsewhere::is_handed_on(parts) => Err(Box::new(shutting_down().into())),
+        why = closed, if !elsewhere::is_handed_on(parts) => Err(Box::new(why.into())),
     }
 }
 

@@ -1,5 +1,5 @@
 //! What all streams of server-sent events have in common: their number is bounded, they say that
-//! they live, and they end with the node.
+//! they live, and they end with the node, or with the heartbeat at which it is cut off from its cluster.
 //!
 //! Owns: the place that a stream takes, its heartbeat, the form of a message. Refuses: to keep
 //! anything for a reader. The next piece is made when the client has taken the one before; a client
@@ -24,6 +24,7 @@ use super::app::App;
 use super::code::Code;
 use super::guard::{Answering, ConnectionState};
 use super::problem::Problem;
+use crate::cluster::router::Router;
 
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// A comment says this often that the connection lives.
@@ -66,6 +67,9 @@ pub(crate) enum Woken {
 pub(crate) struct Ticket {
     beat: Interval,
     farewell: watch::Receiver<bool>,
+    router: Router,
+    /// As of the last heartbeat. Its reader would wait here in vain, and comes back at a node that is ready.
+    is_cut_off: bool,
     answering: Answering,
     _slot: OwnedSemaphorePermit,
 }
@@ -84,26 +88,33 @@ impl Ticket {
         Ok(Self {
             beat: interval_at(Instant::now() + HEARTBEAT, HEARTBEAT),
             farewell: app.farewell.subscribe(),
+            router: app.router.clone(),
+            is_cut_off: false,
             answering: connection.answering(),
             _slot: slot,
         })
     }
 
-    /// Whether the node stops.
+    /// Whether the stream is to end.
     pub(crate) fn is_over(&self) -> bool {
-        *self.farewell.borrow()
+        self.is_cut_off || *self.farewell.borrow()
     }
 
     /// Whether a comment is due.
     pub(crate) fn beats(&mut self) -> bool {
-        self.beat.tick().now_or_never().is_some()
+        let beats = self.beat.tick().now_or_never().is_some();
+        self.is_cut_off |= beats && self.router.is_cut_off();
+        beats
     }
 
     /// Waits for news, a comment that is due, or the end of the node.
     pub(crate) async fn wait(&mut self, news: impl Future<Output = ()>) -> Woken {
         tokio::select! {
             () = news => Woken::News,
-            _ = self.beat.tick() => Woken::Beat,
+            _ = self.beat.tick() => {
+                self.is_cut_off |= self.router.is_cut_off();
+                Woken::Beat
+            }
             _ = self.farewell.wait_for(|over| *over) => Woken::Over,
         }
     }

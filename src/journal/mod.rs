@@ -49,8 +49,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::{Clock, JournalError};
@@ -110,9 +112,12 @@ impl Journal {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, OpenError> {
         let lifetime = options.idempotency_retention;
-        let clock: Arc<dyn Clock> = Arc::new(SteadyClock::new(clock, lifetime));
+        let clock = Arc::new(SteadyClock::new(clock, lifetime));
+        if options.waits_for_clocks {
+            clock.set_lead(None);
+        }
         let mut opened = match storage {
-            Storage::RocksDb => open::open_rocks(options, &clock)?,
+            Storage::RocksDb => open::open_rocks(options, &(Arc::clone(&clock) as _))?,
             Storage::Memory(disk) => open::open_memory(options, &disk)?,
         };
         let incarnation = opened.incarnation;
@@ -467,6 +472,23 @@ impl Journal {
                 .is_replaceable
                 .store(is_replaceable, Ordering::Relaxed);
         }
+    }
+
+    /// What the wall clock says.
+    #[must_use]
+    pub fn time_of_day(&self) -> Timestamp {
+        self.0.shared.clock.time_of_day()
+    }
+
+    /// Notes how far the wall clock is ahead of the slowest one among the members: idempotency keys end by that one.
+    pub fn set_clock_lead(&self, lead: Duration) {
+        self.0.shared.clock.set_lead(Some(lead));
+    }
+
+    /// For how long the disk has been at the sync that is under way; zero without one.
+    #[must_use]
+    pub fn sync_lasts(&self) -> Duration {
+        self.0.shared.writer.sync_lasts()
     }
 
     /// Looks whether there is space, as the writer does by itself where it is a thread.

@@ -26,6 +26,7 @@ use super::rows::{self, AppliedRow, StreamRow, VoteRow};
 use super::shard::{LogEnd, LogState, Placed, Shard};
 use super::shared::Shared;
 use super::space::Fullness;
+use super::steady::SteadyClock;
 use super::types::{Applied, AppliedRecord, JournalOptions, LogPayload, OpenError};
 use super::writer::Writer;
 
@@ -132,7 +133,7 @@ pub(crate) fn open_memory(
 pub(crate) fn build(
     options: &JournalOptions,
     opened: Opened,
-    clock: Arc<dyn Clock>,
+    clock: Arc<SteadyClock>,
 ) -> Result<Shared, OpenError> {
     let disk = opened.disk;
     let ids = 0..options.identity.shards;
@@ -181,7 +182,7 @@ pub(crate) fn check_shard(
     if mark.is_given_up() {
         let reason =
             "it was being thrown away when the process ended, or its database was set aside";
-        return Err(damage("the damaged copy", reason));
+        return Err(damage("the copy here", reason));
     }
     let vote = read_vote(disk, id)?;
     let votes = vote.as_ref().map_or(0, |row| row.number);

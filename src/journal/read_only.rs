@@ -23,6 +23,7 @@ use super::rocks::RocksDisk;
 use super::rows;
 use super::shard::Shard;
 use super::shared::Shared;
+use super::steady::SteadyClock;
 use super::types::{Applied, AppliedRecord, Identity, JournalOptions, LogPayload, OpenError};
 use super::{Inner, Journal};
 
@@ -49,6 +50,7 @@ impl Journal {
             directory: None,
         };
         let incarnation = opened.incarnation;
+        let clock = Arc::new(SteadyClock::new(clock, options.idempotency_retention));
         let shared = Arc::new(open::build(&options, opened, clock)?);
         for shard in &shared.shards {
             shared.index_rest(shard);

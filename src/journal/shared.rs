@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::ShardId;
-use phalanx_actors::ports::{Clock, JournalError};
+use phalanx_actors::ports::JournalError;
 
 use super::disk::{Disk, DiskError};
 use super::entries::Damage;
 use super::queue::{Queue, Taken};
 use super::shard::Shard;
 use super::space::Fullness;
+use super::steady::SteadyClock;
 use super::types::FatalHook;
 use super::wal;
 use super::writer::Writer;
@@ -21,7 +22,7 @@ use super::writer::Writer;
 /// See the module.
 pub(crate) struct Shared {
     pub(crate) disk: Box<dyn Disk>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<SteadyClock>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) queue: Queue,
     pub(crate) fullness: Fullness,

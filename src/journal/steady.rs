@@ -2,10 +2,11 @@
 //!
 //! A wall clock that is set a day ahead by mistake would end all keys at once, and a retry would be carried out again.
 //! So a jump ahead is believed only when it has lasted for a key's lifetime; until then time goes on as the monotonic
-//! clock says. Refuses to doubt the clock at the start: it has nothing to compare it with. Invariant: never ahead of
-//! the wall clock, so a key is kept longer, if anything.
+//! clock says. In a cluster, any member may have given a key its time, so the wall clock meant here is the slowest of
+//! theirs. Invariant: never ahead of that clock, so a key is kept longer, if anything.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -28,20 +29,33 @@ struct Belief {
     origin: Timestamp,
     /// The later one that the wall clock says, and since when by the monotonic clock.
     doubted: Option<(Timestamp, SignedDuration)>,
+    /// See [`SteadyClock::set_lead`].
+    lead: Option<Duration>,
 }
 
 impl SteadyClock {
     /// For keys that live so long.
-    pub(crate) fn new(clock: Arc<dyn Clock>, lifetime: std::time::Duration) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, lifetime: Duration) -> Self {
         let belief = Belief {
             origin: look(&*clock).0,
             doubted: None,
+            lead: Some(Duration::ZERO),
         };
         Self {
             clock,
             lifetime: lifetime.try_into().unwrap_or(SignedDuration::MAX),
             belief: Mutex::new(belief),
         }
+    }
+
+    /// What the wall clock says.
+    pub(crate) fn time_of_day(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Notes how far the wall clock here is ahead of the slowest one. While that is not known, no time has passed.
+    pub(crate) fn set_lead(&self, lead: Option<Duration>) {
+        self.belief.lock().lead = lead;
     }
 }
 
@@ -56,6 +70,9 @@ impl Clock for SteadyClock {
     fn now(&self) -> Timestamp {
         let mut belief = self.belief.lock();
         let (origin, run) = look(&*self.clock);
+        let Some(origin) = belief.lead.and_then(|lead| origin.checked_sub(lead).ok()) else {
+            return Timestamp::MIN;
+        };
         let has_jumped_from = |before: Timestamp| origin.duration_since(before) > DRIFT;
         // Each jump has to last by itself.
         let since = match belief.doubted {
@@ -98,9 +115,22 @@ mod tests {
     /// Each step is what the two clocks say and what is made of it, in hours; keys live for 24.
     fn check(steps: &[(i64, i64, i64)]) {
         let hands = Arc::<Hands>::default();
-        let steady = SteadyClock::new(hands.clone(), std::time::Duration::from_hours(24));
+        let steady = SteadyClock::new(hands.clone(), Duration::from_hours(24));
         for (wall, run, expected) in steps {
             *hands.0.lock() = (wall * HOUR, run * HOUR);
+            assert_eq!(steady.now().as_second(), expected * HOUR, "after {run}");
+        }
+    }
+
+    #[test]
+    fn keys_from_a_member_that_was_behind_have_their_lifetime() {
+        let hands = Arc::<Hands>::default();
+        let steady = SteadyClock::new(hands.clone(), Duration::from_hours(24));
+        steady.set_lead(None);
+        assert_eq!(steady.now(), Timestamp::MIN);
+        for (run, lead, expected) in [(1, 48, -47), (2, 0, -46), (25, 0, -23), (26, 0, 26)] {
+            *hands.0.lock() = (run * HOUR, run * HOUR);
+            steady.set_lead(Some(Duration::from_hours(lead)));
             assert_eq!(steady.now().as_second(), expected * HOUR, "after {run}");
         }
     }

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::ports::Clock as _;
 use phalanx_actors::ports::{JournalError, STREAM_READ_BYTES};
 use phalanx_actors::record::{Record, RecordView, hash_key};
 

@@ -53,6 +53,8 @@ pub struct JournalOptions {
     pub log_cache_bytes_per_shard: usize,
     /// How long an idempotency key is remembered, from the time of its command.
     pub idempotency_retention: Duration,
+    /// Whether no key ends before [`Journal::set_clock_lead`](super::Journal::set_clock_lead) is called.
+    pub waits_for_clocks: bool,
     /// File descriptors for tables; at least 64.
     pub max_open_files: i32,
     /// Whether other nodes can replace every copy here. A database that is damaged as a whole is then set aside,
@@ -75,6 +77,7 @@ impl JournalOptions {
             block_cache_bytes: 128 << 20,
             log_cache_bytes_per_shard: 1 << 20,
             idempotency_retention: Duration::from_secs(24 * 3600),
+            waits_for_clocks: false,
             max_open_files: 512,
             is_replicated: false,
             fatal: FatalHook::default(),

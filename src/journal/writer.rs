@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use phalanx_actors::names::ShardId;
+use phalanx_actors::ports::Clock as _;
 
 use crate::failpoints::crash_point;
 
@@ -198,6 +199,12 @@ impl Writer {
         }
         self.write_index(shared, &mut self.writing.lock());
         self.sync_mark_when_due(shared);
+    }
+
+    /// For how long the sync that is under way has lasted.
+    pub(crate) fn sync_lasts(&self) -> Duration {
+        let since = self.written.lock().syncing;
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn has_failed(&self) -> bool {

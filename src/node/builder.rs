@@ -314,6 +314,7 @@ async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Jour
         block_cache_bytes: journal.block_cache_bytes,
         log_cache_bytes_per_shard: journal.log_cache_bytes_per_shard,
         idempotency_retention: Duration::from_secs(journal.idempotency_retention_s),
+        waits_for_clocks: true,
         max_open_files: journal.max_open_files,
         is_replicated: members::is_replicated(settings),
         ..JournalOptions::new(settings.node.data_dir.clone(), identity)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::ports::BoxFuture;
 use phalanx_actors::shard::ShardHandle;
@@ -16,6 +17,7 @@ use crate::cluster::status::{FollowerView, LogEnd, Reshaped, ShardView};
 use crate::cluster::steward::Groups;
 use crate::journal::Journal;
 use crate::replication::service::RaftCalls;
+use crate::telemetry::Told;
 
 /// After how many times the silence that cuts a leader off it gives up what waits for a commit. Followers
 /// whose disks stand still may be silent for longer than a lease, and confirm everything after that.
@@ -25,6 +27,10 @@ const ROUND: Duration = Duration::from_millis(200);
 /// Rounds after which the disk hangs, if it still lacks what was committed before them. Commits do without it, but
 /// no aggregate can be loaded, and what waits for it fills the memory.
 const STALL_ROUNDS: u32 = 5;
+/// A sync that lasts longer is worth a warning.
+const HUNG_SYNC: Duration = Duration::from_secs(2);
+const HUNG: &str = "a sync of the disk does not return: this node confirms nothing meanwhile, so the cluster may not \
+     be able to spare another one; look at the device and the kernel's log";
 
 /// Every shard of this node; without a group where its storage is refused, for as long as it is.
 #[derive(Debug, Clone)]
@@ -97,8 +103,12 @@ impl NodeGroups {
         let mut lags = Lags::default();
         let mut debts = vec![Debt::default(); self.shards.len()];
         let mut standstills = vec![Standstill::default(); self.shards.len()];
+        let told = Told::default();
         loop {
             rounds.tick().await;
+            if self.journal.sync_lasts() >= HUNG_SYNC && told.is_news(HUNG) {
+                tracing::warn!("{HUNG}");
+            }
             let (mut led, mut is_stalled) = (0, false);
             lags.begin();
             let notes = debts.iter_mut().zip(&mut standstills);
@@ -240,6 +250,14 @@ impl Groups for NodeGroups {
 
     fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    fn time_of_day(&self) -> Timestamp {
+        self.journal.time_of_day()
+    }
+
+    fn set_clock_lead(&self, lead: Duration) {
+        self.journal.set_clock_lead(lead);
     }
 
     fn set_short(&self, shard: ShardId, is_short: bool) {

@@ -61,6 +61,8 @@ impl Routing {
         let silence = Duration::from_millis(settings.raft.election_timeout_max_ms);
         background.push(tokio::spawn(node_groups.clone().watch(silence)));
         let router = if members::is_alone(settings, &roster) {
+            // There is no other clock to ask.
+            journal.set_clock_lead(Duration::ZERO);
             Router::alone(model)
         } else {
             let limits = RouterLimits {

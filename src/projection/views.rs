@@ -38,8 +38,8 @@ use super::work::WriterHandle;
 /// Bytes of rows from which on a page ends before its limit.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// How long a query or a stream waits where some shard can be read from nowhere. When a copy has just left this node
-/// for another, it takes this node a moment to follow that one.
+/// How long a query or a stream waits where some shard can be read from nowhere. When this node has just started, or a
+/// copy has moved from one member to another, it takes a moment to follow whoever has it.
 pub(crate) const COPY_LEFT: Duration = Duration::from_millis(750);
 /// How often it looks meanwhile.
 const LOOK: Duration = Duration::from_millis(20);

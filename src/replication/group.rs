@@ -289,7 +289,9 @@ impl Group {
             return;
         }
         tokio::time::sleep(grace).await;
-        if let Err(error) = self.initialize().await {
+        let founded = self.initialize().await;
+        let has_stopped = self.raft.metrics().borrow_watched().state == ServerState::Shutdown;
+        if let (Err(error), false) = (founded, has_stopped) {
             tracing::error!(shard = self.shard, %error, "failed to found the group");
         }
     }

@@ -17,6 +17,7 @@ mod origin;
 mod pauses;
 mod read_models;
 mod refusals;
+mod slow_link;
 mod spread;
 mod streams;
 mod tls;

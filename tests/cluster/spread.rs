@@ -1,7 +1,7 @@
 //! Where leaders are, and on how many disks a command is.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::time::Duration;
 
 use super::fixture::{Cluster, SOON};
 use super::support::client;
@@ -57,13 +57,9 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
     cluster.start_ready();
     let accounts = cluster.open_accounts(16);
     cluster.kill(3);
-    let file = cluster.setups[2].config_file.clone();
-    let mut config = fs::read_to_string(&file).expect("it was written");
     for other in &cluster.setups[..2] {
-        let nowhere = ports::free_address().to_string();
-        config = config.replace(&other.cluster_address.to_string(), &nowhere);
+        cluster.setups[2].looks_for(other, ports::free_address());
     }
-    fs::write(&file, config).expect("it can be written");
     cluster.start(3);
     wait::until("the operator is told", SOON, || {
         let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
@@ -80,5 +76,63 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
         cluster.ask(1, &drain);
         let mut leaders = cluster.leaders(&accounts).into_values();
         leaders.all(|node| node == 2).then_some(())
+    });
+}
+
+#[test]
+fn a_shard_that_is_lost_makes_only_those_unready_that_have_a_copy() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        setup
+            .set("CLUSTER__REPLICATION_FACTOR", 2)
+            .set("CLUSTER__SHARDS", 2)
+    });
+    cluster.start_ready();
+    let shards = cluster.ask(1, &Request::get("/v1/shards")).json();
+    let copies = |node: &u64| {
+        let voters = |shard: usize| {
+            shards["shards"][shard]["voters"]
+                .as_array()
+                .expect("a list")
+        };
+        (0..2)
+            .filter(|shard| voters(*shard).contains(&(*node).into()))
+            .count()
+    };
+    let mut nodes = [1, 2, 3];
+    nodes.sort_by_key(copies);
+    assert_eq!(nodes.each_ref().map(copies), [1, 1, 2], "{shards}");
+    let [dead, apart, partner] = nodes;
+    cluster.wait_log(apart, "the members of the cluster");
+    cluster.kill(dead);
+    let ready = |node| cluster.ask(node, &Request::get("/readyz?verbose"));
+    wait::until("who shares the shard is not ready", SOON, || {
+        (ready(partner).status == 503).then_some(())
+    });
+    wait::let_pass(Duration::from_secs(2));
+    cluster.wait_ready(apart);
+    // Nobody can tell it then who votes in the other shard.
+    for node in [apart, partner] {
+        cluster.kill(node);
+    }
+    cluster.start(partner);
+    cluster.start(apart);
+    cluster.wait_ready(apart);
+}
+
+#[test]
+fn keys_end_by_the_clocks_of_those_that_live() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| setup.set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1));
+    cluster.start_ready();
+    cluster.kill(3);
+    cluster.store_at(1, &client::open("a"));
+    wait::until("a key runs again", SOON, || {
+        let reply = cluster
+            .store_at(1, &client::deposit("a", 5).key("k"))
+            .json();
+        (reply["sequence_number"] == 3).then_some(())
     });
 }

@@ -24,25 +24,10 @@ use super::fixture::{Cluster, SOON};
 use super::support::authority::{Authority, Files, Wish, now};
 use super::support::client;
 use super::support::http::{Http, Request};
-use super::support::node::{Node, NodeSetup};
+use super::support::node::Node;
 use super::support::{fault, skipped, temp_dir, wait};
 
 const EXPIRY: &str = "phalanx_tls_certificate_expiry_timestamp_seconds";
-
-/// Lets a node use these files.
-fn using(setup: &NodeSetup, files: &Files) -> NodeSetup {
-    setup
-        .clone()
-        .set(
-            "TRANSPORT__TLS__CERTIFICATE_FILE",
-            files.certificate.display(),
-        )
-        .set(
-            "TRANSPORT__TLS__PRIVATE_KEY_FILE",
-            files.private_key.display(),
-        )
-        .set("TRANSPORT__TLS__CA_FILE", files.ca.display())
-}
 
 fn files_of(directory: &Path, node: u64) -> Files {
     Files::within(&directory.join(format!("tls-{node}")))
@@ -54,7 +39,7 @@ fn members(directory: &Path, ca: &Authority) -> Cluster {
     for (node, setup) in (1..).zip(&mut cluster.setups) {
         let wish = Wish::node(node);
         let files = ca.issue(&directory.join(format!("tls-{node}")), &wish);
-        *setup = using(setup, &files);
+        *setup = setup.clone().using(&files);
     }
     cluster
 }
@@ -187,7 +172,7 @@ fn third_is_refused(
         ca: "".into(),
     };
     let files = wrong(&ca, &directory.path().join("tls-3")).unwrap_or(none);
-    cluster.setups[2] = using(&cluster.setups[2], &files);
+    cluster.setups[2] = cluster.setups[2].clone().using(&files);
     for node in 1..=3 {
         cluster.start(node);
     }
@@ -268,7 +253,7 @@ fn the_commands_of_the_manual_make_certificates_that_members_accept() {
             private_key: file(format!("node-{node}.key")),
             ca: file("ca.crt".to_owned()),
         };
-        *setup = using(setup, &files);
+        *setup = setup.clone().using(&files);
     }
     cluster.start_ready();
     for (node, other) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {

@@ -445,3 +445,30 @@ fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
         assert_times(&site, &all);
     }
 }
+
+#[test]
+fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
+    for (offset, first, second) in [(AHEAD * 2, HEIR, JUMPS), (-AHEAD * 2, JUMPS, HEIR)] {
+        let Some(clock) = Clock::create() else {
+            return;
+        };
+        clock.set(offset);
+        let site = Site::start_with("clocks that differ", |node, setup| {
+            let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
+            match node {
+                JUMPS => clock.given_to(setup),
+                _ => setup,
+            }
+        });
+        let Some(site) = site else {
+            return;
+        };
+        clock.process.set(Some(site.cluster.node(JUMPS).process()));
+        site.cluster
+            .wait_log(HEIR, "the clocks of this node and a peer differ");
+        site.transfer(SHARD, first);
+        let witness = Witness::create(&site);
+        site.transfer(SHARD, second);
+        witness.assert_remembered(&site, &format!("with a clock that is off by {offset:#}"));
+    }
+}

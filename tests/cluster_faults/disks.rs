@@ -484,6 +484,8 @@ fn a_leader_whose_disk_hangs_hands_over() {
         &format!("{test}, all nodes take commands after"),
         format!("{:?}", began.elapsed()),
     );
+    site.cluster
+        .wait_log(ill, "a sync of the disk does not return");
     drop(hang);
     site.finish(load);
 }

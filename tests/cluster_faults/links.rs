@@ -1,5 +1,5 @@
-//! Links between nodes that are bad without being gone: they come and go, lose packets, are narrow, or are torn
-//! down again and again.
+//! Links between nodes that are bad without being gone: they come and go, lose packets or all large ones, are narrow,
+//! or are torn down again and again.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,9 @@ use serde_json::json;
 
 use super::net::{Harm, NODES};
 use super::site::{Load, Moment, SHARDS, Site, assert_within};
+use crate::support::authority::{Authority, Wish};
 use crate::support::http::Request;
-use crate::support::{measured, skipped, wait};
+use crate::support::{measured, skipped, temp_dir, wait};
 
 const LASTS: Duration = Duration::from_secs(4);
 /// The longest that any shard may be without an acknowledged write while links are bad.
@@ -124,4 +125,53 @@ fn large_commands_pass_narrow_links() {
         ),
     );
     site.finish(load);
+}
+
+/// Lets no large packet get to node 3, and where `is_both_ways`, none get away from it.
+fn drop_large_packets(test: &str, mut site: Site, is_both_ways: bool) {
+    let load = site.load();
+    let mut ways = Site::ways_of(3);
+    ways.retain(|(_, to)| is_both_ways || *to == 3);
+    site.net.harm(&ways, Harm::Mtu);
+    let began = Instant::now();
+    let body = json!({"customer": "c".repeat(5_000)}).to_string();
+    for (number, node) in (0..24).zip(NODES.into_iter().cycle()) {
+        let request = Request::command(
+            "order",
+            &format!("large-{number}"),
+            "CreateOrder",
+            body.clone(),
+        );
+        site.cluster.store_at(node, &request.key("once"));
+    }
+    measured(
+        &format!("{test}, 24 large commands"),
+        format!("{:?}", began.elapsed()),
+    );
+    site.cluster.wait_log(3, "look at its MTU");
+    // The link stays as it is, and all copies are the same in the end.
+    site.finish(load);
+}
+
+#[test]
+fn a_link_that_drops_large_packets_is_used_with_small_ones() {
+    for (test, is_both_ways) in [("wrong MTU", true), ("wrong MTU, one way", false)] {
+        if let Some(site) = Site::start(test) {
+            drop_large_packets(test, site, is_both_ways);
+        }
+    }
+}
+
+#[test]
+fn so_is_one_that_drops_the_certificates() {
+    let (test, directory, ca) = ("wrong MTU with TLS", temp_dir(), Authority::new("ca"));
+    let site = Site::start_with(test, |node, setup| {
+        let mut wish = Wish::node(node);
+        wish.names
+            .extend((0..100).map(|more| format!("makes-it-large-{more}.test")));
+        setup.using(&ca.issue(&directory.path().join(node.to_string()), &wish))
+    });
+    if let Some(site) = site {
+        drop_large_packets(test, site, true);
+    }
 }

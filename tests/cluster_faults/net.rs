@@ -47,6 +47,8 @@ pub(crate) enum Harm {
     Firewall,
     /// So many of a thousand do not arrive, picked at random.
     Loss(u16),
+    /// Those of more than 1,300 bytes do not arrive, and nobody is told.
+    Mtu,
     /// Each is answered with a TCP reset and does not arrive.
     Reset,
 }
@@ -162,6 +164,12 @@ impl Net {
     pub(crate) fn harm(&mut self, ways: &[(u64, u64)], harm: Harm) {
         for (from, to) in ways {
             assert_ne!(from, to);
+            if harm == Harm::Mtu {
+                // Otherwise small packets pass the bridge as one large one.
+                let inside = self.namespace(*from);
+                ip(&format!("-n {inside} link set dev eth0 gso_max_segs 1"))
+                    .expect("a link can be set");
+            }
             self.harms.insert((*from, *to), harm);
         }
         self.apply().expect("rules can be set");
@@ -212,6 +220,7 @@ impl Net {
                     drops,
                     "{way} ether type ip numgen random mod 1000 < {permille} drop"
                 ),
+                Harm::Mtu => writeln!(drops, "{way} meta length > 1300 drop"),
                 // A bridge cannot answer, so the receiver does.
                 Harm::Reset => writeln!(
                     resets.entry(*to).or_default(),

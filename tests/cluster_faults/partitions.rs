@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::net::{Harm, NODES};
 use super::sentries::{Said, Seen};
 use super::site::{Load, Moment, SHARDS, Site, assert_short, percentile, shard_of, spread};
+use crate::fixture::SOON;
 use crate::support::http::Request;
 use crate::support::sse::Stream;
 use crate::support::{client, measured, skipped, wait};
@@ -170,4 +171,63 @@ fn views_and_streams_go_on_at_a_node_that_cannot_hear_the_leader() {
     let row = site.cluster.ask(far, &Request::get(&query));
     assert_eq!(row.json()["balance_cents"], 7, "{}", row.text());
     assert_eq!(stream.event()["position"], position);
+}
+
+#[test]
+fn leaders_are_moved_from_a_node_that_does_not_reach_them() {
+    let site = Site::start_with("moves over a bridge", |_, setup| {
+        setup.set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    });
+    let Some(mut site) = site else {
+        return;
+    };
+    for shard in [0, 1] {
+        site.transfer(shard, 2);
+    }
+    site.net.harm(&[(1, 2), (2, 1)], Harm::Cut);
+    site.cluster.wait_log(1, "the connection is lost");
+    let done = |request: Request| {
+        wait::until("node 1 has it done", SOON, || {
+            let answer = site.cluster.ask(1, &request);
+            (answer.status == 200).then(|| answer.json())
+        })
+    };
+    let moved = done(Request::post(
+        "/v1/shards/0/transfer",
+        r#"{"to":3}"#.to_owned(),
+    ));
+    assert_eq!(moved["to"], 3);
+    assert_eq!(
+        done(Request::new("POST", "/v1/nodes/2/drain"))["draining"],
+        true
+    );
+    wait::until("node 3 leads instead", SOON, || {
+        (site.shards(3)?[1]["leader"] == 3).then_some(())
+    });
+    assert_eq!(
+        done(Request::new("DELETE", "/v1/nodes/2/drain"))["was_draining"],
+        true
+    );
+}
+
+#[test]
+fn streams_end_at_a_node_that_is_cut_off_and_go_on_at_the_others() {
+    let Some(mut site) = Site::start("streams of a node that is cut off") else {
+        return;
+    };
+    let account = site.posts[0].clone();
+    let watch = format!("/v1/aggregates/account/{account}/watch");
+    let targets = ["/v1/events?after=now", "/v1/views/accounts/changes", &watch];
+    let [others, own] = [2, 1]
+        .map(|node| targets.map(|target| Stream::open(site.cluster.address(node), target, None)));
+    site.net.harm(&Site::ways_of(1), Harm::Cut);
+    for mut stream in own {
+        stream.drain(SOON);
+    }
+    let paid = site
+        .cluster
+        .store_at(2, &client::deposit(&account, 7).key("pay"));
+    for mut stream in others {
+        while stream.event()["position"].as_str() != paid.header("Phalanx-Position") {}
+    }
 }

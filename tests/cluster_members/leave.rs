@@ -213,4 +213,10 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
         let answer = cluster.ask(id, &client::deposit(&accounts[0], 1)).text();
         answer.contains("removed from the cluster").then_some(())
     });
+    let unheard_of = Request::get("/v1/views/accounts?after=0:999999999&wait=5s");
+    for request in [client::deposit(&accounts[0], 1), unheard_of] {
+        let answer = cluster.ask(id, &request);
+        assert_eq!(answer.json()["code"], "not-ready", "{}", answer.text());
+        assert!(answer.text().contains("removed"), "{}", answer.text());
+    }
 }

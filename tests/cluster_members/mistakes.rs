@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use crate::cli;
 use crate::fixture::{Cluster, SOON};
 use crate::support::node::NodeSetup;
 use crate::support::{client, ports, temp_dir, wait};
+use crate::{cli, newcomer_setup, start_newcomer, three};
 
 fn addresses() -> Vec<(u64, SocketAddr)> {
     (1..=3).map(|id| (id, ports::free_address())).collect()
@@ -19,6 +19,37 @@ fn assert_cannot_wait(setup: NodeSetup, advice: &str) {
         "{}",
         node.log()
     );
+}
+
+fn assert_join_is_given_up(cluster: &Cluster, id: u64, address: SocketAddr, reason: &str) {
+    let (id, address) = (id.to_string(), address.to_string());
+    let arguments = [
+        "join",
+        "--id",
+        &id,
+        "--address",
+        &address,
+        "--patience",
+        "5",
+    ];
+    let mut join = cli(cluster, 1, &arguments);
+    let ended = wait::poll(SOON, || join.try_wait().expect("it is a child"));
+    drop(join.kill());
+    let told = join.wait_with_output().expect("its output can be read");
+    let told = String::from_utf8_lossy(&told.stderr);
+    let code = ended.and_then(|ended| ended.code());
+    assert!(code == Some(1) && told.contains(reason), "{told}");
+}
+
+#[test]
+fn a_newcomer_that_is_reached_and_reaches_nobody_is_not_waited_for_for_ever() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    let (id, setup) = newcomer_setup(&cluster, directory.path(), &[1]);
+    setup.looks_for(&cluster.setups[0], ports::free_address());
+    let address = setup.cluster_address;
+    start_newcomer(&mut cluster, id, setup);
+    assert_join_is_given_up(&cluster, id, address, "it cannot reach node 1");
 }
 
 #[test]
@@ -72,29 +103,7 @@ fn two_clusters_of_one_name_cannot_be_joined() {
     cluster.wait_log(2, "the members of the cluster");
     cluster.start(1);
     cluster.wait_ready(1);
-    let address = all[1].1.to_string();
-    let mut join = cli(
-        &cluster,
-        1,
-        &[
-            "join",
-            "--id",
-            "2",
-            "--address",
-            &address,
-            "--patience",
-            "5",
-        ],
-    );
-    let ended = wait::until("the command ends", SOON, || {
-        join.try_wait().expect("it is a child")
-    });
-    let told = join.wait_with_output().expect("its output can be read");
-    let told = String::from_utf8_lossy(&told.stderr);
-    assert!(
-        ended.code() == Some(1) && told.contains("two histories"),
-        "{told}"
-    );
+    assert_join_is_given_up(&cluster, 2, all[1].1, "two histories");
     for node in [1, 2] {
         cluster.wait_log(node, "two histories");
     }

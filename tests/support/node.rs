@@ -29,7 +29,7 @@ pub(crate) struct NodeSetup {
     pub(crate) address: SocketAddr,
     /// Where other members connect.
     pub(crate) cluster_address: SocketAddr,
-    pub(crate) config_file: PathBuf,
+    config_file: PathBuf,
     log_file: PathBuf,
     variables: Vec<(String, String)>,
     wrapper: Vec<String>,
@@ -70,6 +70,29 @@ impl NodeSetup {
         }
         fs::write(&setup.config_file, config).expect("the config file can be written");
         setup
+    }
+
+    /// Lets it speak TLS with other members.
+    pub(crate) fn using(self, files: &super::authority::Files) -> Self {
+        self.set(
+            "TRANSPORT__TLS__CERTIFICATE_FILE",
+            files.certificate.display(),
+        )
+        .set(
+            "TRANSPORT__TLS__PRIVATE_KEY_FILE",
+            files.private_key.display(),
+        )
+        .set("TRANSPORT__TLS__CA_FILE", files.ca.display())
+    }
+
+    /// Lets it look for a peer at another address.
+    pub(crate) fn looks_for(&self, peer: &Self, at: SocketAddr) {
+        let config = fs::read_to_string(&self.config_file).expect("it was written");
+        let config = config.replace(
+            &format!("\"{}\"", peer.cluster_address),
+            &format!("\"{at}\""),
+        );
+        fs::write(&self.config_file, config).expect("it can be written");
     }
 
     /// Overrides a setting: `set("HTTP__MAX_BODY_BYTES", 1024)`.

@@ -37,7 +37,7 @@ pub(super) struct Join {
     /// Where it listens for members (`cluster.advertise` or `cluster.listen` of its config file)
     #[arg(long, value_name = "HOST:PORT")]
     address: String,
-    /// Stop waiting once the cluster has had no connection to it for so long
+    /// Stop waiting once the cluster has had no connection to it, or it none to the cluster, for so long
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     patience: u64,
 }
@@ -78,7 +78,7 @@ enum WaitError {
     #[error("node {id} is no member any more; somebody else may have let it leave")]
     Gone { id: NodeId },
     #[error(
-        "the cluster has no connection to node {id}: {reason}. It goes on trying; if the node will not come, \
+        "node {id} lacks a connection and gets no further copy: {reason}. The cluster goes on trying; if the node will not come, \
          take it out with `phalanx cluster leave --id {id}`"
     )]
     Absent { id: NodeId, reason: String },
@@ -88,21 +88,24 @@ impl Join {
     pub(super) fn run(self) -> ExitCode {
         let body = json!({ "id": self.id, "address": self.address }).to_string();
         let asked = post(&self.whom.url, "/v1/nodes", &body, CHANGE_PATIENCE);
-        let reached = Cell::new(Instant::now());
+        let reached = Cell::new((Instant::now(), 0));
         let joined = || self.has_joined(&reached);
         self.whom
             .end(self.id, asked, joined, "has joined the cluster")
     }
 
-    /// How far the node is; `reached` is when it was last connected. A member that is asked and has not heard of it
-    /// yet counts as a failure.
-    fn has_joined(&self, reached: &Cell<Instant>) -> Result<Option<String>, WaitError> {
+    /// How far the node is; `reached` is when it was last connected both ways or got a copy, and its copies then. A
+    /// member that is asked and has not heard of it yet counts as a failure.
+    fn has_joined(&self, reached: &Cell<(Instant, u32)>) -> Result<Option<String>, WaitError> {
         let id = self.id;
         let (cluster, member) = self.whom.see(id)?.ok_or(WaitError::Gone { id })?;
         let words = still_changing(&cluster, &member);
-        if matches!(member.state, MemberState::This | MemberState::Connected) {
-            reached.set(Instant::now());
-        } else if words.is_some() && reached.get().elapsed().as_secs() >= self.patience {
+        let (since, had) = reached.get();
+        let has = member.leads + member.follows;
+        let is_connected = matches!(member.state, MemberState::This | MemberState::Connected);
+        if is_connected && member.reason.is_none() || has > had {
+            reached.set((Instant::now(), has));
+        } else if words.is_some() && since.elapsed().as_secs() >= self.patience {
             let reason = member.reason.unwrap_or_default();
             return Err(WaitError::Absent { id, reason });
         }

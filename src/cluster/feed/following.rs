@@ -85,6 +85,7 @@ impl ClusterFeed {
     /// The copies of this node; readers of those that have come or gone look again.
     fn look(&self, before: &[Copy]) -> Vec<Copy> {
         let mut copies = Vec::with_capacity(self.0.shards.len());
+        let mut informed = None;
         for (shard, remote) in (0..).zip(&self.0.shards) {
             let copy = self.0.copies.copy(shard);
             let (now, mut state) = (Some(Instant::now()), remote.state.lock());
@@ -94,6 +95,7 @@ impl ClusterFeed {
             if copy == Copy::Full || !state.heads.is_empty() {
                 state.informed = now;
             }
+            informed = informed.into_iter().chain(state.informed).min();
             drop(state);
             if before.get(copies.len()) != Some(&copy) {
                 if copy == Copy::Full {
@@ -103,6 +105,7 @@ impl ClusterFeed {
             }
             copies.push(copy);
         }
+        *self.0.informed.lock() = informed;
         copies
     }
 }

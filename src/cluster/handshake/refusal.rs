@@ -102,7 +102,7 @@ pub enum Refusal {
     /// The address leads to somebody else.
     #[error(
         "the caller wanted node {wanted} and reached node {me}; \
-         correct the address of node {wanted} in [[cluster.peers]]"
+         correct the address of node {wanted} in [[cluster.peers]], or let it leave if it was added by mistake"
     )]
     Misdirected {
         /// Whom the caller wanted.

@@ -15,7 +15,7 @@ use phalanx_actors::request::{Answer, Failure, FailureKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Cluster, Router, no_majority};
+use super::{Cluster, Router, no_majority, removed};
 use crate::cluster::NodeId;
 use crate::cluster::leaders::Known;
 use crate::cluster::transport::CallError;
@@ -466,8 +466,7 @@ impl<'a> Course<'a> {
         if self.unresolved.any() {
             unknown(&last)
         } else if self.cluster.peers.is_cast_out() {
-            let reason = "this node was removed from the cluster; ask a member";
-            Failure::new(FailureKind::NotReady, reason)
+            removed()
         } else if let Some(reason) = self.router.0.model.refusal(self.shard) {
             Failure::new(FailureKind::NotReady, reason)
         } else {

@@ -1,9 +1,12 @@
-//! Whether every shard has a leader that this node knows and that can be alive.
+//! Whether each shard of this node has a leader that it knows and that can be alive.
 //!
 //! Owns the moment from which a shard counts as lost. Refuses to call a node unready for what passes
 //! by itself: an election, or a member that restarts, is no reason to send traffic elsewhere, since
 //! the others see the same. Invariant: a shard whose state was good within the last `lapse` is ready,
 //! and one that never was is not.
+//!
+//! A shard without a copy here does not count: were it lost, no node would be ready, and no client could reach the
+//! other shards. All count for a node without any copy, and for one in a minority of the members.
 //!
 //! After a start a node is not ready before its copies have nearly everything: whoever restarts nodes one
 //! after another waits for that, and the next one's copies are counted on in its place.
@@ -20,12 +23,74 @@ use phalanx_actors::CommandModel;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
-use super::Cluster;
+use super::{Cluster, Router};
 use crate::cluster::NodeId;
 use crate::cluster::leaders::Leaders;
 
 /// How often the shards are looked at, whether anybody asks or not.
-pub(super) const ROUND: Duration = Duration::from_millis(200);
+const ROUND: Duration = Duration::from_millis(200);
+
+impl Router {
+    /// Each part that must work before this node should get traffic, and why it does not yet. A
+    /// shard of this node is ready when it is served here, or its leader is known and can be alive.
+    #[must_use]
+    pub fn readiness(&self) -> Vec<(String, Result<(), String>)> {
+        let Some(cluster) = &self.0.cluster else {
+            return self.0.model.readiness();
+        };
+        let model = &self.0.model;
+        let admitting = if model.is_stopping() {
+            Err("the node is shutting down".to_owned())
+        } else {
+            Ok(())
+        };
+        let mut checks = vec![("admission".to_owned(), admitting)];
+        let shards = cluster.readiness.look(model, cluster);
+        let named = shards
+            .into_iter()
+            .map(|(shard, state)| (format!("shard {shard}"), state));
+        checks.extend(named);
+        checks
+    }
+
+    /// Whether the copies here have what was stored while this node was away. Traffic may wait for that, and
+    /// whoever restarts nodes one after another must: the next one's copies are counted on in its place.
+    ///
+    /// # Errors
+    /// Which shards' copies have not.
+    pub fn caught_up(&self) -> Result<(), String> {
+        let cluster = self.0.cluster.as_ref();
+        cluster.map_or(Ok(()), |at| at.readiness.caught_up(&at.leaders))
+    }
+
+    /// For how long this running node has not reached a majority of some shard's voters, who may have
+    /// committed anything meanwhile. Zero while it reaches one of each.
+    #[must_use]
+    pub fn isolated_for(&self) -> Duration {
+        let cluster = self.0.cluster.as_ref();
+        cluster.map_or(Duration::ZERO, |at| at.readiness.isolated_for())
+    }
+
+    /// Whether this node is not ready and reaches no majority of some shard: it would hear of nothing that is committed
+    /// there, and another node may.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        !self.isolated_for().is_zero() && self.readiness().iter().any(|(_, check)| check.is_err())
+    }
+
+    /// Keeps in mind how long the shards have been ready, until it is dropped: whoever asks for
+    /// [`Self::readiness`] need not have asked before.
+    pub async fn watch_readiness(self) {
+        let Some(cluster) = &self.0.cluster else {
+            return;
+        };
+        let mut rounds = tokio::time::interval(ROUND);
+        loop {
+            rounds.tick().await;
+            cluster.readiness.look(&self.0.model, cluster);
+        }
+    }
+}
 
 /// When each shard was good for the last time.
 #[derive(Debug)]
@@ -55,12 +120,8 @@ impl Readiness {
         }
     }
 
-    /// Every shard and why it is not ready, as of now.
-    pub(super) fn look(
-        &self,
-        model: &CommandModel,
-        cluster: &Cluster,
-    ) -> Vec<(ShardId, Result<(), String>)> {
+    /// Every shard that counts and why it is not ready, as of now.
+    fn look(&self, model: &CommandModel, cluster: &Cluster) -> Vec<(ShardId, Result<(), String>)> {
         let sight = Sight::now(model, cluster);
         let now = Instant::now();
         let mut all = self.good.lock();
@@ -79,18 +140,25 @@ impl Readiness {
             };
             (shard, judged)
         });
-        judged.collect()
+        let mut judged: Vec<_> = judged.collect();
+        let votes = judged
+            .iter()
+            .any(|(shard, _)| sight.is_voter(*shard) == Some(true));
+        if votes && sight.reaches_most() {
+            judged.retain(|(shard, _)| sight.is_own(*shard));
+        }
+        judged
     }
 
-    /// See [`Router::isolated_for`](super::Router::isolated_for). A lapse is added for finding it out, which with
+    /// See [`Router::isolated_for`]. A lapse is added for finding it out, which with
     /// the stock settings takes less.
-    pub(super) fn isolated_for(&self) -> Duration {
+    fn isolated_for(&self) -> Duration {
         let since = *self.isolated_since.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed() + self.lapse)
     }
 
     /// Whether the copies here have what was stored while this node was away; otherwise which have not.
-    pub(super) fn caught_up(&self, leaders: &Leaders) -> Result<(), String> {
+    fn caught_up(&self, leaders: &Leaders) -> Result<(), String> {
         let count = self.good.lock().len();
         let shards = (0..).take(count);
         let behind = shards.filter(|shard: &ShardId| leaders.is_behind(*shard));
@@ -159,8 +227,27 @@ impl<'a> Sight<'a> {
     /// Whether a shard may commit without anybody whom this node reaches. Where its voters are not known, any
     /// member may be one.
     fn is_isolated(&self, shard: ShardId) -> bool {
-        let reaches_most = || self.reached.len() * 2 > self.cluster.peers.peers().len() + 1;
-        !self.reaches_quorum(shard).unwrap_or_else(reaches_most)
+        !self
+            .reaches_quorum(shard)
+            .unwrap_or_else(|| self.reaches_most())
+    }
+
+    /// Whether this node reaches a majority of the members.
+    fn reaches_most(&self) -> bool {
+        self.reached.len() * 2 > self.cluster.peers.peers().len() + 1
+    }
+
+    /// Whether a shard is this node's. A group with a copy names its voters when it has started; until it has been
+    /// looked at, it counts as behind.
+    fn is_own(&self, shard: ShardId) -> bool {
+        let may_be = || self.cluster.leaders.is_behind(shard);
+        self.is_voter(shard).unwrap_or_else(may_be) || self.model.refusal(shard).is_some()
+    }
+
+    /// Whether this node is one of a shard's voters, if those are known.
+    fn is_voter(&self, shard: ShardId) -> Option<bool> {
+        let voters = self.cluster.leaders.voters(shard);
+        (!voters.is_empty()).then(|| voters.contains(&self.me))
     }
 
     fn reaches_quorum(&self, shard: ShardId) -> Option<bool> {

@@ -72,6 +72,7 @@ impl Service for Receiver {
             | CallKind::Drain
             | CallKind::Undrain
             | CallKind::Ping
+            | CallKind::Relay
             | CallKind::Reshape => {
                 let steward = Arc::clone(&self.steward);
                 Box::pin(async move { steward.receive(from, kind, &request).await })
@@ -311,7 +312,11 @@ fn in_version(spoken: u32, stream: &StreamName, bytes: Bytes) -> Result<Bytes, S
 fn not_here(cluster: &Cluster, shard: ShardId) -> Said {
     let known = cluster.leaders.known(shard);
     let reason = match known.leader {
-        Some(node) => format!("node {node} leads shard {shard} in term {}", known.term),
+        Some(node) => format!(
+            "node {node} was elected for shard {shard} in term {}, but does not serve it or is out of reach; \
+             GET /v1/shards shows whether a majority follows it",
+            known.term
+        ),
         None => format!("no leader of shard {shard} is known in term {}", known.term),
     };
     Said::NotHere {

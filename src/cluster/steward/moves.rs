@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
@@ -12,7 +11,7 @@ use super::Steward;
 use crate::cluster::NodeId;
 use crate::cluster::members::Standing;
 use crate::cluster::status::{Kept, MoveError, Moved, NodeView, ShardView};
-use crate::cluster::transport::{CallError, CallKind, Lane, PeerState};
+use crate::cluster::transport::{CallKind, PeerState};
 use crate::cluster::wire::{self, Led};
 
 /// How long a new leader may take to be known.
@@ -99,26 +98,6 @@ impl Steward {
     pub(super) fn note(&self, moved: &Moved) {
         let (node, term) = (moved.to, moved.term);
         self.leaders.hear(moved.shard, Led { node, term });
-    }
-
-    pub(super) async fn ask<T: serde::de::DeserializeOwned>(
-        &self,
-        node: NodeId,
-        kind: CallKind,
-        request: Bytes,
-        within: Duration,
-    ) -> Result<T, MoveError> {
-        let unreachable = |reason: String, unasked| MoveError::Unreachable {
-            node,
-            reason,
-            unasked,
-        };
-        let call = self.peers.call(node, Lane::Command, kind, request, within);
-        let answer = call.await.map_err(|error| {
-            let unasked = matches!(error, CallError::NotSent { .. } | CallError::Busy { .. });
-            unreachable(error.to_string(), unasked)
-        })?;
-        wire::read_housekeeping(&answer).map_err(|error| unreachable(error.to_string(), false))
     }
 
     /// Hands over everything that this node leads, once.
@@ -336,15 +315,21 @@ impl Steward {
         }
     }
 
-    /// The entries that a follower lacks. A leader that was just elected learns that with the first confirmation,
-    /// which is waited for.
+    /// The entries that a follower lacks. A leader that was just elected learns that with the first confirmation, or
+    /// step by step with several; so it is waited for while it seems to come nearer.
     async fn lag_of(&self, shard: ShardId, node: NodeId) -> Option<u64> {
         let began = Instant::now();
+        let (mut matched, mut since) = (None, began);
         loop {
             let mut followers = self.groups.shard(shard)?.followers.into_iter();
             let known = followers.find(|f| f.node == node && f.matched_index.is_some());
-            if known.is_some() || began.elapsed() >= BLIP {
-                return known.map(|follower| follower.lag);
+            if let Some(known) = known.as_ref().filter(|known| known.matched_index > matched) {
+                (matched, since) = (known.matched_index, Instant::now());
+            }
+            let lag = known.map(|follower| follower.lag);
+            let is_settled = lag.is_some_and(|lag| lag <= MOST_LAG || since.elapsed() >= KEEP_UP);
+            if is_settled || began.elapsed() >= BLIP {
+                return lag;
             }
             tokio::time::sleep(LOOK).await;
         }

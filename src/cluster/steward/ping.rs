@@ -1,4 +1,4 @@
-//! Pings: which peers are silent, whether this node can be reached, and news of the members from whoever has them.
+//! Pings: which peers are silent, whether this node can be reached, news of the members, and the time of day.
 //!
 //! A link that is cut looks like a slow one until its keepalive ends it; requests need not wait for that. And a
 //! node that was away during a join cannot learn of it from the leader of the members when there is none without
@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{FutureExt as _, join_all};
+use jiff::Timestamp;
 use phalanx_actors::ports::BoxFuture;
 
+use super::clocks::Clocks;
 use super::{STATUS_WAIT, Steward};
 use crate::cluster::NodeId;
-use crate::cluster::handshake::PROTOCOL_WITH_PINGS;
+use crate::cluster::handshake::{PROTOCOL_WITH_PINGS, PROTOCOL_WITH_TIME};
 use crate::cluster::transport::{CallError, CallKind, Lane};
 use crate::cluster::wire::{self, WireError};
 
@@ -28,6 +30,7 @@ const PING_WAIT: Duration = Duration::from_secs(600);
 /// One on its way.
 struct Ping<'a> {
     answer: BoxFuture<'a, Result<Bytes, CallError>>,
+    sent: Timestamp,
     rounds: u32,
 }
 
@@ -40,45 +43,58 @@ struct Pulse {
     unasked: u32,
 }
 
+impl Pulse {
+    /// Counts a round in which a ping of so many `rounds` was answered or lost, or neither. Whether the peer is silent.
+    fn note(&mut self, is_answered: Option<bool>, rounds: u32) -> bool {
+        let is_late = rounds >= ROUNDS;
+        match is_answered {
+            None => return is_late || self.late > 1,
+            Some(true) => {
+                self.late = if is_late {
+                    self.late.saturating_add(1)
+                } else {
+                    0
+                };
+                self.unasked = self.unasked.saturating_add(1);
+            }
+            Some(false) => *self = Self::default(),
+        }
+        self.late > 1
+    }
+}
+
 impl Steward {
     /// Pings all peers until it is dropped. One that has not answered for `silence` is silent until it does; if it is
     /// late again, until it answers in time: behind a link that is slower than a lease, it is as good as gone.
     pub async fn ping(self: Arc<Self>, silence: Duration) {
         let mut pings: BTreeMap<NodeId, Ping<'_>> = BTreeMap::new();
         let mut pulses: BTreeMap<NodeId, Pulse> = BTreeMap::new();
+        let mut clocks = Clocks::default();
         loop {
             let askers = std::mem::take(&mut *self.pinged_by.lock());
             let mut silent = BTreeSet::new();
-            let mut before = std::mem::take(&mut pulses);
+            pulses.retain(|peer, _| pings.contains_key(peer));
             pings.retain(|peer, ping| {
-                let pulse = pulses
-                    .entry(*peer)
-                    .or_insert(before.remove(peer).unwrap_or_default());
                 let ended = ping.answer.as_mut().now_or_never();
-                match &ended {
-                    None => ping.rounds += 1,
-                    Some(Ok(_)) => {
-                        let is_late = ping.rounds >= ROUNDS;
-                        pulse.late = if is_late {
-                            pulse.late.saturating_add(1)
-                        } else {
-                            0
-                        };
-                        pulse.unasked = pulse.unasked.saturating_add(1);
-                    }
-                    Some(Err(_)) => *pulse = Pulse::default(),
+                ping.rounds += u32::from(ended.is_none());
+                let pulse = pulses.entry(*peer).or_default();
+                if pulse.note(ended.as_ref().map(Result::is_ok), ping.rounds) {
+                    silent.insert(*peer);
                 }
                 if askers.contains(peer) {
                     pulse.unasked = 0;
                 }
-                if pulse.late > 1 || ended.is_none() && ping.rounds >= ROUNDS {
-                    silent.insert(*peer);
+                let Some(ended) = ended else { return true };
+                if let Some(said) = self.take_news(*peer, ended) {
+                    clocks.note(*peer, said, ping.sent..=self.groups.time_of_day());
                 }
-                ended.map(|ended| self.take_news(ended)).is_none()
+                false
             });
             self.leaders.set_silent(silent);
             self.note_reach(&pulses, silence);
-            for peer in self.pinged() {
+            self.compare_clocks(&clocks);
+            // A ping says that requests get there, and those take another lane.
+            for peer in self.pinged().filter(|peer| self.peers.is_connected(*peer)) {
                 pings
                     .entry(peer)
                     .or_insert_with(|| self.send_ping(peer, PING_WAIT));
@@ -107,13 +123,20 @@ impl Steward {
         }
     }
 
+    /// Older releases do not tell the time, and are taken to agree.
+    fn compare_clocks(&self, clocks: &Clocks) {
+        let mut telling = self.peers.peers();
+        telling.retain(|peer| self.peers.protocol(*peer) >= PROTOCOL_WITH_TIME);
+        if let Some(lead) = clocks.lead(&telling) {
+            self.groups.set_clock_lead(lead);
+        }
+    }
+
     /// Pings everybody who answers once, for news of the members.
     pub(super) async fn ask_for_members(&self) {
         let peers = self.pinged().filter(|peer| self.reaches(*peer));
-        let pings = peers.map(|peer| self.send_ping(peer, STATUS_WAIT).answer);
-        for ended in join_all(pings).await {
-            self.take_news(ended);
-        }
+        let ask = async |peer| self.take_news(peer, self.send_ping(peer, STATUS_WAIT).answer.await);
+        join_all(peers.map(ask)).await;
     }
 
     /// The peers that know pings.
@@ -125,25 +148,32 @@ impl Steward {
     fn send_ping(&self, peer: NodeId, within: Duration) -> Ping<'_> {
         let known = self.membership.roster.heard().map(|heard| heard.sequence);
         let request = wire::housekeeping(&known.unwrap_or(0)).unwrap_or_default();
+        let sent = self.groups.time_of_day();
         let answer = self
             .peers
             .call(peer, Lane::Raft, CallKind::Ping, request, within);
-        Ping { answer, rounds: 0 }
-    }
-
-    fn take_news(&self, ended: Result<Bytes, CallError>) {
-        if let Ok(answer) = ended
-            && let Ok(Some(heard)) = wire::read_housekeeping(&answer)
-        {
-            self.hear(heard);
+        Ping {
+            answer,
+            sent,
+            rounds: 0,
         }
     }
 
-    /// Answers with the members, if the peer knows them as of an older sequence number.
+    /// Gives the peer's time of day, if it has told it.
+    fn take_news(&self, peer: NodeId, ended: Result<Bytes, CallError>) -> Option<Timestamp> {
+        let (heard, time) = wire::read_pong(&ended.ok()?, self.peers.protocol(peer)).ok()?;
+        if let Some(heard) = heard {
+            self.hear(heard);
+        }
+        time
+    }
+
+    /// Answers with the time, and with the members if the peer knows them as of an older sequence number.
     pub(super) fn answer_ping(&self, from: NodeId, request: &[u8]) -> Result<Bytes, WireError> {
         self.pinged_by.lock().insert(from);
         let known: u64 = wire::read_housekeeping(request)?;
         let heard = self.membership.roster.heard();
-        wire::housekeeping(&heard.as_deref().filter(|heard| heard.sequence > known))
+        let news = heard.as_deref().filter(|heard| heard.sequence > known);
+        wire::pong(news, self.groups.time_of_day(), self.peers.protocol(from))
     }
 }

@@ -101,7 +101,7 @@ impl Answering for There {
             return Box::pin(async {
                 pong.await;
                 let members = Some(with_fourth(8, Standing::Member));
-                Ok(wire::housekeeping(&members).unwrap())
+                Ok(wire::pong(members.as_ref(), Timestamp::UNIX_EPOCH, PROTOCOL_MAX).unwrap())
             });
         }
         if kind != CallKind::Status {
@@ -158,7 +158,7 @@ fn view(leaders: &Leaders, shard: ShardId, node: NodeId) -> ShardView {
 #[derive(Debug)]
 struct Led {
     leaders: Arc<Leaders>,
-    lags: Vec<(NodeId, u64)>,
+    lags: Mutex<Vec<(NodeId, u64)>>,
     /// Who is elected when a group is handed over; the one that it is handed to by default.
     elected: Option<NodeId>,
     aside: Mutex<BTreeSet<ShardId>>,
@@ -190,7 +190,7 @@ impl Groups for Led {
             let refused = shard == 3 && self.refused.load(Ordering::Acquire);
             let blank = shard == 3 && self.blank.load(Ordering::Acquire);
             ShardView {
-                followers: self.lags.iter().map(follower).collect(),
+                followers: self.lags.lock().iter().map(follower).collect(),
                 learners: self
                     .learns
                     .load(Ordering::Acquire)
@@ -233,6 +233,12 @@ impl Groups for Led {
         self.full.load(Ordering::Acquire)
     }
 
+    fn time_of_day(&self) -> Timestamp {
+        Timestamp::UNIX_EPOCH
+    }
+
+    fn set_clock_lead(&self, _lead: Duration) {}
+
     fn set_short(&self, shard: ShardId, is_short: bool) {
         let mut all = self.short.lock();
         if is_short {
@@ -268,7 +274,7 @@ fn house(others: Others, lags: &[(NodeId, u64)], elected: Option<NodeId>) -> Hou
     }
     let groups = Arc::new(Led {
         leaders: Arc::clone(&leaders),
-        lags: lags.to_vec(),
+        lags: Mutex::new(lags.to_vec()),
         elected,
         aside: Mutex::default(),
         retired: Mutex::default(),

@@ -31,6 +31,7 @@ impl Golden {
             2 => include_str!("../../../tests/golden/protocol_2.txt"),
             3 => include_str!("../../../tests/golden/protocol_3.txt"),
             4 => include_str!("../../../tests/golden/protocol_4.txt"),
+            5 => include_str!("../../../tests/golden/protocol_5.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {
@@ -115,6 +116,7 @@ fn pins(kind: CallKind) -> &'static [&'static str] {
         CallKind::Drain => &["drain.answer"],
         CallKind::Undrain => &["undrain.answer"],
         CallKind::Ping => &["ping.ask", "ping.answer.0"],
+        CallKind::Relay => &["relay.ask", "relay.answer.0"],
         CallKind::Reshape => &["reshape.ask", "reshape.answer.0"],
         CallKind::Copies => &["copies.ask", "copies.answer"],
         CallKind::Records => &["records.ask", "records.answer.1"],
@@ -170,3 +172,4 @@ mod status;
 mod version_1;
 mod version_2;
 mod version_3;
+mod version_5;

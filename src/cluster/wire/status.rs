@@ -1,15 +1,17 @@
-//! The bytes in which a node says how it is.
+//! The bytes in which a node says how it is, and answers a ping.
 //!
 //! Owns one form for each version of the protocol in which they differ. Refuses to guess: who asks and
 //! who answers go by the version that they have agreed on. Invariant: a form that was released does
 //! not change.
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{WireError, housekeeping, read_housekeeping};
 use crate::cluster::NodeId;
-use crate::cluster::handshake::{PROTOCOL_WITH_REACH, PROTOCOL_WITH_SPACE};
+use crate::cluster::handshake::{PROTOCOL_WITH_REACH, PROTOCOL_WITH_SPACE, PROTOCOL_WITH_TIME};
+use crate::cluster::roster::Heard;
 use crate::cluster::status::{NodeView, ShardView};
 
 /// What a node with damaged copies says when it asks others how they are; the others ask without a word.
@@ -78,4 +80,28 @@ pub fn read_node_view(message: &[u8], protocol: u32) -> Result<NodeView, WireErr
         full,
         reached: None,
     })
+}
+
+/// The answer to a ping: news of the members, if there are any, and the time of day for whoever knows that.
+pub(crate) fn pong(
+    news: Option<&Heard>,
+    time: Timestamp,
+    version: u32,
+) -> Result<Bytes, WireError> {
+    if version < PROTOCOL_WITH_TIME {
+        return housekeeping(&news);
+    }
+    housekeeping(&(news, time.as_microsecond()))
+}
+
+/// Reads what [`pong`] wrote.
+pub(crate) fn read_pong(
+    bytes: &[u8],
+    version: u32,
+) -> Result<(Option<Heard>, Option<Timestamp>), WireError> {
+    if version < PROTOCOL_WITH_TIME {
+        return Ok((read_housekeeping(bytes)?, None));
+    }
+    let (news, time_us) = read_housekeeping(bytes)?;
+    Ok((news, Timestamp::from_microsecond(time_us).ok()))
 }

@@ -29,7 +29,7 @@ impl Group {
             Err(_) => {
                 tracing::warn!(
                     shard = self.shard,
-                    "the disk takes so long for a vote that leaders may not keep their lease; if it stays so, raise \
+                    "the disk takes so long for a vote that leaders may not keep their lease; if it is so slow as a rule, raise \
                      raft.election_timeout_min_ms to four times a sync, and raft.election_timeout_max_ms with it"
                 );
                 voted.await

@@ -64,3 +64,20 @@ async fn a_leader_that_nobody_pings_any_more_hands_over() {
         assert_eq!(house.groups.leaders.led_by(1).len(), leads);
     }
 }
+
+/// It would take the pings for proof that requests reach it, and go on leading.
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_lacks_one_of_its_connections_is_not_pinged() {
+    let house = house(
+        Others {
+            away: vec![2],
+            ..ALL_THERE
+        },
+        &[],
+        None,
+    );
+    tokio::spawn(Arc::new(house.steward).ping(LEASE));
+    sleep(LEASE * 2).await;
+    let unanswered = [2, 3].map(|node| house.groups.leaders.is_silent(node));
+    assert_eq!(unanswered, [false, true]);
+}

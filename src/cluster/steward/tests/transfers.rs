@@ -79,7 +79,13 @@ async fn a_copy_leaves_its_leader_also_while_others_are_drained() {
 #[tokio::test]
 async fn it_is_told_whether_a_leader_elsewhere_was_asked_at_all() {
     for (away, told) in [(vec![2], true), (Vec::new(), false)] {
-        let others = Others { away, ..ALL_THERE };
+        // Nobody could hand the question on.
+        let mute = vec![3];
+        let others = Others {
+            away,
+            mute,
+            ..ALL_THERE
+        };
         let house = house(others, &[], None);
         let leader = Some(2);
         house.groups.leaders.report(1, Known { term: 6, leader });
@@ -91,6 +97,56 @@ async fn it_is_told_whether_a_leader_elsewhere_was_asked_at_all() {
         let error = house.steward.drain(2).await.unwrap_err();
         assert_eq!(error.to_string().contains("nothing was done"), told);
     }
+}
+
+#[tokio::test]
+async fn a_question_that_a_third_node_hands_on_is_not_called_unasked_unless_it_was() {
+    let house = house(
+        Others {
+            away: vec![2],
+            ..ALL_THERE
+        },
+        &[],
+        None,
+    );
+    let lost = house.steward.drain(2).await.unwrap_err().to_string();
+    assert!(
+        lost.ends_with("no answer from node 3: as the test says"),
+        "{lost}"
+    );
+    for (to, kind, unasked) in [
+        (2, CallKind::Drain, true),
+        (3, CallKind::Drain, false),
+        (3, CallKind::Relay, true),
+    ] {
+        let relayed = wire::Relayed {
+            to,
+            kind: kind as u8,
+            within_ms: 100,
+            request: Vec::new(),
+        };
+        let request = wire::housekeeping(&relayed).unwrap();
+        let answer = house
+            .steward
+            .receive(4, CallKind::Relay, &request)
+            .await
+            .unwrap();
+        let answer: Result<Vec<u8>, wire::Unanswered> = wire::read_housekeeping(&answer).unwrap();
+        assert_eq!(answer.unwrap_err().unasked, unasked, "{kind:?} to {to}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_is_waited_for_while_a_new_leader_finds_out_how_far_it_is() {
+    let house = house(ALL_THERE, &[(2, 500)], None);
+    let finds_out = async {
+        for lag in [400, 300, 2] {
+            tokio::time::sleep(Duration::from_millis(80)).await;
+            *house.groups.lags.lock() = vec![(2, lag)];
+        }
+    };
+    let (moved, ()) = tokio::join!(house.steward.transfer(0, 2), finds_out);
+    assert_eq!(moved.unwrap().to, 2);
 }
 
 #[tokio::test(start_paused = true)]

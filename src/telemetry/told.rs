@@ -1,0 +1,41 @@
+//! Keeps what happens again and again from filling the log.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// How long something that was logged is not logged again.
+const TOLD_FOR: Duration = Duration::from_secs(60);
+/// Different things that are logged within that time.
+const MOST_TOLD: usize = 64;
+
+/// What was logged lately.
+#[derive(Debug, Default)]
+pub(crate) struct Told(Mutex<HashMap<String, Instant>>);
+
+impl Told {
+    /// Whether this is worth a line.
+    pub(crate) fn is_news(&self, text: &str) -> bool {
+        let mut told = self.0.lock();
+        told.retain(|_, at| at.elapsed() < TOLD_FOR);
+        if told.contains_key(text) || told.len() >= MOST_TOLD {
+            return false;
+        }
+        told.insert(text.to_owned(), Instant::now());
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_told_twice_and_not_much_at_all() {
+        let told = Told::default();
+        assert!(told.is_news("x") && !told.is_news("x"));
+        let news = (0..10 * MOST_TOLD).filter(|n| told.is_news(&n.to_string()));
+        assert_eq!(news.count(), MOST_TOLD - 1);
+    }
+}
