@@ -169,8 +169,8 @@ fn without_content(parts: &request::Parts, mut response: Outgoing) -> Outgoing {
     response.map(|_| Either::Left(Full::default()))
 }
 
-/// Ends a query with 503 when the node stops or is removed before its answer: it holds no permit that a shutdown would wait for.
-/// A member that has handed one on asks another member when this one is gone.
+/// Ends a query with 503 when the node stops or is removed before its answer: it holds no permit that a shutdown
+/// would wait for. A member that has handed one on asks another member when this one is gone.
 async fn until_closed(
     app: &App,
     parts: &request::Parts,

@@ -56,6 +56,8 @@ impl SteadyClock {
     /// Notes how far the wall clock here is ahead of the slowest one. While that is not known, no time has passed.
     pub(crate) fn set_lead(&self, lead: Option<Duration>) {
         self.belief.lock().lead = lead;
+        // Otherwise a clock that is put right before anybody looks at a key would never have been behind.
+        self.now();
     }
 }
 
@@ -128,9 +130,10 @@ mod tests {
         let steady = SteadyClock::new(hands.clone(), Duration::from_hours(24));
         steady.set_lead(None);
         assert_eq!(steady.now(), Timestamp::MIN);
-        for (run, lead, expected) in [(1, 48, -47), (2, 0, -46), (25, 0, -23), (26, 0, 26)] {
+        steady.set_lead(Some(Duration::from_hours(48)));
+        for (run, expected) in [(2, -46), (25, -23), (26, 26)] {
             *hands.0.lock() = (run * HOUR, run * HOUR);
-            steady.set_lead(Some(Duration::from_hours(lead)));
+            steady.set_lead(Some(Duration::ZERO));
             assert_eq!(steady.now().as_second(), expected * HOUR, "after {run}");
         }
     }

@@ -468,6 +468,11 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
             .wait_log(HEIR, "the clocks of this node and a peer differ");
         site.transfer(SHARD, first);
         let witness = Witness::create(&site);
+        if first == JUMPS {
+            // Nobody has looked at a key while it was behind.
+            clock.set(SignedDuration::ZERO);
+            wait::let_pass(Duration::from_secs(1));
+        }
         site.transfer(SHARD, second);
         witness.assert_remembered(&site, &format!("with a clock that is off by {offset:#}"));
     }

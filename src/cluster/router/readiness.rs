@@ -5,8 +5,8 @@
 //! the others see the same. Invariant: a shard whose state was good within the last `lapse` is ready,
 //! and one that never was is not.
 //!
-//! A shard without a copy here does not count: were it lost, no node would be ready, and no client could reach the
-//! other shards. All count for a node without any copy, and for one in a minority of the members.
+//! A shard without a copy here does not count: were it lost, every node would be out of service for the other shards as
+//! well. All count for a node without any copy, and for one in a minority of the members.
 //!
 //! After a start a node is not ready before its copies have nearly everything: whoever restarts nodes one
 //! after another waits for that, and the next one's copies are counted on in its place.
@@ -71,11 +71,12 @@ impl Router {
         cluster.map_or(Duration::ZERO, |at| at.readiness.isolated_for())
     }
 
-    /// Whether this node is not ready and reaches no majority of some shard: it would hear of nothing that is committed
-    /// there, and another node may.
+    /// Whether this node reaches no majority of the members, nor of some shard: it would hear of nothing that is
+    /// committed there, and another node may.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        !self.isolated_for().is_zero() && self.readiness().iter().any(|(_, check)| check.is_err())
+        let is_in_minority = |cluster| !Sight::now(&self.0.model, cluster).reaches_most();
+        !self.isolated_for().is_zero() && self.0.cluster.as_ref().is_some_and(is_in_minority)
     }
 
     /// Keeps in mind how long the shards have been ready, until it is dropped: whoever asks for

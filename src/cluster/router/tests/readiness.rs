@@ -62,6 +62,18 @@ async fn a_node_is_isolated_for_as_long_as_it_reaches_no_majority() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shard_that_is_lost_cuts_nobody_off_who_reaches_most_members() {
+    let cell = Cell::new().await;
+    cell.boards[1].set_voters(0, &[[2, 3].into()]);
+    for (cut, is_cut_off) in [(3, false), (1, true)] {
+        cell.net(2).cut.lock().push(cut);
+        pass(&cell, LONG).await;
+        assert!(fault(&cell, 2).is_some());
+        assert_eq!(cell.router(2).is_cut_off(), is_cut_off);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_no_majority_answers_is_not_ready() {
     let cell = Cell::new().await;
     assert_eq!(fault(&cell, 1), None);
