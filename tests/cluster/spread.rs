@@ -116,6 +116,7 @@ fn a_shard_that_is_lost_makes_only_those_unready_that_have_a_copy() {
     wait::until("who shares the shard is not ready", SOON, || {
         (ready(partner).status == 503).then_some(())
     });
+    // Longer than a lost shard still counts as ready.
     wait::let_pass(Duration::from_secs(2));
     cluster.wait_ready(apart);
     // Nobody can tell it then who votes in the other shard.

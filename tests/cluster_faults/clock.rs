@@ -93,6 +93,20 @@ impl Clock {
             .variable("NO_FAKE_STAT", "1")
     }
 
+    /// A cluster in which one node goes by it.
+    fn site(&self, test: &str) -> Option<Site> {
+        let site = Site::start_with(test, |node, setup| {
+            // Leaders that are moved to even the load out would look like leaders that are lost.
+            let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
+            match node {
+                JUMPS => self.given_to(setup),
+                _ => setup,
+            }
+        })?;
+        self.process.set(Some(site.cluster.node(JUMPS).process()));
+        Some(site)
+    }
+
     /// Lets it jump. A file that is renamed is never read half written.
     fn set(&self, offset: SignedDuration) {
         let next = self.directory.path().join("next");
@@ -403,18 +417,9 @@ fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
     let Some(clock) = Clock::create() else {
         return;
     };
-    let site = Site::start_with(TEST, |node, setup| {
-        // Leaders that are moved to even the load out would look like leaders that are lost.
-        let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
-        match node {
-            JUMPS => clock.given_to(setup),
-            _ => setup,
-        }
-    });
-    let Some(site) = site else {
+    let Some(site) = clock.site(TEST) else {
         return;
     };
-    clock.process.set(Some(site.cluster.node(JUMPS).process()));
     place(&site);
     let accounts: Vec<String> = (0..SHARDS)
         .map(|shard| open_in(&site, shard, &format!("client-{shard}")))
@@ -453,17 +458,9 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
             return;
         };
         clock.set(offset);
-        let site = Site::start_with("clocks that differ", |node, setup| {
-            let setup = patient(setup).set("CLUSTER__BALANCE_INTERVAL_MS", 0);
-            match node {
-                JUMPS => clock.given_to(setup),
-                _ => setup,
-            }
-        });
-        let Some(site) = site else {
+        let Some(site) = clock.site("clocks that differ") else {
             return;
         };
-        clock.process.set(Some(site.cluster.node(JUMPS).process()));
         site.cluster
             .wait_log(HEIR, "the clocks of this node and a peer differ");
         site.transfer(SHARD, first);
@@ -471,6 +468,7 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
         if first == JUMPS {
             // Nobody has looked at a key while it was behind.
             clock.set(SignedDuration::ZERO);
+            // For a few pings to tell the others, of which nothing shows outside.
             wait::let_pass(Duration::from_secs(1));
         }
         site.transfer(SHARD, second);
