@@ -14,6 +14,7 @@ pub mod journal;
 pub mod node;
 pub mod projection;
 pub mod replication;
+mod rounds;
 pub mod settings;
 pub mod telemetry;
 pub mod verify;

@@ -39,6 +39,7 @@ use crate::journal::Journal;
 use crate::replication::heartbeat;
 use crate::replication::seat::Seat;
 use crate::replication::service::RaftCalls;
+use crate::rounds::{Rounds, STEP};
 use crate::settings::{MESSAGE_OVERHEAD_BYTES, Settings};
 
 /// What a core stands on.
@@ -245,7 +246,7 @@ struct Started {
 /// How often a node looks who the members are.
 const MEMBERS_ROUND: Duration = Duration::from_secs(1);
 /// How often a node looks whether it has space for what it leads.
-const SPACE_ROUND: Duration = Duration::from_millis(500);
+const SPACE_ROUND: Duration = STEP.saturating_mul(2);
 
 async fn start_shards(
     settings: &Settings,
@@ -314,7 +315,7 @@ fn check_without_copies(settings: &Settings, ground: &Ground) -> Result<(), Node
 }
 
 /// How often damage that a read came upon is looked for.
-const HEALTH_ROUND: Duration = Duration::from_millis(200);
+const HEALTH_ROUND: Duration = STEP;
 
 /// Refuses shards whose storage turns out to be damaged while the node runs, so that `/readyz` says
 /// so and nothing more is stored there, and ends their groups, so that another node leads them. Tells
@@ -325,9 +326,9 @@ async fn watch_health(
     shards: Vec<ShardHandle>,
     groups: Arc<RaftCalls>,
 ) {
-    let mut rounds = tokio::time::interval(HEALTH_ROUND);
+    let mut rounds = Rounds::every(HEALTH_ROUND);
     loop {
-        rounds.tick().await;
+        rounds.next().await;
         let in_flight = services.admission.in_flight();
         services.metrics.in_flight.set(in_flight as f64);
         for handle in &shards {

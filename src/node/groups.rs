@@ -17,13 +17,14 @@ use crate::cluster::status::{FollowerView, LogEnd, Reshaped, ShardView};
 use crate::cluster::steward::Groups;
 use crate::journal::Journal;
 use crate::replication::service::RaftCalls;
+use crate::rounds::{Rounds, STEP};
 use crate::telemetry::Told;
 
 /// After how many times the silence that cuts a leader off it gives up what waits for a commit. Followers
 /// whose disks stand still may be silent for longer than a lease, and confirm everything after that.
 const GIVEN_UP: u32 = 5;
 /// How often the groups are looked at.
-const ROUND: Duration = Duration::from_millis(200);
+const ROUND: Duration = STEP;
 /// Rounds after which the disk hangs, if it still lacks what was committed before them. Commits do without it, but
 /// no aggregate can be loaded, and what waits for it fills the memory.
 const STALL_ROUNDS: u32 = 5;
@@ -99,13 +100,13 @@ impl NodeGroups {
     /// asked would wait for ever. What waits there already is given up after a while, so that it does not
     /// keep its share of what may be in flight.
     pub(super) async fn watch(self, silence: Duration) {
-        let mut rounds = tokio::time::interval(ROUND);
+        let mut rounds = Rounds::every(ROUND);
         let mut lags = Lags::default();
         let mut debts = vec![Debt::default(); self.shards.len()];
         let mut standstills = vec![Standstill::default(); self.shards.len()];
         let told = Told::default();
         loop {
-            rounds.tick().await;
+            rounds.next().await;
             if self.journal.sync_lasts() >= HUNG_SYNC && told.is_news(HUNG) {
                 tracing::warn!("{HUNG}");
             }

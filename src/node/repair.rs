@@ -29,9 +29,10 @@ use crate::cluster::wire::Led;
 use crate::journal::{Done, Journal, Kept};
 use crate::replication::fence::{note_to_keep, vote_to_keep};
 use crate::replication::service::RaftCalls;
+use crate::rounds::{Rounds, STEP};
 
 /// How often damaged copies are looked at.
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND: Duration = STEP.saturating_mul(2);
 /// The pause before a copy is thrown away a second time; it doubles with each further time.
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
 /// The longest pause.
@@ -138,8 +139,7 @@ impl Repair {
 
     /// Repairs what is damaged, until it is dropped.
     pub(super) async fn run(mut self) {
-        let mut rounds = tokio::time::interval(ROUND);
-        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut rounds = Rounds::every(ROUND);
         if self.journal.has_set_aside() {
             self.tasks.spawn(delete_set_aside(
                 self.journal.clone(),
@@ -147,7 +147,7 @@ impl Repair {
             ));
         }
         loop {
-            rounds.tick().await;
+            rounds.next().await;
             while self.tasks.try_join_next().is_some() {}
             self.look();
             self.throw_away().await;

@@ -7,18 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
-
 use super::service::RaftCalls;
 use super::types::NodeId;
+use crate::rounds::Rounds;
 
 /// Sends heartbeats until it is dropped. `reaches` says whether a node is there, this one included.
 pub async fn beat(groups: Arc<RaftCalls>, interval: Duration, reaches: impl Fn(NodeId) -> bool) {
-    let mut rounds = tokio::time::interval(interval);
-    // After a pause one beat is as good as the ones that were missed.
-    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rounds = Rounds::every(interval);
     loop {
-        rounds.tick().await;
+        rounds.next().await;
         for group in groups.all() {
             group.heartbeat(&reaches).await;
         }

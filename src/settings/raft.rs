@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 pub struct RaftSettings {
     /// Time between two heartbeats of a leader, in milliseconds.
     ///
-    /// Default 100, range 5 to 10000. Larger saves messages; smaller notices a dead leader sooner.
+    /// Default 200, range 5 to 10000. Larger saves messages, which are most of an idle node's work; smaller
+    /// leaves more of a lease for pauses.
     pub heartbeat_interval_ms: u64,
     /// After a leader has been silent for `election_timeout_max_ms`, a follower waits at least this much
     /// longer before it stands for election, in milliseconds.
     ///
-    /// Default 400, range 20 to 60000, more than two heartbeats. Larger tolerates pauses and slow
+    /// Default 400, range 20 to 60000, at least two heartbeats. Larger tolerates pauses and slow
     /// networks; smaller replaces a dead leader sooner.
     pub election_timeout_min_ms: u64,
     /// The same: at most this much longer, in milliseconds.
@@ -51,7 +52,7 @@ pub struct RaftSettings {
 impl Default for RaftSettings {
     fn default() -> Self {
         Self {
-            heartbeat_interval_ms: 100,
+            heartbeat_interval_ms: 200,
             election_timeout_min_ms: 400,
             election_timeout_max_ms: 600,
             max_batch_commands: 1024,

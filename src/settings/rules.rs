@@ -243,8 +243,8 @@ fn elections(settings: &Settings, found: &mut Vec<Violation>) {
     let heartbeat = ("raft.heartbeat_interval_ms", raft.heartbeat_interval_ms);
     let least = ("raft.election_timeout_min_ms", raft.election_timeout_min_ms);
     let most = ("raft.election_timeout_max_ms", raft.election_timeout_max_ms);
-    if heartbeat.1.saturating_mul(2) >= least.1 {
-        found.push(pair(least, "must be more than two times", heartbeat));
+    if heartbeat.1.saturating_mul(2) > least.1 {
+        found.push(pair(least, "must be at least two times", heartbeat));
     }
     if least.1 >= most.1 {
         found.push(pair(most, "must be more than", least));

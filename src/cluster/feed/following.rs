@@ -19,9 +19,10 @@ use super::{ClusterFeed, Copy, Inner};
 use crate::cluster::NodeId;
 use crate::cluster::transport::{CallKind, Lane};
 use crate::cluster::wire::{self, CopiesAnswer, CopiesQuestion};
+use crate::rounds::{Rounds, STEP};
 
 /// How often a node looks which copies it has itself.
-const ROUND: Duration = Duration::from_millis(250);
+const ROUND: Duration = STEP;
 /// For how long a member may have nothing new to tell.
 const WAIT: Duration = Duration::from_secs(10);
 /// What an answer may take beyond that.
@@ -39,13 +40,13 @@ type Wanted = Arc<[ShardId]>;
 impl ClusterFeed {
     /// Follows the members that have copies, while this node lacks some, until it is dropped.
     pub async fn run(self) {
-        let mut rounds = tokio::time::interval(ROUND);
+        let mut rounds = Rounds::every(ROUND);
         let wanted = watch::Sender::new(Wanted::default());
         let mut tasks = JoinSet::new();
         let mut followed: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
         let mut before: Vec<Copy> = Vec::new();
         loop {
-            rounds.tick().await;
+            rounds.next().await;
             let copies = self.look(&before);
             if copies != before {
                 let lacks = (0..).zip(&copies).filter(|(_, copy)| **copy != Copy::Full);

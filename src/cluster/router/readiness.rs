@@ -26,9 +26,10 @@ use tokio::time::Instant;
 use super::{Cluster, Router};
 use crate::cluster::NodeId;
 use crate::cluster::leaders::Leaders;
+use crate::rounds::{Rounds, STEP};
 
 /// How often the shards are looked at, whether anybody asks or not.
-const ROUND: Duration = Duration::from_millis(200);
+const ROUND: Duration = STEP;
 
 impl Router {
     /// Each part that must work before this node should get traffic, and why it does not yet. A
@@ -85,9 +86,9 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return;
         };
-        let mut rounds = tokio::time::interval(ROUND);
+        let mut rounds = Rounds::every(ROUND);
         loop {
-            rounds.tick().await;
+            rounds.next().await;
             cluster.readiness.look(&self.0.model, cluster);
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::Steward;
 use super::conduct::leader_view;
@@ -21,9 +21,10 @@ use crate::cluster::NodeId;
 use crate::cluster::handshake::PROTOCOL_WITH_UNDRAIN;
 use crate::cluster::status::{Drained, Kept, MoveError, StaysDrained, Undrained};
 use crate::cluster::transport::CallKind;
+use crate::rounds::{Rounds, STEP};
 
 /// How often a node that drains looks whether some shard needs it.
-const ROUND: Duration = Duration::from_millis(200);
+const ROUND: Duration = STEP;
 /// How often it tries to hand over what it leads all the same.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How long handing over everything may take.
@@ -244,12 +245,11 @@ impl Steward {
     /// While this node drains, sees to it that no shard stands still for that, until it is dropped.
     /// `patience` is how long the others may take to elect somebody.
     pub async fn stand_by(self: Arc<Self>, patience: Duration) {
-        let mut rounds = tokio::time::interval(ROUND);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut rounds = Rounds::every(ROUND);
         let mut leaderless = Leaderless::default();
         let mut tried: Option<Instant> = None;
         loop {
-            rounds.tick().await;
+            rounds.next().await;
             if !self.is_draining() {
                 leaderless = Leaderless::default();
                 continue;

@@ -21,6 +21,7 @@ use crate::cluster::NodeId;
 use crate::cluster::handshake::{PROTOCOL_WITH_PINGS, PROTOCOL_WITH_TIME};
 use crate::cluster::transport::{CallError, CallKind, Lane};
 use crate::cluster::wire::{self, WireError};
+use crate::rounds::Rounds;
 
 /// Rounds without an answer after which a peer is silent.
 const ROUNDS: u32 = 3;
@@ -70,7 +71,9 @@ impl Steward {
         let mut pings: BTreeMap<NodeId, Ping<'_>> = BTreeMap::new();
         let mut pulses: BTreeMap<NodeId, Pulse> = BTreeMap::new();
         let mut clocks = Clocks::default();
+        let mut rounds = Rounds::every(silence / ROUNDS);
         loop {
+            rounds.next().await;
             let askers = std::mem::take(&mut *self.pinged_by.lock());
             let mut silent = BTreeSet::new();
             pulses.retain(|peer, _| pings.contains_key(peer));
@@ -99,7 +102,6 @@ impl Steward {
                     .entry(peer)
                     .or_insert_with(|| self.send_ping(peer, PING_WAIT));
             }
-            tokio::time::sleep(silence / ROUNDS).await;
         }
     }
 

@@ -18,19 +18,20 @@ use super::moves::{HandedOver, MOST_LAG, Need};
 use crate::cluster::NodeId;
 use crate::cluster::status::{NodeView, ShardView};
 use crate::cluster::transport::PeerState;
+use crate::rounds::Rounds;
 
 /// A voter that is away for longer may be gone for good.
 const RESTART: Duration = Duration::from_secs(60);
 /// Looks at this node's own space for each look at that of the others, which asks them.
-const OWN_LOOKS: u32 = 4;
+const OWN_LOOKS: u32 = 5;
 
 impl Steward {
     /// Looks every `interval` whether this node has space, until it is dropped.
     pub async fn make_room(self: Arc<Self>, interval: Duration) {
-        let mut rounds = tokio::time::interval(interval);
+        let mut rounds = Rounds::every(interval);
         loop {
             for _ in 0..OWN_LOOKS {
-                rounds.tick().await;
+                rounds.next().await;
                 self.hand_over_if_unfit().await;
                 if self.groups.is_full() {
                     // A shard may stand still until this node sees that it is needed.

@@ -247,7 +247,7 @@ fn everything_wrong_is_reported_at_once_in_the_order_of_the_file() {
     );
 
     let starts = [
-        "node.toml:2: `raft.election_timeout_min_ms` = 400 must be more than two times \
+        "node.toml:2: `raft.election_timeout_min_ms` = 400 must be at least two times \
          `raft.heartbeat_interval_ms` = 500",
         "node.toml:4: unknown key `http.listn`",
         "node.toml:5: bad value \"big\" for `http.max_body_bytes`",

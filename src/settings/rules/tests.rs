@@ -62,8 +62,8 @@ fn elections_leave_room_for_two_heartbeats() {
         })
     };
 
-    assert_eq!(broken(100, 201, 202), [] as [&str; 0]);
-    assert_eq!(broken(100, 200, 202), ["raft.election_timeout_min_ms"]);
+    assert_eq!(broken(100, 200, 201), [] as [&str; 0]);
+    assert_eq!(broken(100, 199, 201), ["raft.election_timeout_min_ms"]);
     assert_eq!(broken(100, 300, 300), ["raft.election_timeout_max_ms"]);
 }
 

@@ -1,0 +1,76 @@
+//! Rounds of the tasks that look after a node, which keep step with one another.
+//!
+//! An idle node's time goes into waking up, not into what it does then. Its tasks begin together and their periods
+//! are multiples of [`STEP`], so one wake-up serves them all, and pings travel with the heartbeats. Refuses to make up
+//! for rounds that were missed. Invariant: two rounds are at least half a period apart, so whoever counts rounds
+//! does not take a pause of this process for time that others had.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// What periods should be multiples of: the time between two heartbeats, and between two pings, with the default
+/// settings.
+pub(crate) const STEP: Duration = Duration::from_millis(200);
+
+/// See the file's description.
+#[derive(Debug)]
+pub(crate) struct Rounds {
+    period: Duration,
+    due: Instant,
+}
+
+impl Rounds {
+    /// The first round is due at once, the others at multiples of `period` from now, which is not zero.
+    pub(crate) fn every(period: Duration) -> Self {
+        Self {
+            period,
+            due: Instant::now(),
+        }
+    }
+
+    /// Waits for the next round. Safe to cancel.
+    pub(crate) async fn next(&mut self) {
+        if self.due > Instant::now() {
+            tokio::time::sleep_until(self.due).await;
+        } else {
+            // Rounds that take longer than their period would keep the thread for themselves.
+            tokio::task::consume_budget().await;
+        }
+        let earliest = self.due.elapsed() + self.period / 2;
+        let periods = earliest.as_nanos().div_ceil(self.period.as_nanos());
+        self.due += self.period * u32::try_from(periods).unwrap_or(u32::MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// When rounds of 200 ms begin if the one before each takes so long; all in milliseconds.
+    async fn beginnings(work: [u64; 4]) -> Vec<u128> {
+        let (began, mut rounds) = (Instant::now(), Rounds::every(STEP));
+        let mut seen = Vec::new();
+        for work in work {
+            tokio::time::advance(Duration::from_millis(work)).await;
+            rounds.next().await;
+            seen.push(began.elapsed().as_millis());
+        }
+        seen
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_a_round_takes_does_not_shift_the_next() {
+        assert_eq!(beginnings([0, 30, 199, 1]).await, [0, 200, 400, 600]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_pause_one_round_stands_for_all_and_the_next_is_in_step() {
+        assert_eq!(beginnings([0, 1_050, 0, 0]).await, [0, 1_050, 1_200, 1_400]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_that_would_follow_at_once_is_left_out() {
+        assert_eq!(beginnings([0, 399, 0, 0]).await, [0, 399, 600, 800]);
+    }
+}
