@@ -5,6 +5,7 @@
 //! not installed is named as skipped, one that fails makes the run fail.
 
 mod contestant;
+mod idle;
 mod measure;
 mod process;
 mod running;
@@ -108,14 +109,14 @@ pub(crate) fn run(args: &Args) -> ExitCode {
         tokio::select! {
             biased;
             () = interrupted() => None,
-            failures = all_rounds(args, &contestants, &mut samples) => Some(failures),
+            ended = everything(args, &contestants, &mut samples) => Some(ended),
         }
     });
-    let Some(failures) = rounds else {
+    let Some((idle, failures)) = rounds else {
         eprintln!("compare: interrupted, everything is stopped and removed");
         return ExitCode::FAILURE;
     };
-    if let Err(error) = table::print(args, &samples, &skipped, &failures) {
+    if let Err(error) = table::print(args, &samples, &idle, &skipped, &failures) {
         eprintln!("compare: {error}");
         return ExitCode::FAILURE;
     }
@@ -143,6 +144,24 @@ fn installed(args: &Args) -> (Vec<Contestant>, Vec<String>) {
     (here, skipped)
 }
 
+/// The rounds, and then three idle nodes if three nodes take part. Returns their use of the processor, and what failed.
+async fn everything(
+    args: &Args,
+    contestants: &[Contestant],
+    samples: &mut Samples,
+) -> (Vec<f64>, Vec<String>) {
+    let mut failures = all_rounds(args, contestants, samples).await;
+    if !contestants.contains(&Contestant::Phalanx3) || !cfg!(target_os = "linux") {
+        return (Vec::new(), failures);
+    }
+    eprintln!("compare: three idle nodes");
+    let idle = idle::measure(args).await.unwrap_or_else(|error| {
+        failures.push(format!("three idle nodes: {error}"));
+        Vec::new()
+    });
+    (idle, failures)
+}
+
 /// Measures everyone in each round; returns what failed.
 async fn all_rounds(args: &Args, contestants: &[Contestant], samples: &mut Samples) -> Vec<String> {
     let mut failures = Vec::new();
@@ -167,7 +186,7 @@ async fn one_turn(
     contestant: Contestant,
     samples: &mut Samples,
 ) -> Result<(), CompareError> {
-    let mut running = contestant.start(args).await?;
+    let mut running = contestant.start(args, None).await?;
     running.ready().await?;
     for (number, workload) in measure::workloads(contestant).iter().enumerate() {
         let sample = measure::measure(args, &running, workload, number == 0).await?;

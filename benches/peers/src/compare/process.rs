@@ -68,6 +68,11 @@ impl Process {
         })
     }
 
+    /// The number by which the system knows it.
+    pub(super) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// An error when the process has ended already.
     pub(super) fn check_alive(&mut self) -> Result<(), CompareError> {
         match self.child.try_wait() {

@@ -28,8 +28,12 @@ pub(super) use postgres::{program as postgres_program, streaming_standbys};
 pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
 
 impl Contestant {
-    /// Starts it on an empty directory.
-    pub(super) async fn start(self, args: &Args) -> Result<Running, CompareError> {
+    /// Starts it on an empty directory. `shards` are for three nodes of Phalanx, instead of their default.
+    pub(super) async fn start(
+        self,
+        args: &Args,
+        shards: Option<u32>,
+    ) -> Result<Running, CompareError> {
         let directory = tempfile::Builder::new()
             .prefix("phalanx-compare-")
             .permissions(std::fs::Permissions::from_mode(0o755))
@@ -44,7 +48,7 @@ impl Contestant {
             _directory: directory,
         };
         match self {
-            Self::Phalanx3 => phalanx::start_three(args, &path, &mut running)?,
+            Self::Phalanx3 => phalanx::start_three(args, shards, &path, &mut running)?,
             Self::Etcd3 => etcd::start_three(&path, &mut running)?,
             Self::Postgres => postgres::start(&path, 0, &mut running).await?,
             Self::Postgres3 => postgres::start(&path, 2, &mut running).await?,

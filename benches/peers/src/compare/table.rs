@@ -5,6 +5,7 @@ use std::io::Write as _;
 use serde::Serialize;
 
 use super::contestant::{Contestant, Group};
+use super::idle::SHARDS;
 use super::measure::{DETOURS, Sample, WORKLOADS};
 use super::{Args, CompareError, Samples};
 
@@ -17,6 +18,8 @@ struct File<'a> {
     samples: &'a Samples,
     medians: Vec<Row>,
     detours: Vec<Detour>,
+    /// Of each of three idle nodes.
+    idle_percent_of_a_core: &'a [f64],
     skipped: &'a [String],
     failures: &'a [String],
 }
@@ -49,11 +52,15 @@ struct Detour {
 pub(super) fn print(
     args: &Args,
     samples: &Samples,
+    idle: &[f64],
     skipped: &[String],
     failures: &[String],
 ) -> Result<(), CompareError> {
     let (medians, detours) = (rows(samples), detours(samples));
     let mut text = render(args, &medians, &detours);
+    if !idle.is_empty() {
+        text += &format!("\nthree idle nodes with {SHARDS} shards, % of a core: {idle:.1?}\n");
+    }
     for line in skipped {
         text += &format!("SKIPPED {line}\n");
     }
@@ -71,6 +78,7 @@ pub(super) fn print(
         samples,
         medians,
         detours,
+        idle_percent_of_a_core: idle,
         skipped,
         failures,
     };

@@ -31,6 +31,7 @@ pub(super) fn start_one(
 /// Starts three nodes. Their settings differ from the defaults in what must differ.
 pub(super) fn start_three(
     args: &Args,
+    shards: Option<u32>,
     path: &Path,
     running: &mut Running,
 ) -> Result<(), CompareError> {
@@ -43,6 +44,7 @@ pub(super) fn start_three(
         std::fs::write(&file, settings).map_err(CompareError::system("write settings"))?;
         let mut command = Command::new(&args.phalanx);
         command.arg("serve").arg("--config").arg(&file);
+        command.envs(shards.map(|shards| ("PHALANX__CLUSTER__SHARDS", shards.to_string())));
         let process = Process::start(&name, &mut command, path, Signal::TERM)?;
         running.processes.push(process);
     }
