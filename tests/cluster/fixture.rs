@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use tokio::net::TcpListener;
+
 use super::support::client;
 use super::support::http::{Http, Request, Response};
 use super::support::node::{Node, NodeSetup};
@@ -49,6 +51,15 @@ impl Cluster {
         for setup in &mut self.setups {
             *setup = change(setup.clone());
         }
+    }
+
+    /// Makes the connections of one node to another come to the listener that it returns, beside the address that
+    /// they are meant for. For nodes that are not started yet.
+    pub(crate) async fn intercept(&self, from: usize, to: usize) -> (TcpListener, SocketAddr) {
+        let (address, to) = (ports::free_address(), &self.setups[to - 1]);
+        let listener = TcpListener::bind(address).await.expect("the port is free");
+        self.setups[from - 1].looks_for(to, address);
+        (listener, to.cluster_address)
     }
 
     /// Starts all three and waits until each says that it is ready.
@@ -153,14 +164,14 @@ impl Cluster {
     }
 
     /// What a node answers, as soon as it listens.
-    pub(crate) fn ask(&self, node: u64, request: &super::support::http::Request) -> Response {
+    pub(crate) fn ask(&self, node: u64, request: &Request) -> Response {
         wait::until("a node listens", SOON, || {
             Http::new(self.address(node)).try_send(request).ok()
         })
     }
 
     /// Sends a command to one node until it is stored.
-    pub(crate) fn store_at(&self, node: u64, request: &super::support::http::Request) -> Response {
+    pub(crate) fn store_at(&self, node: u64, request: &Request) -> Response {
         wait::until("a command is stored", SOON, || {
             let answer = self.ask(node, request);
             match answer.status {
@@ -169,6 +180,22 @@ impl Cluster {
                 status => panic!("{request:?}: {status} {}", answer.text()),
             }
         })
+    }
+
+    /// Drains `node`, by asking `at`, until it leads nothing: a copy may lag for a moment and be kept, and who drains
+    /// twice drains the rest. Returns how many shards were moved.
+    pub(crate) fn drain(&self, at: u64, node: u64) -> usize {
+        let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
+        let mut moved = 0;
+        wait::until("a node is drained", SOON, || {
+            let answer = Http::new(self.address(at)).send_until_answered(&drain);
+            assert_eq!(answer.status, 200, "{}", answer.text());
+            let told = answer.json();
+            assert_eq!(told["draining"], true, "{told}");
+            moved += told["moved"].as_array().map_or(0, Vec::len);
+            told["kept"].as_array()?.is_empty().then_some(())
+        });
+        moved
     }
 
     /// Waits until each of the three nodes leads a shard of these accounts.

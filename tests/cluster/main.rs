@@ -11,6 +11,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod blocked_lane;
 mod failover;
 mod fixture;
 mod origin;

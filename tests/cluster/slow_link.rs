@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::fixture::{Cluster, SOON};
 use super::support::http::Request;
-use super::support::{client, measured, ports, temp_dir, wait};
+use super::support::{client, measured, temp_dir, wait};
 
 /// Each way: there and back is more than a lease and less than a keepalive.
 const DELAY: Duration = Duration::from_millis(400);
@@ -56,13 +56,9 @@ fn the_others_take_the_shards_of_a_member_behind_a_slow_link() {
     let (directory, is_slow) = (temp_dir(), Arc::<AtomicBool>::default());
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("TRANSPORT__KEEPALIVE_TIMEOUT_MS", 60_000));
-    for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
-        let (address, to) = (ports::free_address(), &cluster.setups[to]);
-        let listener = runtime
-            .block_on(TcpListener::bind(address))
-            .expect("the port is free");
-        runtime.spawn(proxy(listener, to.cluster_address, Arc::clone(&is_slow)));
-        cluster.setups[from].looks_for(to, address);
+    for (from, to) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
+        let (listener, to) = runtime.block_on(cluster.intercept(from, to));
+        runtime.spawn(proxy(listener, to, Arc::clone(&is_slow)));
     }
     cluster.start_ready();
     let accounts = cluster.open_accounts(16);

@@ -106,11 +106,7 @@ fn a_shard_that_is_lost_makes_only_those_unready_that_have_a_copy() {
     let [dead, apart, partner] = nodes;
     cluster.wait_log(apart, "the members of the cluster");
     // Otherwise it would be named as the leader for ever.
-    let drain = Request::post(&format!("/v1/nodes/{dead}/drain"), String::new());
-    wait::until("it leads nothing", SOON, || {
-        let kept = &cluster.ask(dead, &drain).json()["kept"];
-        kept.as_array()?.is_empty().then_some(())
-    });
+    cluster.drain(dead, dead);
     cluster.kill(dead);
     let ready = |node| cluster.ask(node, &Request::get("/readyz?verbose"));
     wait::until("who shares the shard is not ready", SOON, || {

@@ -69,16 +69,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
             });
         }
         for (asked, drained) in [(1, 3), (3, 1)] {
-            let drain = Request::post(&format!("/v1/nodes/{drained}/drain"), String::new());
-            // A copy may lag for a moment and be kept; who drains twice drains the rest.
-            wait::until("a node is drained", SOON, || {
-                let answer = cluster.ask(asked, &drain);
-                if matches!(answer.status, 503 | 504) {
-                    return None;
-                }
-                assert_eq!(answer.status, 200, "{}", answer.text());
-                (answer.json()["kept"] == serde_json::json!([])).then_some(())
-            });
+            cluster.drain(asked, drained);
         }
         wait::until("the third one has heard of it", SOON, || {
             let view = cluster.ask(2, &Request::get("/v1/cluster")).json();

@@ -88,12 +88,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
             Site::others(busiest)[0]
         };
         if !leads {
-            wait::until("a node is drained", SOON, || {
-                let drain = Request::new("POST", &format!("/v1/nodes/{victim}/drain"));
-                let mut http = Http::new(site.cluster.address(victim));
-                let drained = http.send_until_answered(&drain);
-                (drained.json()["kept"] == serde_json::json!([])).then_some(())
-            });
+            site.cluster.drain(victim, victim);
         }
         let began = Instant::now();
         let others = Site::others(victim);

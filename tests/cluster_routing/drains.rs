@@ -32,16 +32,6 @@ fn ask(cluster: &Cluster, at: u64, method: &str, target: &str) -> Response {
     Http::new(cluster.address(at)).send_until_answered(&Request::new(method, target))
 }
 
-/// Drains a node until it leads nothing. A copy may lag for a moment and be kept; who drains twice
-/// drains the rest.
-fn drain(cluster: &Cluster, at: u64, node: u64) {
-    wait::until("a node is drained", SOON, || {
-        let drained = ask(cluster, at, "POST", &format!("/v1/nodes/{node}/drain"));
-        assert_eq!(drained.status, 200, "{}", drained.text());
-        (drained.json()["kept"] == json!([])).then_some(())
-    });
-}
-
 /// Waits until a node sees every shard led by these.
 fn wait_led_by(cluster: &Cluster, at: u64, nodes: &[u64]) {
     let expected: BTreeSet<u64> = nodes.iter().copied().collect();
@@ -84,8 +74,8 @@ fn drained_nodes_lead_when_the_last_that_is_not_drained_dies() {
     let directory = temp_dir();
     let mut cluster = unbalanced(directory.path());
     let accounts = cluster.open_accounts(ACCOUNTS);
-    drain(&cluster, 1, 2);
-    drain(&cluster, 1, 3);
+    cluster.drain(1, 2);
+    cluster.drain(1, 3);
     wait_led_by(&cluster, 1, &[1]);
     cluster.kill(1);
     let took = pay(&cluster, &[2, 3], &accounts, "without-1");
@@ -107,7 +97,7 @@ fn a_drained_node_with_the_newest_log_leads_until_the_other_has_caught_up() {
     let directory = temp_dir();
     let mut cluster = unbalanced(directory.path());
     let accounts = cluster.open_accounts(ACCOUNTS);
-    drain(&cluster, 1, 3);
+    cluster.drain(1, 3);
     wait_led_by(&cluster, 3, &[1, 2]);
     cluster.kill(2);
     // A majority of 1 and 3 has these, and 2 has not.
@@ -137,7 +127,7 @@ fn a_drain_is_taken_back_and_the_node_gets_its_share() {
     cluster.set_up(|setup| setup.set("CLUSTER__BALANCE_INTERVAL_MS", 300));
     cluster.start_ready();
     cluster.open_accounts(ACCOUNTS);
-    drain(&cluster, 1, 2);
+    cluster.drain(1, 2);
     wait_led_by(&cluster, 1, &[1, 3]);
     wait_role(&cluster, 1, 2, "draining");
     // Asked at another node, then at the node itself, then of one that does not drain.

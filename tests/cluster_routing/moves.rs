@@ -123,18 +123,8 @@ fn a_drained_node_leads_nothing_and_still_answers() {
         leaders(&cluster, 1).contains(&2).then_some(())
     });
     let began = Instant::now();
-    // Asked at another node. A copy may lag for a moment under load and be kept; who drains twice
-    // drains the rest.
-    let mut moved = 0;
-    wait::until("the node is drained", SOON, || {
-        let drain = Request::new("POST", "/v1/nodes/2/drain");
-        let drained = Http::new(cluster.address(1)).send_until_answered(&drain);
-        assert_eq!(drained.status, 200, "{}", drained.text());
-        let told = drained.json();
-        assert_eq!(told["draining"], json!(true));
-        moved += told["moved"].as_array().map_or(0, Vec::len);
-        (told["kept"] == json!([])).then_some(())
-    });
+    // Asked at another node.
+    let moved = cluster.drain(1, 2);
     assert!(moved > 0, "it led something");
     wait::until(
         "the node that was asked knows the new leaders",

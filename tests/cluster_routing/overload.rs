@@ -101,6 +101,57 @@ fn a_crowd_is_refused_and_leaves_nothing_behind() {
     });
 }
 
+/// While there is no leader nothing is answered, and requests gather at the node where they came in.
+#[test]
+fn a_hot_aggregate_leaves_room_for_others_while_its_shard_has_no_leader() {
+    const OF_SHARD: usize = 12;
+    const OF_AGGREGATE: usize = 2;
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        let patience = SOON.as_millis();
+        setup
+            .set("CLUSTER__SHARDS", 1)
+            .set("CLUSTER__LEADER_WAIT_MS", patience)
+            .set("CLUSTER__ISOLATED_WAIT_MS", patience)
+            .set("HTTP__REQUEST_TIMEOUT_MS", patience)
+            .set("ACTORS__MAX_IN_FLIGHT_PER_SHARD", OF_SHARD)
+            .set("ACTORS__MAX_IN_FLIGHT_PER_AGGREGATE", OF_AGGREGATE)
+    });
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(2);
+    cluster.drain(1, 1);
+    cluster.kill(2);
+    cluster.kill(3);
+    let address = cluster.address(1);
+    let deposit = |account: usize| {
+        let mut connection = Connection::open(address).expect("it listens");
+        let request = client::deposit(&accounts[account].0, 1).to_bytes(address);
+        connection.write(&request).expect("it reads");
+        connection
+    };
+    let wait_in_flight = |least: usize| {
+        wait::until("requests wait for a leader", SOON, || {
+            let metrics = Http::new(address).get("/metrics").text();
+            let mut lines = metrics.lines();
+            let count = lines.find_map(|line| line.strip_prefix("phalanx_requests_in_flight "))?;
+            (count.parse::<usize>().ok()? >= least).then_some(())
+        });
+    };
+    let hot: Vec<Connection> = (0..2 * OF_AGGREGATE).map(|_| deposit(0)).collect();
+    wait_in_flight(hot.len());
+    // Enough to take the rest of the shard's permits.
+    for _ in 0..OF_SHARD {
+        let answer = deposit(0).read_response(false).expect("an answer");
+        assert_eq!(answer.code(), "overloaded", "{}", answer.text());
+    }
+    let mut cold = deposit(1);
+    wait_in_flight(hot.len() + 1);
+    cluster.start(2);
+    let answer = cold.read_response(false).expect("an answer");
+    assert_eq!(answer.status, 200, "{}", answer.text());
+}
+
 /// Each read makes a copy of the state, and makes it sooner than a connection takes it.
 #[test]
 fn readers_of_a_large_state_do_not_fill_its_leaders_memory() {

@@ -1,0 +1,82 @@
+//! A member that gets heartbeats, entries and pings, and no commands: as behind a firewall or a proxy that has lost
+//! one connection and lets no new one through.
+
+use std::net::SocketAddr;
+
+use phalanx::cluster::transport::Lane;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use super::fixture::{Cluster, SOON};
+use super::support::http::Request;
+use super::support::{client, temp_dir, wait};
+
+/// The lane that a connection is for, once enough of its beginning has been `seen`. It is the last byte of the first
+/// gRPC message, in the first frame of data (RFC 9113, 3.4 and 4.1).
+fn lane_of(seen: &[u8]) -> Option<u8> {
+    let mut frames = seen.get(24..)?;
+    loop {
+        let (&[high, middle, low, kind, ..], rest) = frames.split_first_chunk::<9>()?;
+        let length = u32::from_be_bytes([0, high, middle, low]);
+        let (payload, rest) = rest.split_at_checked(length as usize)?;
+        if kind == 0 {
+            let (&[_, length @ ..], message) = payload.split_first_chunk::<5>()?;
+            let message = message.get(..u32::from_be_bytes(length) as usize)?;
+            return message.last().copied();
+        }
+        frames = rest;
+    }
+}
+
+/// Hands a connection on; that of commands only until it `is_blocked`.
+async fn carry(
+    mut near: TcpStream,
+    to: SocketAddr,
+    mut is_blocked: watch::Receiver<bool>,
+) -> Option<()> {
+    let mut seen = Vec::new();
+    while lane_of(&seen).is_none() {
+        near.read_buf(&mut seen).await.ok().filter(|n| *n > 0)?;
+    }
+    let is_of_commands = lane_of(&seen) == Some(Lane::Command as u8);
+    let carried = async {
+        let mut far = TcpStream::connect(to).await?;
+        far.write_all(&seen).await?;
+        tokio::io::copy_bidirectional(&mut near, &mut far).await
+    };
+    tokio::select! {
+        biased;
+        _ = is_blocked.wait_for(|is| *is), if is_of_commands => None,
+        carried = carried => carried.ok().map(drop),
+    }
+}
+
+async fn proxy(listener: TcpListener, to: SocketAddr, is_blocked: watch::Receiver<bool>) {
+    while let Ok((near, _)) = listener.accept().await {
+        tokio::spawn(carry(near, to, is_blocked.clone()));
+    }
+}
+
+#[test]
+fn a_leader_that_no_command_reaches_hands_its_shards_over() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
+    let (directory, is_blocked) = (temp_dir(), watch::Sender::new(false));
+    let mut cluster = Cluster::new(directory.path());
+    for from in [1, 2] {
+        let (listener, to) = runtime.block_on(cluster.intercept(from, 3));
+        runtime.spawn(proxy(listener, to, is_blocked.subscribe()));
+    }
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(16);
+    cluster.wait_spread(&accounts);
+    is_blocked.send_replace(true);
+    cluster.wait_log(3, "no member reaches it");
+    wait::until("the others lead", SOON, || {
+        let view = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        (view["members"][2]["leads"] == 0).then_some(())
+    });
+    for (id, _) in &accounts {
+        cluster.store_at(1, &client::deposit(id, 1).key("blocked"));
+    }
+}
