@@ -4,9 +4,11 @@
 //! Invariant: a port belongs to the process that was given it until that process ends, whether
 //! anybody listens there or not.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
+
+use tokio::net::TcpSocket;
 
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
@@ -28,10 +30,18 @@ pub(crate) fn free_address() -> SocketAddr {
         let Ok(claim) = UdpSocket::bind(address) else {
             continue;
         };
-        if TcpListener::bind(address).is_ok() {
+        if try_bind(address).is_ok() {
             CLAIMS.lock().expect("no test panics with it").push(claim);
             return address;
         }
     }
     panic!("no port between {FIRST} and {} is free", FIRST + COUNT);
+}
+
+/// Fails where somebody listens. It does not listen itself: a process that another thread starts meanwhile has the socket
+/// until it runs its program, and would keep the port from whoever is given it.
+fn try_bind(address: SocketAddr) -> std::io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)
 }
