@@ -1,6 +1,6 @@
 //! Rounds of the tasks that look after a node, which keep step with one another.
 //!
-//! An idle node's time goes into waking up, not into what it does then. Its tasks begin together and their periods
+//! Waking up costs an idle node more than most rounds do. Those who use this begin together and their periods
 //! are multiples of [`STEP`], so one wake-up serves them all, and pings travel with the heartbeats. Refuses to make up
 //! for rounds that were missed. Invariant: two rounds are at least half a period apart, so whoever counts rounds
 //! does not take a pause of this process for time that others had.
@@ -31,12 +31,7 @@ impl Rounds {
 
     /// Waits for the next round. Safe to cancel.
     pub(crate) async fn next(&mut self) {
-        if self.due > Instant::now() {
-            tokio::time::sleep_until(self.due).await;
-        } else {
-            // Rounds that take longer than their period would keep the thread for themselves.
-            tokio::task::consume_budget().await;
-        }
+        tokio::time::sleep_until(self.due).await;
         let earliest = self.due.elapsed() + self.period / 2;
         let periods = earliest.as_nanos().div_ceil(self.period.as_nanos());
         self.due += self.period * u32::try_from(periods).unwrap_or(u32::MAX);
@@ -46,6 +41,7 @@ impl Rounds {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Settings;
 
     /// When rounds of 200 ms begin if the one before each takes so long; all in milliseconds.
     async fn beginnings(work: [u64; 4]) -> Vec<u128> {
@@ -57,6 +53,12 @@ mod tests {
             seen.push(began.elapsed().as_millis());
         }
         seen
+    }
+
+    #[test]
+    fn heartbeats_are_in_step_with_the_default_settings() {
+        let heartbeat = Settings::default().raft.heartbeat_interval_ms;
+        assert_eq!(Duration::from_millis(heartbeat), STEP);
     }
 
     #[tokio::test(start_paused = true)]

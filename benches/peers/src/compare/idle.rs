@@ -15,16 +15,15 @@ pub(super) const SHARDS: u32 = 32;
 pub(super) async fn measure(args: &Args) -> Result<Vec<f64>, CompareError> {
     let mut running = Contestant::Phalanx3.start(args, Some(SHARDS)).await?;
     running.ready().await?;
-    let seconds = |count: u32| tokio::time::sleep(Duration::from_secs(count.into()));
+    let seconds = |count: u32| Duration::from_secs(count.into());
     let busy = || -> Result<Vec<Duration>, _> {
         running.processes.iter().map(time_on_processor).collect()
     };
-    seconds(args.warmup_seconds).await;
+    // Until what follows a start is over.
+    tokio::time::sleep(seconds(args.warmup_seconds)).await;
     let (before, began) = (busy()?, Instant::now());
-    // No round is spent on it, so it gets the time of all.
-    for _ in 0..args.rounds.max(1) {
-        seconds(args.seconds).await;
-    }
+    // The measurement itself: it is made once, so it gets the time of all rounds.
+    tokio::time::sleep(seconds(args.seconds).mul_f64(args.rounds.max(1) as f64)).await;
     let (after, lasted) = (busy()?, began.elapsed());
     running.still_whole().await?;
     let used = std::iter::zip(before, after).map(|(before, after)| after.saturating_sub(before));
