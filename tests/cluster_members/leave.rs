@@ -213,10 +213,20 @@ fn the_clients_of_a_member_that_leaves_are_left_in_no_doubt() {
         let answer = cluster.ask(id, &client::deposit(&accounts[0], 1)).text();
         answer.contains("removed from the cluster").then_some(())
     });
-    let unheard_of = Request::get("/v1/views/accounts?after=0:999999999&wait=5s");
-    for request in [client::deposit(&accounts[0], 1), unheard_of] {
+    // Neither rows that grow older without a sign, nor a reason that sends the reader to look at the network.
+    let reads = [
+        "/v1/views/accounts?wait=0".to_owned(),
+        "/v1/views/accounts?after=0:999999999&wait=5s".to_owned(),
+        format!("/v1/views/accounts/{}?wait=0", accounts[0]),
+        "/v1/views/accounts/changes".to_owned(),
+        "/v1/events?after=now".to_owned(),
+        format!("/v1/aggregates/account/{}/watch", accounts[0]),
+    ];
+    let reads = reads.iter().map(|target| Request::get(target));
+    for request in reads.chain([client::deposit(&accounts[0], 1)]) {
         let answer = cluster.ask(id, &request);
-        assert_eq!(answer.json()["code"], "not-ready", "{}", answer.text());
-        assert!(answer.text().contains("removed"), "{}", answer.text());
+        let text = answer.text();
+        assert!(text.contains("removed from the cluster"), "{text}");
+        assert_eq!(answer.json()["code"], "not-ready", "{text}");
     }
 }
