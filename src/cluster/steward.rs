@@ -96,8 +96,9 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// What this node's wall clock says.
     fn time_of_day(&self) -> Timestamp;
 
-    /// Notes how far that clock is ahead of the slowest one among the members.
-    fn set_clock_lead(&self, lead: Duration);
+    /// Notes how far that clock is ahead of the slowest one among the members that have told the time, and whether
+    /// another one is still awaited.
+    fn set_clock_lead(&self, lead: Duration, awaits: bool);
 
     /// Takes commands of a shard only if its voters have space: most of them have none, or have again.
     fn set_short(&self, shard: ShardId, is_short: bool);

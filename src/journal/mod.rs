@@ -114,7 +114,7 @@ impl Journal {
         let lifetime = options.idempotency_retention;
         let clock = Arc::new(SteadyClock::new(clock, lifetime));
         if options.waits_for_clocks {
-            clock.set_lead(None);
+            clock.set_lead(Duration::ZERO, true);
         }
         let mut opened = match storage {
             Storage::RocksDb => open::open_rocks(options, &(Arc::clone(&clock) as _))?,
@@ -481,8 +481,9 @@ impl Journal {
     }
 
     /// Notes how far the wall clock is ahead of the slowest one among the members: idempotency keys end by that one.
-    pub fn set_clock_lead(&self, lead: Duration) {
-        self.0.shared.clock.set_lead(Some(lead));
+    /// While the node `awaits` the time of a member, none ends.
+    pub fn set_clock_lead(&self, lead: Duration, awaits: bool) {
+        self.0.shared.clock.set_lead(lead, awaits);
     }
 
     /// For how long the disk has been at the sync that is under way; zero without one.

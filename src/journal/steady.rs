@@ -30,7 +30,8 @@ struct Belief {
     /// The later one that the wall clock says, and since when by the monotonic clock.
     doubted: Option<(Timestamp, SignedDuration)>,
     /// See [`SteadyClock::set_lead`].
-    lead: Option<Duration>,
+    lead: Duration,
+    awaits: bool,
 }
 
 impl SteadyClock {
@@ -39,7 +40,8 @@ impl SteadyClock {
         let belief = Belief {
             origin: look(&*clock).0,
             doubted: None,
-            lead: Some(Duration::ZERO),
+            lead: Duration::ZERO,
+            awaits: false,
         };
         Self {
             clock,
@@ -53,9 +55,12 @@ impl SteadyClock {
         self.clock.now()
     }
 
-    /// Notes how far the wall clock here is ahead of the slowest one. While that is not known, no time has passed.
-    pub(crate) fn set_lead(&self, lead: Option<Duration>) {
-        self.belief.lock().lead = lead;
+    /// Notes how far the wall clock here is ahead of the slowest one that is known. While it `awaits` another one,
+    /// no time has passed, and what the known ones do is kept in mind all the same.
+    pub(crate) fn set_lead(&self, lead: Duration, awaits: bool) {
+        let mut belief = self.belief.lock();
+        (belief.lead, belief.awaits) = (lead, awaits);
+        drop(belief);
         // Otherwise a clock that is put right before anybody looks at a key would never have been behind.
         self.now();
     }
@@ -72,7 +77,7 @@ impl Clock for SteadyClock {
     fn now(&self) -> Timestamp {
         let mut belief = self.belief.lock();
         let (origin, run) = look(&*self.clock);
-        let Some(origin) = belief.lead.and_then(|lead| origin.checked_sub(lead).ok()) else {
+        let Ok(origin) = origin.checked_sub(belief.lead) else {
             return Timestamp::MIN;
         };
         let has_jumped_from = |before: Timestamp| origin.duration_since(before) > DRIFT;
@@ -85,6 +90,9 @@ impl Clock for SteadyClock {
             belief.doubted = Some((origin, since));
         } else {
             (belief.origin, belief.doubted) = (origin, None);
+        }
+        if belief.awaits {
+            return Timestamp::MIN;
         }
         belief.origin.checked_add(run).unwrap_or(belief.origin)
     }
@@ -128,12 +136,15 @@ mod tests {
     fn keys_from_a_member_that_was_behind_have_their_lifetime() {
         let hands = Arc::<Hands>::default();
         let steady = SteadyClock::new(hands.clone(), Duration::from_hours(24));
-        steady.set_lead(None);
-        assert_eq!(steady.now(), Timestamp::MIN);
-        steady.set_lead(Some(Duration::from_hours(48)));
+        // It is put right while yet another member is awaited.
+        for lead in [Duration::from_hours(48), Duration::ZERO] {
+            *hands.0.lock() = (2 * HOUR, 2 * HOUR);
+            steady.set_lead(lead, true);
+            assert_eq!(steady.now(), Timestamp::MIN);
+        }
         for (run, expected) in [(2, -46), (25, -23), (26, 26)] {
             *hands.0.lock() = (run * HOUR, run * HOUR);
-            steady.set_lead(Some(Duration::ZERO));
+            steady.set_lead(Duration::ZERO, false);
             assert_eq!(steady.now().as_second(), expected * HOUR, "after {run}");
         }
     }

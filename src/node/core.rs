@@ -213,9 +213,10 @@ fn keep_house(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
     // As long as the others take for an election among themselves: a lease, and the wait of the
     // slowest.
     let patience = lease * 2;
+    let key_lifetime = Duration::from_secs(settings.journal.idempotency_retention_s);
     let mut tasks = vec![
         // Both write the members down: as two tasks, they could keep two threads waiting for the disk.
-        tokio::spawn(join(steward().ping(lease), follow).map(drop)),
+        tokio::spawn(join(steward().ping(lease, key_lifetime), follow).map(drop)),
         tokio::spawn(steward().make_room(SPACE_ROUND)),
         tokio::spawn(steward().stand_by(patience)),
     ];

@@ -257,8 +257,8 @@ impl Groups for NodeGroups {
         self.journal.time_of_day()
     }
 
-    fn set_clock_lead(&self, lead: Duration) {
-        self.journal.set_clock_lead(lead);
+    fn set_clock_lead(&self, lead: Duration, awaits: bool) {
+        self.journal.set_clock_lead(lead, awaits);
     }
 
     fn set_short(&self, shard: ShardId, is_short: bool) {

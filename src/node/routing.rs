@@ -62,7 +62,7 @@ impl Routing {
         background.push(tokio::spawn(node_groups.clone().watch(silence)));
         let router = if members::is_alone(settings, &roster) {
             // There is no other clock to ask.
-            journal.set_clock_lead(Duration::ZERO);
+            journal.set_clock_lead(Duration::ZERO, false);
             Router::alone(model)
         } else {
             let limits = RouterLimits {

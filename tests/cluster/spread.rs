@@ -130,12 +130,14 @@ fn keys_end_by_the_clocks_of_those_that_live() {
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| setup.set("JOURNAL__IDEMPOTENCY_RETENTION_S", 1));
     cluster.start_ready();
-    cluster.kill(3);
     cluster.store_at(1, &client::open("a"));
+    // The two that come back never learn what the third one's clock says.
+    (1..=3).for_each(|node| cluster.kill(node));
+    (1..=2).for_each(|node| cluster.start(node));
     wait::until("a key runs again", SOON, || {
         let reply = cluster
             .store_at(1, &client::deposit("a", 5).key("k"))
             .json();
-        (reply["sequence_number"] == 3).then_some(())
+        (reply["sequence_number"].as_u64()? > 2).then_some(())
     });
 }

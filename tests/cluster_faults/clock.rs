@@ -475,3 +475,32 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
         witness.assert_remembered(&site, &format!("with a clock that is off by {offset:#}"));
     }
 }
+
+#[test]
+fn a_key_from_a_dead_leader_whose_clock_was_behind_outlives_a_restart_of_the_others() {
+    let Some(clock) = Clock::create() else {
+        return;
+    };
+    clock.set(-AHEAD * 2);
+    let Some(mut site) = clock.site("a slow clock that is gone") else {
+        return;
+    };
+    site.transfer(SHARD, JUMPS);
+    let witness = Witness::create(&site);
+    let first = time_of(&events(&site, &witness.account)[0]);
+    assert!(first < Timestamp::now() - AHEAD, "not behind: {first}");
+    for node in NODES {
+        site.cluster.kill(node);
+    }
+    for node in Site::others(JUMPS) {
+        site.cluster.start(node);
+    }
+    site.cluster.wait_ready(HEIR);
+    // For a few pings between the two, of which nothing shows outside.
+    wait::let_pass(Duration::from_secs(1));
+    for (key, amount, reply) in &witness.used {
+        let retry = client::deposit(&witness.account, *amount).key(key);
+        let again = site.cluster.store_at(HEIR, &retry);
+        assert_eq!(again.text(), reply.text(), "{key}");
+    }
+}

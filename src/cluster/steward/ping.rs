@@ -67,10 +67,13 @@ impl Pulse {
 impl Steward {
     /// Pings all peers until it is dropped. One that has not answered for `silence` is silent until it does; if it is
     /// late again, until it answers in time: behind a link that is slower than a lease, it is as good as gone.
-    pub async fn ping(self: Arc<Self>, silence: Duration) {
+    ///
+    /// The answers tell by which clock idempotency keys end. None ends while a peer has never answered, for
+    /// `key_lifetime` at most.
+    pub async fn ping(self: Arc<Self>, silence: Duration, key_lifetime: Duration) {
         let mut pings: BTreeMap<NodeId, Ping<'_>> = BTreeMap::new();
         let mut pulses: BTreeMap<NodeId, Pulse> = BTreeMap::new();
-        let mut clocks = Clocks::default();
+        let mut clocks = Clocks::new(key_lifetime);
         let mut rounds = Rounds::every(silence / ROUNDS);
         loop {
             rounds.next().await;
@@ -95,7 +98,7 @@ impl Steward {
             });
             self.leaders.set_silent(silent);
             self.note_reach(&pulses, silence);
-            self.compare_clocks(&clocks);
+            self.compare_clocks(&mut clocks);
             // A ping says that requests get there, and those take another lane.
             for peer in self.pinged().filter(|peer| self.peers.is_connected(*peer)) {
                 pings
@@ -126,12 +129,15 @@ impl Steward {
     }
 
     /// Older releases do not tell the time, and are taken to agree.
-    fn compare_clocks(&self, clocks: &Clocks) {
-        let mut telling = self.peers.peers();
-        telling.retain(|peer| self.peers.protocol(*peer) >= PROTOCOL_WITH_TIME);
-        if let Some(lead) = clocks.lead(&telling) {
-            self.groups.set_clock_lead(lead);
+    fn compare_clocks(&self, clocks: &mut Clocks) {
+        let peers = self.peers.peers();
+        for peer in &peers {
+            if self.peers.protocol(*peer) < PROTOCOL_WITH_TIME {
+                clocks.trust(*peer);
+            }
         }
+        let awaits = clocks.awaits(&peers);
+        self.groups.set_clock_lead(clocks.lead(&peers), awaits);
     }
 
     /// Pings everybody who answers once, for news of the members.

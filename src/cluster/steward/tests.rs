@@ -237,7 +237,7 @@ impl Groups for Led {
         Timestamp::UNIX_EPOCH
     }
 
-    fn set_clock_lead(&self, _lead: Duration) {}
+    fn set_clock_lead(&self, _lead: Duration, _awaits: bool) {}
 
     fn set_short(&self, shard: ShardId, is_short: bool) {
         let mut all = self.short.lock();

@@ -5,13 +5,14 @@ use tokio::time::{advance, sleep};
 use super::*;
 
 const LEASE: Duration = Duration::from_millis(600);
+const KEY_LIFETIME: Duration = Duration::from_hours(24);
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_is_silent_after_a_lease_until_it_answers_and_an_older_one_never() {
     let older = vec![3];
     let house = house(Others { older, ..ALL_THERE }, &[], None);
     let silent = || [2, 3].map(|node| house.groups.leaders.is_silent(node));
-    tokio::spawn(Arc::new(house.steward).ping(LEASE));
+    tokio::spawn(Arc::new(house.steward).ping(LEASE, KEY_LIFETIME));
     sleep(LEASE * 5 / 6).await;
     assert_eq!(silent(), [false, false]);
     sleep(LEASE / 3).await;
@@ -25,7 +26,7 @@ async fn a_peer_is_silent_after_a_lease_until_it_answers_and_an_older_one_never(
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_is_late_again_and_again_is_silent_until_it_is_in_time() {
     let house = house(ALL_THERE, &[], None);
-    tokio::spawn(Arc::new(house.steward).ping(LEASE));
+    tokio::spawn(Arc::new(house.steward).ping(LEASE, KEY_LIFETIME));
     sleep(LEASE / 6).await;
     for (takes, is_silent) in [(LEASE, false), (LEASE, true), (Duration::ZERO, false)] {
         sleep(takes).await;
@@ -38,7 +39,7 @@ async fn a_peer_that_is_late_again_and_again_is_silent_until_it_is_in_time() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_stood_still_itself_blames_nobody() {
     let house = house(ALL_THERE, &[], None);
-    tokio::spawn(Arc::new(house.steward).ping(LEASE));
+    tokio::spawn(Arc::new(house.steward).ping(LEASE, KEY_LIFETIME));
     sleep(LEASE / 6).await;
     advance(LEASE * 10).await;
     sleep(LEASE / 6).await;
@@ -49,7 +50,7 @@ async fn a_node_that_stood_still_itself_blames_nobody() {
 async fn a_leader_that_nobody_pings_any_more_hands_over() {
     let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
     let steward = Arc::new(house.steward);
-    tokio::spawn(Arc::clone(&steward).ping(LEASE));
+    tokio::spawn(Arc::clone(&steward).ping(LEASE, KEY_LIFETIME));
     let ping = wire::housekeeping(&0_u64).unwrap();
     for (pinging, rounds, leads) in [(Some(3), 20, 4), (None, 2, 4), (None, 4, 0)] {
         for _ in 0..rounds {
@@ -76,7 +77,7 @@ async fn a_peer_that_lacks_one_of_its_connections_is_not_pinged() {
         &[],
         None,
     );
-    tokio::spawn(Arc::new(house.steward).ping(LEASE));
+    tokio::spawn(Arc::new(house.steward).ping(LEASE, KEY_LIFETIME));
     sleep(LEASE * 2).await;
     let unanswered = [2, 3].map(|node| house.groups.leaders.is_silent(node));
     assert_eq!(unanswered, [false, true]);
