@@ -177,6 +177,8 @@ struct Led {
     reshaped: Mutex<Option<Reshaped>>,
     /// The shards whose voters were to change, in this order.
     steps: Mutex<Vec<ShardId>>,
+    /// Whether keys are kept because a member has not told the time.
+    awaits: AtomicBool,
 }
 
 impl Groups for Led {
@@ -237,7 +239,9 @@ impl Groups for Led {
         Timestamp::UNIX_EPOCH
     }
 
-    fn set_clock_lead(&self, _lead: Duration, _awaits: bool) {}
+    fn set_clock_lead(&self, _lead: Duration, awaits: bool) {
+        self.awaits.store(awaits, Ordering::Release);
+    }
 
     fn set_short(&self, shard: ShardId, is_short: bool) {
         let mut all = self.short.lock();
@@ -286,6 +290,7 @@ fn house(others: Others, lags: &[(NodeId, u64)], elected: Option<NodeId>) -> Hou
         handed: Mutex::default(),
         reshaped: Mutex::default(),
         steps: Mutex::default(),
+        awaits: AtomicBool::new(false),
     });
     let members = (1..=3).map(|id| (id, format!("host-{id}:1")));
     let membership = Membership {

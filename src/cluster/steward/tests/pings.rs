@@ -24,6 +24,19 @@ async fn a_peer_is_silent_after_a_lease_until_it_answers_and_an_older_one_never(
 }
 
 #[tokio::test(start_paused = true)]
+async fn keys_wait_for_the_time_of_a_peer_and_not_for_that_of_an_older_one() {
+    let older = vec![3];
+    let house = house(Others { older, ..ALL_THERE }, &[], None);
+    tokio::spawn(Arc::new(house.steward).ping(LEASE, KEY_LIFETIME));
+    // The clock is paused: each sleep lets some rounds pass.
+    sleep(LEASE).await;
+    assert!(house.groups.awaits.load(Ordering::Acquire));
+    house.there.pong.notify_waiters();
+    sleep(LEASE).await;
+    assert!(!house.groups.awaits.load(Ordering::Acquire));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_is_late_again_and_again_is_silent_until_it_is_in_time() {
     let house = house(ALL_THERE, &[], None);
     tokio::spawn(Arc::new(house.steward).ping(LEASE, KEY_LIFETIME));
