@@ -16,6 +16,7 @@ mod completions;
 mod entity;
 mod new;
 mod output;
+mod progress;
 mod projections;
 mod refusal;
 mod serve;
