@@ -8,6 +8,7 @@
 //! or protocol version does not match.
 
 pub mod handshake;
+pub(crate) mod http_client;
 pub mod leader_cache;
 pub mod metrics;
 pub mod rpc;

@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("actors/src", "api+format+replay runtime testkit"),
     ("src/journal", "format disk write read open"),
-    ("src/net", "metrics status leader_cache tls handshake rpc"),
+    ("src/net", "http_client metrics status leader_cache tls handshake rpc"),
     ("src/replication", "election storage network group"),
     (
         "src/cluster",
