@@ -21,6 +21,7 @@ mod projections;
 mod refusal;
 mod serve;
 mod settings;
+mod table;
 mod verify;
 
 use std::ffi::OsString;

@@ -16,6 +16,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+pub(super) use super::table::table;
 use super::{output, refusal};
 use crate::client::get;
 use crate::net::NodeId;
@@ -246,27 +247,6 @@ fn role(role: MemberRole) -> &'static str {
         MemberRole::Leaving => "leaving",
         MemberRole::Draining => "draining",
         MemberRole::Unknown => "unknown",
-    }
-}
-
-/// Appends rows under a header, each column as wide as its widest cell.
-pub(crate) fn table(text: &mut String, header: &[&str], rows: Vec<Vec<String>>) {
-    let head = header.iter().map(|cell| (*cell).to_owned()).collect();
-    let mut all: Vec<Vec<String>> = vec![head];
-    let printable = |row: Vec<String>| row.iter().map(|cell| output::printable(cell)).collect();
-    all.extend(rows.into_iter().map(printable));
-    let width = |column: usize| {
-        let cells = all.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..header.len()).map(width).collect();
-    for row in &all {
-        let cells = row.iter().zip(&widths);
-        let line: Vec<String> = cells
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect();
-        text.push_str(line.join("  ").trim_end());
-        text.push('\n');
     }
 }
 

@@ -16,7 +16,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::cluster::table;
+use super::table::table;
 use super::{output, refusal};
 use crate::client::{self, AskError};
 

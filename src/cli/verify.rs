@@ -7,7 +7,6 @@
 //! terminal. The directory is never written.
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
@@ -16,6 +15,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::output;
+use super::progress::{ProgressLine, WithoutTerminal};
 use crate::node::NodeBuilder;
 use crate::verify::{Finding, Progress, Report, VerifyOptions, verify};
 
@@ -58,8 +58,9 @@ impl Arguments {
         };
         let progress = Progress::default();
         let found = std::thread::scope(|scope| {
-            if std::io::stderr().is_terminal() {
-                scope.spawn(|| draw(&progress));
+            let line = ProgressLine::new(WithoutTerminal::Nothing);
+            if line.is_terminal() {
+                scope.spawn(|| draw(line, &progress));
             }
             let found = verify(&self.data_dir, &types, options, &progress);
             progress.ended.store(true, Ordering::Release);
@@ -87,7 +88,7 @@ impl Arguments {
 }
 
 /// Keeps one line on the terminal up to date, and removes it at the end.
-fn draw(progress: &Progress) {
+fn draw(mut line: ProgressLine, progress: &Progress) {
     let started = Instant::now();
     while !progress.ended.load(Ordering::Acquire) {
         let (done, of) = (
@@ -101,17 +102,12 @@ fn draw(progress: &Progress) {
         let percent = (done.saturating_mul(100) / of.max(1)).min(100);
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let rate = done.saturating_mul(1000) / millis.max(1);
-        let line =
-            format!("\r[{bar}] {percent:>3} %  {done} of {of} events, {rate} events/s\x1b[K");
-        // A terminal that went away is no reason to stop.
-        let mut out = std::io::stderr().lock();
-        out.write_all(line.as_bytes())
-            .and_then(|()| out.flush())
-            .ok();
-        drop(out);
+        line.show(&format!(
+            "[{bar}] {percent:>3} %  {done} of {of} events, {rate} events/s"
+        ));
         std::thread::park_timeout(REDRAW_INTERVAL);
     }
-    std::io::stderr().lock().write_all(b"\r\x1b[K").ok();
+    line.erase();
 }
 
 fn as_lines(report: &Report) -> String {

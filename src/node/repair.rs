@@ -28,14 +28,13 @@ use crate::net::metrics;
 use crate::net::status::LogEnd;
 use crate::replication::group::service::RaftCalls;
 use crate::replication::storage::fence::{note_to_keep, vote_to_keep};
+use crate::util::Backoff;
 use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// How often damaged copies are looked at.
 const REPAIR_INTERVAL: Duration = GRANULARITY.saturating_mul(2);
-/// The pause before a copy is thrown away a second time; it doubles with each further time.
-const MIN_BACKOFF: Duration = Duration::from_secs(15);
-/// The longest pause.
-const MAX_BACKOFF: Duration = Duration::from_secs(600);
+/// The pause before a replica is discarded again, by how often it was before.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(600));
 /// A copy that was whole for so long has no history.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(3600);
 
@@ -78,16 +77,6 @@ pub(crate) struct Repair {
     tasks: JoinSet<()>,
 }
 
-/// How long to wait before a copy is thrown away once more.
-fn pause_after(times: u32) -> Duration {
-    match times.checked_sub(1) {
-        None => Duration::ZERO,
-        Some(doubled) => MIN_BACKOFF
-            .saturating_mul(1 << doubled.min(10))
-            .min(MAX_BACKOFF),
-    }
-}
-
 impl Case {
     fn new(now: Instant) -> Self {
         Self {
@@ -111,7 +100,7 @@ impl Case {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        let pause = pause_after(self.times);
+        let pause = BACKOFF.after(self.times);
         self.thrown.is_none_or(|thrown| now - thrown >= pause)
     }
 }
@@ -171,7 +160,7 @@ impl Repair {
             }
             let case = self.cases.entry(shard).or_insert_with(|| Case::new(now));
             case.again(now);
-            let pause_s = pause_after(case.times).as_secs();
+            let pause_s = BACKOFF.after(case.times).as_secs();
             tracing::warn!(
                 shard,
                 pause_s,
@@ -326,9 +315,9 @@ mod tests {
 
     #[test]
     fn a_copy_is_thrown_away_at_once_and_then_ever_more_rarely() {
-        let seconds: Vec<u64> = (0..9).map(|times| pause_after(times).as_secs()).collect();
+        let seconds: Vec<u64> = (0..9).map(|times| BACKOFF.after(times).as_secs()).collect();
         assert_eq!(seconds, [0, 15, 30, 60, 120, 240, 480, 600, 600]);
-        assert_eq!(pause_after(u32::MAX), MAX_BACKOFF);
+        assert_eq!(BACKOFF.after(u32::MAX), Duration::from_secs(600));
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,20 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
 use super::report::{Latency, Part, Report};
+use crate::cli::table::Column::{self, Left, Right};
+use crate::cli::table::row;
+
+/// The name, the count, the rate and five latencies.
+const COLUMNS: [Column; 8] = [
+    Left(20),
+    Right(12),
+    Right(12),
+    Right(10),
+    Right(10),
+    Right(10),
+    Right(10),
+    Right(10),
+];
 
 /// Writes the report.
 pub(crate) fn print(report: &Report, json: bool) -> io::Result<()> {
@@ -35,10 +49,17 @@ pub(crate) fn thousands(value: u64) -> String {
 
 fn render(report: &Report) -> String {
     let mut lines = vec![heading(report), String::new()];
-    lines.push(format!(
-        "{:<20}{:>12}{:>12}{:>10}{:>10}{:>10}{:>10}{:>10}",
-        "", "count", "per second", "p50", "p90", "p99", "p99.9", "max"
-    ));
+    let header = [
+        "",
+        "count",
+        "per second",
+        "p50",
+        "p90",
+        "p99",
+        "p99.9",
+        "max",
+    ];
+    lines.push(row(&COLUMNS, &header));
     for (name, part) in [
         ("commands", &report.commands),
         ("reads", &report.reads),
@@ -126,29 +147,25 @@ fn requests(report: &Report) -> String {
 }
 
 fn rows(name: &str, part: &Part) -> Vec<String> {
-    let mut rows = vec![format!(
-        "{name:<20}{:>12}{:>12}{}",
-        thousands(part.count),
-        format!("{:.0}", part.per_second),
-        columns(&part.latency)
-    )];
+    let (count, rate) = (thousands(part.count), format!("{:.0}", part.per_second));
+    let mut rows = vec![latency_row([name, &count, &rate], &part.latency)];
     if let Some(corrected) = &part.latency_corrected {
-        rows.push(format!("{:<44}{}", "  corrected", columns(corrected)));
+        rows.push(latency_row(["  corrected", "", ""], corrected));
     }
     rows
 }
 
-fn columns(latency: &Latency) -> String {
-    [
+fn latency_row(first: [&str; 3], latency: &Latency) -> String {
+    let times = [
         latency.p50_us,
         latency.p90_us,
         latency.p99_us,
         latency.p99_9_us,
         latency.max_us,
     ]
-    .iter()
-    .map(|us| format!("{:>10}", time(*us)))
-    .collect()
+    .map(time);
+    let cells: Vec<String> = first.map(str::to_owned).into_iter().chain(times).collect();
+    row(&COLUMNS, &cells)
 }
 
 fn counts<K: ToString>(name: &str, all: &std::collections::BTreeMap<K, u64>) -> String {

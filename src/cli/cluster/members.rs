@@ -6,7 +6,6 @@
 //! wait.
 
 use std::cell::Cell;
-use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use serde_json::json;
 
 use super::super::{output, refusal};
 use super::{REQUEST_TIMEOUT, role};
+use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::client::{AskError, delete, get, post};
 use crate::net::NodeId;
 use crate::net::status::{
@@ -187,7 +187,7 @@ impl Whom {
 
 /// Looks until a change is complete.
 fn wait(look: impl Fn() -> Result<Option<String>, WaitError>) -> Result<(), WaitError> {
-    let mut progress = Progress::default();
+    let mut progress = ProgressLine::new(WithoutTerminal::EachChange);
     let mut failures = 0;
     let ended = loop {
         match look() {
@@ -205,7 +205,7 @@ fn wait(look: impl Fn() -> Result<Option<String>, WaitError>) -> Result<(), Wait
         }
         std::thread::sleep(POLL_INTERVAL);
     };
-    progress.end();
+    progress.finish();
     ended
 }
 
@@ -230,35 +230,6 @@ fn still_changing(cluster: &ClusterView, member: &MemberView) -> Option<String> 
         member.leads + member.follows,
         cluster.pending_moves
     ))
-}
-
-/// One line that changes on a terminal, a line for each change elsewhere.
-#[derive(Debug, Default)]
-struct Progress {
-    shown: String,
-}
-
-impl Progress {
-    fn show(&mut self, words: &str) {
-        if self.shown == words {
-            return;
-        }
-        self.shown = words.to_owned();
-        let mut out = std::io::stderr();
-        // Progress is a courtesy: nobody is harmed if it cannot be shown.
-        if out.is_terminal() {
-            write!(out, "\r\u{1b}[K{words}").ok();
-        } else {
-            writeln!(out, "{words}").ok();
-        }
-        out.flush().ok();
-    }
-
-    fn end(&self) {
-        if !self.shown.is_empty() && std::io::stderr().is_terminal() {
-            writeln!(std::io::stderr()).ok();
-        }
-    }
 }
 
 #[cfg(test)]

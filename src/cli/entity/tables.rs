@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use phalanx_actors::replay::history::MAX_EVENTS_BETWEEN;
 use serde_json::Value;
 
-use super::super::cluster::table;
 use super::super::output;
+use super::super::table::table;
 
 /// A state, fresh or past.
 pub(crate) fn state(answer: &Value) -> Option<String> {

@@ -4,12 +4,12 @@
 //!
 //! Invariant: with `--wait`, the exit code is 0 only once the new rows serve queries.
 
-use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use super::{Failed, Named, Projection, REQUEST_TIMEOUT, Rebuild, as_it_came, read};
+use crate::cli::progress::{ProgressLine, WithoutTerminal};
 
 /// How often the node is asked how far it is.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -59,7 +59,7 @@ impl Arguments {
 
     /// Looks until the rebuild has ended.
     fn follow(&self, before: &Projection) -> Result<String, Failed> {
-        let mut progress = Progress::default();
+        let mut progress = ProgressLine::new(WithoutTerminal::Every(PRINT_INTERVAL));
         let mut failures = 0;
         let started = Instant::now();
         let ended = loop {
@@ -69,19 +69,19 @@ impl Arguments {
                     let Some(rebuild) = &projection.rebuild else {
                         break projection;
                     };
-                    progress.show(&projection, rebuild);
+                    show(&mut progress, &projection, rebuild);
                 }
                 Err(failed) => {
                     failures += 1;
                     if failures >= MAX_FAILURES || !failed.may_pass() {
-                        progress.end();
+                        progress.finish();
                         return Err(failed);
                     }
                 }
             }
             std::thread::sleep(POLL_INTERVAL);
         };
-        progress.end();
+        progress.finish();
         let name = &ended.name;
         if ended.build == before.build {
             if self.named.node.json {
@@ -141,42 +141,17 @@ fn bar(percent: f64) -> String {
     format!("[{}{}]", "#".repeat(filled), "-".repeat(BAR_WIDTH - filled))
 }
 
-/// What is shown meanwhile, on standard error.
-#[derive(Debug, Default)]
-struct Progress {
-    /// Characters of the line on the terminal.
-    width: usize,
-    line_at: Option<Instant>,
-}
-
-impl Progress {
-    fn show(&mut self, projection: &Projection, rebuild: &Rebuild) {
-        let (name, mut words) = (&projection.name, words(rebuild));
-        if projection.state == "paused" {
-            words.push_str(", paused until `phalanx projections resume`");
-        }
-        let mut error = std::io::stderr().lock();
-        // Who cannot see it is told the end by the exit code.
-        if error.is_terminal() {
-            let line = format!("{name} {} {words}", bar(rebuild.percent));
-            let width = self.width;
-            write!(error, "\r{line:width$}")
-                .and_then(|()| error.flush())
-                .ok();
-            self.width = line.chars().count();
-        } else if self.line_at.is_none_or(|at| at.elapsed() >= PRINT_INTERVAL) {
-            self.line_at = Some(Instant::now());
-            let left = rebuild.events_left;
-            writeln!(error, "{name}: {words}, {left} events left").ok();
-        }
+fn show(progress: &mut ProgressLine, projection: &Projection, rebuild: &Rebuild) {
+    let (name, mut words) = (&projection.name, words(rebuild));
+    if projection.state == "paused" {
+        words.push_str(", paused until `phalanx projections resume`");
     }
-
-    /// Leaves the line.
-    fn end(&mut self) {
-        if std::mem::take(&mut self.width) > 0 {
-            writeln!(std::io::stderr().lock()).ok();
-        }
-    }
+    let text = if progress.is_terminal() {
+        format!("{name} {} {words}", bar(rebuild.percent))
+    } else {
+        format!("{name}: {words}, {} events left", rebuild.events_left)
+    };
+    progress.show(&text);
 }
 
 #[cfg(test)]

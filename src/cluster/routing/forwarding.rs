@@ -21,6 +21,7 @@ use crate::net::NodeId;
 use crate::net::handshake::PROTOCOL_WITH_WIDE_IDS;
 use crate::net::leader_cache::{LeaderHint, LeaderInfo};
 use crate::net::rpc::transport::CallError;
+use crate::util::Backoff;
 
 /// The first pause between two attempts; each further one is twice as long.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
@@ -64,7 +65,7 @@ pub(crate) struct ForwardingAttempts<'a> {
     last: Option<String>,
     leaderless_since: Option<Instant>,
     isolated_since: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
     attempts: usize,
     /// Those of them that another node was to hand on.
     detours: usize,
@@ -146,7 +147,7 @@ impl<'a> ForwardingAttempts<'a> {
             last: None,
             leaderless_since: None,
             isolated_since: None,
-            pause: MIN_BACKOFF,
+            backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
             attempts: 0,
             detours: 0,
         }
@@ -483,15 +484,15 @@ impl<'a> ForwardingAttempts<'a> {
 
     /// Pauses, but not beyond news of the leader.
     async fn rest(&mut self, news: &mut watch::Receiver<LeaderInfo>) {
-        let pause = self.pause.min(self.left());
+        let pause = self.backoff.peek().min(self.left());
         tokio::select! {
             changed = news.changed() => {
-                self.pause = MIN_BACKOFF;
+                self.backoff.reset();
                 // It cannot fail: the board lives as long as the router.
                 drop(changed);
             }
             () = tokio::time::sleep(pause) => {
-                self.pause = (self.pause * 2).min(MAX_BACKOFF);
+                self.backoff.next();
             }
         }
     }
@@ -510,7 +511,7 @@ impl<'a> ForwardingAttempts<'a> {
     fn bystander(&mut self, leader: Option<NodeId>) -> Option<NodeId> {
         let me = self.router.node_id();
         let first = self.attempts == 1 && (leader.is_some() || !self.is_voter(me));
-        if !first && self.pause < MAX_BACKOFF {
+        if !first && self.backoff.peek() < MAX_BACKOFF {
             return None;
         }
         let connected: Vec<NodeId> = self

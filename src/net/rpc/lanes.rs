@@ -28,6 +28,7 @@ use crate::net::handshake::duplicate_nodes::{Attendance, Telling};
 use crate::net::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
 use crate::net::handshake::{DUPLICATE_NODE, FOUNDERS, Identity, PROTOCOL_WITH_ECHO, Ways};
 use crate::net::tls::{Proof, SecurityError};
+use crate::util::Backoff;
 
 type Body = UnsyncBoxBody<bytes::Bytes, tonic::Status>;
 
@@ -37,6 +38,10 @@ pub(crate) const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 pub(crate) const PIECE_BYTES: u32 = 32 * 1024;
 /// What HTTP/2 takes beyond that which the socket has taken; it is sent though its caller may give up.
 pub(crate) const BUFFER_BYTES: usize = 256 * 1024;
+/// The first pause before a reconnection.
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+/// The longest pause, whatever [`TransportOptions::reconnect_max`] allows.
+const MAX_BACKOFF: Duration = Duration::from_millis(5120);
 /// Between attempts at a peer that refused: only a person can change that.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// How long a name may take to be looked up that nobody knows yet: resolvers ask the next server after five
@@ -134,7 +139,7 @@ impl LaneLink {
 
     /// Keeps the lane open until it is dropped.
     pub(crate) async fn run(self: Arc<Self>, identity: Arc<Identity>, options: TransportOptions) {
-        let mut failures = 0_u32;
+        let mut backoff = Backoff::new(MIN_BACKOFF, options.reconnect_max.min(MAX_BACKOFF));
         loop {
             let Some(address) = identity.members.read().get(&self.to).cloned() else {
                 self.note(LaneError::Refused("it is no member any more".to_owned()));
@@ -144,18 +149,13 @@ impl LaneLink {
             let ended = self.connect(&identity, &address, &options).await;
             self.segments.end(options.keepalive_timeout);
             if began.elapsed() > options.connect_timeout {
-                failures = 0;
+                backoff.reset();
             }
             self.told.note(matches!(ended, LaneError::Twin(_)));
             let refused = matches!(ended, LaneError::Refused(_));
             self.note(ended);
-            failures = failures.saturating_add(1);
-            let pause = if refused {
-                REFUSED_BACKOFF
-            } else {
-                backoff(failures, options.reconnect_max)
-            };
-            tokio::time::sleep(pause).await;
+            let pause = backoff.next_jittered();
+            tokio::time::sleep(if refused { REFUSED_BACKOFF } else { pause }).await;
         }
     }
 
@@ -471,12 +471,6 @@ pub(crate) fn tune(socket: &TcpStream) -> std::io::Result<()> {
     socket.set_nodelay(true)
 }
 
-/// The pause after so many failures in a row: growing, bounded, and different on every node.
-fn backoff(failures: u32, most: Duration) -> Duration {
-    let grown = Duration::from_millis(5) * 2_u32.saturating_pow(failures.min(10));
-    grown.min(most).mul_f64(rand::random_range(0.5..1.0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -504,15 +498,5 @@ mod tests {
             ours < BUFFER_BYTES,
             "{ours} bytes, and {plain} without the bound"
         );
-    }
-
-    #[test]
-    fn pauses_grow_up_to_their_bound() {
-        let most = Duration::from_millis(150);
-        for failures in 0..40 {
-            assert!(backoff(failures, most) <= most);
-        }
-        assert!(backoff(1, most) <= Duration::from_millis(10));
-        assert!(backoff(30, most) >= most / 2);
     }
 }

@@ -24,10 +24,11 @@ use crate::projection::state::metrics;
 use crate::projection::store::sqlite::alarm::CorruptionAlarm;
 use crate::projection::store::sqlite::check::check;
 use crate::projection::store::sqlite::file::is_damage;
+use crate::util::Backoff;
 
 /// The pause before a file is built again soon after the last time, at first and at most: what damages
 /// it may not be over.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// How often it is looked whether the file is still where it was opened.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,7 +73,7 @@ impl CorruptionRecovery {
             Some(Withheld::Checked) => self.check_at_start().await,
             None => {}
         }
-        let mut pause = Duration::ZERO;
+        let mut backoff = BACKOFF;
         let mut last: Option<Instant> = None;
         loop {
             tokio::select! {
@@ -82,12 +83,11 @@ impl CorruptionRecovery {
                 () = keep_short(&self.shared, &self.path, LOG_BYTES) => continue,
             }
             self.withhold(Withheld::Rebuilt);
-            let (first, longest) = BACKOFF;
-            pause = match last {
-                Some(last) if last.elapsed() < BACKOFF_RESET_AFTER => {
-                    (pause * 2).clamp(first, longest)
-                }
-                _ => Duration::ZERO,
+            let pause = if last.is_some_and(|last| last.elapsed() < BACKOFF_RESET_AFTER) {
+                backoff.next()
+            } else {
+                backoff.reset();
+                Duration::ZERO
             };
             tokio::time::sleep(pause).await;
             last = Some(Instant::now());

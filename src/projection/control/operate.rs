@@ -23,12 +23,13 @@ use crate::projection::state::entry::{Entry, Rebuild};
 use crate::projection::state::error::{OperationError, StoreError};
 use crate::projection::state::store_status::{StoreRole, StoreStatus};
 use crate::projection::store::dead_letters::{self, StoredDeadLetter};
+use crate::util::Backoff;
 
 /// How long nodes that share a database may go on asking a build that answers no more.
 const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The pause after rows that were built could not take their place, at first and at most.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// An event that was set aside, and with it all later ones of its aggregate.
 #[derive(Debug, Clone, Serialize)]
@@ -244,7 +245,7 @@ impl Shared {
         let feed = Arc::clone(&self.feed);
         let (id, slot) = (build.id, Arc::clone(&entry));
         let task = tokio::spawn(async move {
-            let (mut pause, longest) = BACKOFF;
+            let mut backoff = BACKOFF;
             loop {
                 // First it is let run on its own, up to where the journal was; then it need not go far.
                 for _ in 0..3 {
@@ -257,8 +258,7 @@ impl Shared {
                     return;
                 }
                 drop(shared);
-                tokio::time::sleep(pause).await;
-                pause = longest.min(pause * 2);
+                tokio::time::sleep(backoff.next()).await;
             }
         });
         if let Some(rebuild) = slot.rebuild.lock().as_mut().filter(|r| r.build.id == id) {

@@ -35,6 +35,7 @@ use crate::projection::state::error::{OperationError, StoreError};
 use crate::projection::state::store_status::StoreRole;
 use crate::projection::store::postgres::server::{ShardEnd, WriterLock, is_unmade, owner};
 use crate::projection::store::postgres::session::connect;
+use crate::util::Backoff;
 
 /// How often a node that writes looks what others have asked for.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,7 +53,7 @@ const OLDER_VERSION_DELAY: Duration = Duration::from_secs(30);
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The pause after the first failure, and the longest one.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
 /// After this long without one, the next failure is the first again.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
@@ -113,9 +114,7 @@ impl Trouble {
                  updated"
             );
         }
-        let (first, longest) = BACKOFF;
-        let pause = first.saturating_mul(1 << self.failures.min(10).saturating_sub(1));
-        pause.min(longest)
+        BACKOFF.after(self.failures)
     }
 
     /// Tells that it is over, once it has been for a while.

@@ -16,9 +16,11 @@ use super::projector::{Projector, ProjectorContext, ProjectorMessage, ProjectorS
 use super::work::Control;
 use crate::projection::state::build::{Build, BuildId};
 use crate::projection::state::store_status::StoreRole;
+use crate::util::Backoff;
 
-/// The pause after the first failure, and the longest one.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// The longest pause before a restart; also the pause while the store cannot be read.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
 
 /// What the supervisor hears.
 #[derive(Debug)]
@@ -112,10 +114,11 @@ impl Actor for Supervisor {
                     Some(offset) => state.start(&myself, job, offset, failures).await?,
                     // The store cannot be read now.
                     None => {
-                        let (_, pause) = BACKOFF;
                         let failures = failures + 1;
-                        myself
-                            .send_after(pause, move || SupervisorMessage::Again { job, failures });
+                        myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Again {
+                            job,
+                            failures,
+                        });
                     }
                 }
             }
@@ -155,9 +158,7 @@ impl Actor for Supervisor {
                 .map(crate::projection::state::build::Progress::reached);
             let moved = reached.is_some_and(|reached| reached > ended.started_at);
             let failures = if moved { 1 } else { ended.failures + 1 };
-            let (first, longest) = BACKOFF;
-            let pause = first.saturating_mul(1 << failures.min(10).saturating_sub(1));
-            let pause = pause.min(longest);
+            let pause = BACKOFF.after(failures);
             tracing::warn!(
                 projection = job.build.name, shard = job.shard, %error, failures,
                 pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX),

@@ -35,13 +35,14 @@ use crate::http::response::answers::{not_found, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::render::{put_identity, put_number};
+use crate::util::Backoff;
 
 /// Events that one message names, at most.
 const MAX_EVENTS: usize = 256;
 /// Stored bytes of the events that one message names.
 const MAX_BYTES: usize = 256 << 10;
 /// Between two attempts that failed: the first pause, and the longest one.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// The first state may have been read a moment before the shard's leader showed an event that was
 /// known here already when this watcher began to listen. One look at this time finds it.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -87,7 +88,7 @@ pub(crate) async fn answer(
         checksums,
         first,
         look_at: Some(Instant::now() + look),
-        failures: 0,
+        backoff: RETRY_BACKOFF,
         ended: false,
         ticket,
     };
@@ -183,7 +184,7 @@ async fn resume(
             let problem = Problem::new(Code::PositionUnknown, detail);
             return Err(problem.with("current_sequence_number", current));
         }
-        tokio::time::sleep(RETRY_BACKOFF.0).await;
+        tokio::time::sleep(RETRY_BACKOFF.peek()).await;
     }
 }
 
@@ -211,7 +212,7 @@ struct Watcher {
     first: Option<Bytes>,
     /// When to look whether there is more, whatever was heard.
     look_at: Option<Instant>,
-    failures: u32,
+    backoff: Backoff,
     ended: bool,
     ticket: Ticket,
 }
@@ -248,12 +249,12 @@ impl sse::Reader for Watcher {
 
 impl Watcher {
     fn is_due(&self) -> bool {
-        let heard = self.failures == 0 && self.news.newest() > self.seen;
+        let heard = self.backoff.failures() == 0 && self.news.newest() > self.seen;
         heard || self.look_at.is_some_and(|at| at <= Instant::now())
     }
 
     async fn wait(&mut self) -> Woken {
-        let (look_at, seen, failing) = (self.look_at, self.seen, self.failures > 0);
+        let (look_at, seen, failing) = (self.look_at, self.seen, self.backoff.failures() > 0);
         let (news, ended) = (&mut self.news, &mut self.ended);
         let due = async {
             match look_at {
@@ -295,7 +296,7 @@ impl Watcher {
                 .map(|message| (message, change.sequence_number)),
             Ok(None) if self.news.newest() <= self.seen => {
                 self.look_at = None;
-                self.failures = 0;
+                self.backoff.reset();
                 return None;
             }
             // It was heard of here; the shard's leader will show it in a moment.
@@ -310,7 +311,7 @@ impl Watcher {
                 self.seen = sequence_number;
                 // There may be more than one message holds.
                 self.look_at = self.look_at.map(|_| Instant::now());
-                self.failures = 0;
+                self.backoff.reset();
                 self.app.metrics.streamed.increment(1);
                 Some(message)
             }
@@ -330,10 +331,7 @@ impl Watcher {
     }
 
     fn pause(&mut self) {
-        let (first, longest) = RETRY_BACKOFF;
-        let pause = first.saturating_mul(1 << self.failures.min(10));
-        self.failures = self.failures.saturating_add(1);
-        self.look_at = Some(Instant::now() + pause.min(longest));
+        self.look_at = Some(Instant::now() + self.backoff.next());
     }
 }
 
