@@ -38,6 +38,7 @@ pub(crate) use self::relay::{Relayed, Unanswered};
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
 pub(crate) use self::status::{pong, read_pong};
 use crate::net::NodeId;
+use crate::net::handshake::PROTOCOL_MIN;
 use crate::net::leader_cache::LeaderHint;
 use crate::net::rpc::transport::{CallKind, Lane};
 
@@ -46,15 +47,9 @@ use crate::net::rpc::transport::{CallKind, Lane};
 /// ([`RequestRef::known_since`]).
 pub const VERSION: u16 = 1;
 
-/// The version of the protocol between nodes with which two states can be asked for.
-const COMPARISONS_SINCE: u32 = 2;
-
 /// The version with which commands may say who sent them and when it happened, and histories show it,
 /// and the names of commands.
 pub const CIRCUMSTANCES_SINCE: u32 = 2;
-
-/// The version with which commands carry their [request id](CommandRequest::request_id).
-const REQUEST_IDS_SINCE: u32 = 3;
 
 /// The longest message: the largest body that the settings admit, and room for the rest.
 pub const MAX_BYTES: usize = 65 * 1024 * 1024;
@@ -109,14 +104,15 @@ pub enum RequestRef<'a> {
 }
 
 impl RequestRef<'_> {
-    /// The oldest version of the protocol between nodes that knows the question.
+    /// The oldest supported version of the protocol between nodes that knows the question.
     #[must_use]
     pub fn known_since(self) -> u32 {
         match self {
-            // An older node would store the events without what their command said besides.
-            Self::Command(request) if request.origin.is_some() => CIRCUMSTANCES_SINCE,
-            Self::Command(_) | Self::Read | Self::History { .. } | Self::Past(_) => 1,
-            Self::Compare(_) => COMPARISONS_SINCE,
+            Self::Command(_)
+            | Self::Read
+            | Self::History { .. }
+            | Self::Past(_)
+            | Self::Compare(_) => PROTOCOL_MIN,
         }
     }
 
@@ -238,17 +234,16 @@ impl Response {
     }
 }
 
-/// Writes a question for a peer that speaks this version of the protocol between nodes. To one that does not know
-/// request ids, a command goes without.
+/// Writes a question for a peer that speaks this version of the protocol between nodes.
 ///
 /// # Errors
 /// When it is longer than a message can be.
 pub fn question(
     heading: &RequestHeader,
     question: RequestRef<'_>,
-    protocol: u32,
+    _protocol: u32,
 ) -> Result<Bytes, WireError> {
-    requests::encode(heading, question, protocol)
+    requests::encode(heading, question)
 }
 
 /// Reads a question. A command's body stays where it is in the message.
@@ -259,13 +254,12 @@ pub fn read_question(message: &Bytes) -> Result<(RequestHeader, Request), WireEr
     requests::decode(message)
 }
 
-/// Writes what `node` says, for a peer that speaks this version of the protocol between nodes. To one
-/// that does not know them, a history comes without who, when it happened and by which command.
+/// Writes what `node` says, for a peer that speaks this version of the protocol between nodes.
 ///
 /// # Errors
 /// When it is longer than a message can be.
-pub fn said(node: NodeId, said: &Response, protocol: u32) -> Result<Bytes, WireError> {
-    responses::encode(node, said, protocol)
+pub fn said(node: NodeId, said: &Response, _protocol: u32) -> Result<Bytes, WireError> {
+    responses::encode(node, said)
 }
 
 /// Reads what a node said, about this stream; gives the node as well.

@@ -31,8 +31,9 @@ pub mod peer_addresses;
 mod refusal;
 pub(super) mod unauthenticated;
 
-/// The oldest version of the protocol between nodes that this release speaks.
-pub const PROTOCOL_MIN: u32 = 1;
+/// The oldest version of the protocol between nodes that this release speaks: that of 0.1.0.
+/// Every peer therefore has what the constants up to this version name, and nothing checks for it.
+pub const PROTOCOL_MIN: u32 = 5;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
 pub const PROTOCOL_MAX: u32 = 6;
@@ -67,7 +68,7 @@ pub(crate) const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
 pub(crate) const FOUNDERS: &str = "phalanx-founders";
 
 /// The oldest and the newest version that this process speaks. Tests make it an older or a newer
-/// release: `FAILPOINTS='cluster::protocol=return(1-2)'`.
+/// release: `FAILPOINTS='cluster::protocol=return(5-5)'`.
 pub(crate) fn spoken() -> (u32, u32) {
     fail::fail_point!("cluster::protocol", |range| {
         let range = range.unwrap_or_default();

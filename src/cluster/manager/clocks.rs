@@ -44,11 +44,6 @@ impl Clocks {
         }
     }
 
-    /// Notes that a peer does not tell the time, and is taken to agree.
-    pub(super) fn trust(&mut self, peer: NodeId) {
-        self.behind.entry(peer).or_default();
-    }
-
     /// Notes what a peer's clock said at some moment of a time by the clock here.
     pub(super) fn note(
         &mut self,
@@ -106,7 +101,7 @@ mod tests {
         tokio::time::advance(DAY / 2).await;
         assert!(!clocks.awaits(&[2, 3]));
         assert!(clocks.awaits(&[2, 3, 4]), "a newcomer has a day of its own");
-        clocks.trust(4);
+        clocks.note(4, at(910), at(900)..=at(920));
         assert!(!clocks.awaits(&[2, 3, 4]));
     }
 

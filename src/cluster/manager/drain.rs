@@ -18,7 +18,6 @@ use super::local_node::{LocalNode, Reasons};
 use super::rebalancer::leader_view;
 use super::relay::Relay;
 use crate::net::NodeId;
-use crate::net::handshake::PROTOCOL_WITH_UNDRAIN;
 use crate::net::rpc::transport::CallKind;
 use crate::net::status::{Drained, MoveError, StaysDrained, Undrained, UndrainedShard};
 use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
@@ -58,7 +57,7 @@ pub enum UndrainError {
     /// It has another reason to lead nothing.
     #[error(transparent)]
     StaysDrained(#[from] StaysDrained),
-    /// Its release does not know the question.
+    /// Never returned: every supported release can take a drain back.
     #[error(
         "node {node} runs an older release, which leads nothing until it is restarted; restart it"
     )]
@@ -111,11 +110,6 @@ impl Drain {
             return Ok(self.undrain_this()?);
         }
         self.transfers.known(node).await?;
-        if self.node.peers.is_connected(node)
-            && self.node.peers.protocol(node) < PROTOCOL_WITH_UNDRAIN
-        {
-            return Err(UndrainError::Older { node });
-        }
         let asked = self
             .relay
             .ask(node, CallKind::Undrain, Bytes::new(), TRANSFER_TIMEOUT);

@@ -24,7 +24,6 @@ use super::local_node::{LocalNode, STATUS_TIMEOUT};
 use super::membership_change::MembersClient;
 use crate::cluster::protocol::{self, WireError};
 use crate::net::NodeId;
-use crate::net::handshake::{PROTOCOL_WITH_PINGS, PROTOCOL_WITH_TIME};
 use crate::net::rpc::transport::{CallError, CallKind, Lane};
 use crate::net::status::NodeView;
 use crate::util::aligned_interval::AlignedInterval;
@@ -129,7 +128,7 @@ impl Pinger {
                     pulse.unasked = 0;
                 }
                 let Some(ended) = ended else { return true };
-                if let Some(said) = self.take_news(*peer, ended) {
+                if let Some(said) = self.take_news(ended) {
                     clocks.note(*peer, said, ping.sent..=self.node.groups.time_of_day());
                 }
                 false
@@ -138,10 +137,8 @@ impl Pinger {
             self.note_reach(&pulses, silence);
             self.compare_clocks(&mut clocks);
             // A ping says that requests get there, and those take another lane.
-            for peer in self
-                .pinged()
-                .filter(|peer| self.node.peers.is_connected(*peer))
-            {
+            let peers = self.node.peers.peers().into_iter();
+            for peer in peers.filter(|peer| self.node.peers.is_connected(*peer)) {
                 pings
                     .entry(peer)
                     .or_insert_with(|| self.send_ping(peer, PING_TIMEOUT));
@@ -169,30 +166,18 @@ impl Pinger {
         }
     }
 
-    /// Older releases do not tell the time, and are taken to agree.
     fn compare_clocks(&self, clocks: &mut Clocks) {
         let peers = self.node.peers.peers();
-        for peer in &peers {
-            if self.node.peers.protocol(*peer) < PROTOCOL_WITH_TIME {
-                clocks.trust(*peer);
-            }
-        }
         let awaits = clocks.awaits(&peers);
         self.node.groups.set_clock_lead(clocks.lead(&peers), awaits);
     }
 
     /// Pings everybody who answers once, for news of the members.
     pub(super) async fn ask_for_members(&self) {
-        let peers = self.pinged().filter(|peer| self.node.reaches(*peer));
-        let ask =
-            async |peer| self.take_news(peer, self.send_ping(peer, STATUS_TIMEOUT).answer.await);
-        join_all(peers.map(ask)).await;
-    }
-
-    /// The peers that know pings.
-    fn pinged(&self) -> impl Iterator<Item = NodeId> {
         let peers = self.node.peers.peers().into_iter();
-        peers.filter(|peer| self.node.peers.protocol(*peer) >= PROTOCOL_WITH_PINGS)
+        let peers = peers.filter(|peer| self.node.reaches(*peer));
+        let ask = async |peer| self.take_news(self.send_ping(peer, STATUS_TIMEOUT).answer.await);
+        join_all(peers.map(ask)).await;
     }
 
     fn send_ping(&self, peer: NodeId, within: Duration) -> Ping<'_> {
@@ -216,9 +201,8 @@ impl Pinger {
     }
 
     /// Gives the peer's time of day, if it has told it.
-    fn take_news(&self, peer: NodeId, ended: Result<Bytes, CallError>) -> Option<Timestamp> {
-        let (heard, time) =
-            protocol::read_pong(&ended.ok()?, self.node.peers.protocol(peer)).ok()?;
+    fn take_news(&self, ended: Result<Bytes, CallError>) -> Option<Timestamp> {
+        let (heard, time) = protocol::read_pong(&ended.ok()?).ok()?;
         if let Some(heard) = heard {
             self.members.hear(heard);
         }
@@ -231,10 +215,6 @@ impl Pinger {
         let known: u64 = protocol::read_housekeeping(request)?;
         let heard = self.node.membership.roster.heard();
         let news = heard.as_deref().filter(|heard| heard.sequence > known);
-        protocol::pong(
-            news,
-            self.node.groups.time_of_day(),
-            self.node.peers.protocol(from),
-        )
+        protocol::pong(news, self.node.groups.time_of_day())
     }
 }

@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 use super::local_node::{LocalNode, STATUS_TIMEOUT};
 use crate::cluster::protocol::{self, Relayed, Unanswered, WireError};
 use crate::net::NodeId;
-use crate::net::handshake::PROTOCOL_WITH_RELAY;
 use crate::net::rpc::transport::{CallError, CallKind, Lane};
 use crate::net::status::MoveError;
 
@@ -72,7 +71,6 @@ impl Relay {
             return None;
         }
         let others = self.node.peers.peers().into_iter();
-        let others = others.filter(|peer| self.node.peers.protocol(*peer) >= PROTOCOL_WITH_RELAY);
         let views =
             join_all(others.map(|peer| self.node.ask_view(peer, protocol::WITHOUT_SHARDS))).await;
         let third = views.into_iter().flatten().find(|view| view.reaches(node));

@@ -17,7 +17,6 @@ use crate::cluster::membership::members::{
 use crate::cluster::protocol::Response;
 use crate::cluster::routing::tests::support::{Options, World};
 use crate::cluster::routing::{Router, RouterLimits};
-use crate::net::handshake::PROTOCOL_MAX;
 use crate::net::handshake::peer_addresses::PeerAddresses;
 use crate::net::leader_cache::LeaderInfo;
 use crate::net::rpc::peers::NoPeers;
@@ -35,8 +34,6 @@ struct Others {
     full: Vec<NodeId>,
     /// They answer, and can ask nobody.
     mute: Vec<NodeId>,
-    /// Of the first release.
-    older: Vec<NodeId>,
 }
 
 /// The other nodes, and which shards they lead.
@@ -73,14 +70,6 @@ impl Answering for There {
         self.others.away_for
     }
 
-    fn speaks(&self, peer: NodeId) -> u32 {
-        if self.others.older.contains(&peer) {
-            1
-        } else {
-            PROTOCOL_MAX
-        }
-    }
-
     fn is_told(&self, contacts: &PeerAddresses) {
         if self.slow.swap(false, Ordering::AcqRel) {
             let began = std::time::Instant::now();
@@ -106,7 +95,7 @@ impl Answering for There {
             return Box::pin(async {
                 pong.await;
                 let members = Some(with_fourth(8, MembershipStatus::Member));
-                Ok(protocol::pong(members.as_ref(), Timestamp::UNIX_EPOCH, PROTOCOL_MAX).unwrap())
+                Ok(protocol::pong(members.as_ref(), Timestamp::UNIX_EPOCH).unwrap())
             });
         }
         if kind != CallKind::Status {
@@ -333,7 +322,6 @@ const ALL_THERE: Others = Others {
     away_for: Duration::ZERO,
     full: Vec::new(),
     mute: Vec::new(),
-    older: Vec::new(),
 };
 
 /// The members, the fourth with this standing, at this sequence number.

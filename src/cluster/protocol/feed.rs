@@ -120,8 +120,8 @@ mod tests {
     use crate::cluster::protocol::{housekeeping, read_housekeeping};
 
     #[test]
-    fn streams_of_version_2() {
-        let mut golden = Golden::version(2);
+    fn streams_of_version_5() {
+        let mut golden = Golden::version(5);
         let question = StreamRequest {
             shard: 6,
             stream: "account\0a-1".to_owned(),

@@ -91,8 +91,8 @@ mod tests {
     use crate::cluster::protocol::{housekeeping, read_housekeeping};
 
     #[test]
-    fn queries_of_version_2() {
-        let mut golden = Golden::version(2);
+    fn queries_of_version_5() {
+        let mut golden = Golden::version(5);
         for posts in [false, true] {
             let question = QueryRequest {
                 posts,

@@ -10,7 +10,7 @@ use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use serde::{Deserialize, Serialize};
 
-use super::{REQUEST_IDS_SINCE, Request, RequestHeader, RequestRef, WireError, open, seal};
+use super::{Request, RequestHeader, RequestRef, WireError, open, seal};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Head<'a> {
@@ -123,10 +123,9 @@ impl From<Condition> for Precondition {
 pub(crate) fn encode(
     heading: &RequestHeader,
     question: RequestRef<'_>,
-    protocol: u32,
 ) -> Result<Bytes, WireError> {
     let (what, body) = match question {
-        RequestRef::Command(request) => (command(request, protocol), &*request.body),
+        RequestRef::Command(request) => (command(request), &*request.body),
         RequestRef::Read => (What::Read, &[][..]),
         RequestRef::History {
             from_sequence,
@@ -167,7 +166,7 @@ pub(crate) fn encode(
     })
 }
 
-fn command(request: &CommandRequest, protocol: u32) -> What<'_> {
+fn command(request: &CommandRequest) -> What<'_> {
     let command = Command {
         command: &request.command,
         key: request.idempotency_key.as_deref(),
@@ -180,7 +179,7 @@ fn command(request: &CommandRequest, protocol: u32) -> What<'_> {
     let principal = origin.and_then(|origin| origin.principal.as_deref());
     let occurred_at = origin.and_then(|origin| origin.occurred_at);
     let occurred_at_us = occurred_at.map(Timestamp::as_microsecond);
-    match request.request_id.filter(|_| protocol >= REQUEST_IDS_SINCE) {
+    match request.request_id {
         Some(request_id) => What::Attempt {
             command,
             principal,

@@ -11,7 +11,7 @@ use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind,
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{CIRCUMSTANCES_SINCE, Response, WireError, open, seal};
+use super::{Response, WireError, open, seal};
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;
 
@@ -56,11 +56,8 @@ enum What<'a> {
         retry_after_ms: Option<u64>,
         pointer: Option<&'a str>,
     },
-    History {
-        #[serde(borrow)]
-        events: Vec<Recorded<'a>>,
-        next_sequence: Option<u64>,
-    },
+    /// The history of protocol version 1. It only holds the numbers of the variants below.
+    Retired,
     NotHere {
         /// Node and term.
         leader: Option<(NodeId, u64)>,
@@ -139,12 +136,12 @@ const KINDS: [(FailureKind, u8); 12] = [
     (FailureKind::Hypothesis, 12),
 ];
 
-pub(crate) fn encode(node: NodeId, said: &Response, protocol: u32) -> Result<Bytes, WireError> {
+pub(crate) fn encode(node: NodeId, said: &Response) -> Result<Bytes, WireError> {
     let (what, capacity) = match said {
         Response::Answer(answer) => of_answer(answer)?,
         Response::History(page) => {
             let bytes: usize = page.events.iter().map(weight).sum();
-            (of_history(page, protocol), bytes)
+            (of_history(page), bytes)
         }
         Response::Compared(compared) => {
             let Compared {
@@ -183,17 +180,10 @@ pub(crate) fn weight(event: &RecordedEvent) -> usize {
         + 64
 }
 
-fn of_history(page: &HistoryPage, protocol: u32) -> What<'_> {
-    let next_sequence = page.next_sequence;
-    if protocol < CIRCUMSTANCES_SINCE {
-        return What::History {
-            events: page.events.iter().map(recorded).collect(),
-            next_sequence,
-        };
-    }
+fn of_history(page: &HistoryPage) -> What<'_> {
     What::HistoryWith {
         events: page.events.iter().map(recorded_with).collect(),
-        next_sequence,
+        next_sequence: page.next_sequence,
     }
 }
 
@@ -378,10 +368,7 @@ fn to_said(stream: &StreamName, what: What<'_>) -> Result<Response, WireError> {
                 pointer: pointer.map(str::to_owned),
             })
         }
-        What::History {
-            events,
-            next_sequence,
-        } => return history(events.iter().map(to_recorded), next_sequence),
+        What::Retired => return Err(WireError::Impossible { what: "form" }),
         What::HistoryWith {
             events,
             next_sequence,

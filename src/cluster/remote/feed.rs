@@ -38,7 +38,6 @@ use tokio::time::Instant;
 use self::pages::Pages;
 use crate::cluster::protocol::{self, RecordsRequest, RecordsResponse, ReplicasRequest};
 use crate::net::NodeId;
-use crate::net::handshake::PROTOCOL_WITH_FEEDS;
 use crate::net::metrics::FeedMetrics;
 use crate::net::rpc::peers::Peers;
 use crate::net::rpc::transport::CallKind;
@@ -204,11 +203,6 @@ impl ClusterFeed {
 impl Inner {
     fn remote(&self, shard: ShardId) -> Option<&Remote> {
         self.shards.get(usize::try_from(shard).ok()?)
-    }
-
-    /// Whether a member is connected and knows these questions.
-    fn can_be_asked(&self, member: NodeId) -> bool {
-        self.peers.is_connected(member) && self.peers.protocol(member) >= PROTOCOL_WITH_FEEDS
     }
 
     fn tell_records(&self, question: RecordsRequest) -> Result<Bytes, String> {

@@ -24,7 +24,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::cluster::protocol::{self, Header, QUERIES_SINCE, QueryRequest, QueryResponse};
+use crate::cluster::protocol::{self, Header, QueryRequest, QueryResponse};
 use crate::net::NodeId;
 use crate::net::metrics::ForwardMetrics;
 use crate::net::rpc::peers::Peers;
@@ -242,9 +242,9 @@ impl Inner {
     /// Whom to ask next.
     fn next(&self, whom: QueryTarget, first: Option<NodeId>, tried: &[NodeId]) -> Option<NodeId> {
         if let QueryTarget::Only(node) = whom {
-            return (tried.is_empty() && self.can_be_asked(node)).then_some(node);
+            return (tried.is_empty() && self.peers.is_connected(node)).then_some(node);
         }
-        let is_fit = |node: &NodeId| !tried.contains(node) && self.can_be_asked(*node);
+        let is_fit = |node: &NodeId| !tried.contains(node) && self.peers.is_connected(*node);
         if let Some(first) = first.filter(is_fit) {
             return Some(first);
         }
@@ -260,19 +260,11 @@ impl Inner {
         fit.first().copied()
     }
 
-    /// Whether a member is connected and knows the question.
-    fn can_be_asked(&self, node: NodeId) -> bool {
-        self.peers.is_connected(node) && self.peers.protocol(node) >= QUERIES_SINCE
-    }
-
     fn nobody(&self, whom: QueryTarget) -> String {
         match whom {
-            QueryTarget::Only(node) if self.peers.is_connected(node) => {
-                format!("the release of node {node} does not support this request")
-            }
             QueryTarget::Only(node) => format!("node {node} cannot be reached from here"),
             QueryTarget::Any | QueryTarget::First(_) => {
-                "no reachable member has the role `query` (node.roles) and supports this request; \
+                "no reachable member has the role `query` (node.roles); \
                  GET /v1/cluster lists the members"
                     .to_owned()
             }

@@ -15,7 +15,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{BoxFuture, Journal, Streams};
 
 use super::feed::LocalReplicas;
-use crate::cluster::protocol::{self, RecordsResponse, STREAMS_SINCE, StreamRequest};
+use crate::cluster::protocol::{self, RecordsResponse, StreamRequest};
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
 use crate::net::rpc::transport::{CallKind, Lane};
@@ -97,9 +97,7 @@ impl Inner {
             }
         }
         for member in self.peers.peers() {
-            let asked =
-                self.peers.is_connected(member) && self.peers.protocol(member) >= STREAMS_SINCE;
-            if !asked {
+            if !self.peers.is_connected(member) {
                 continue;
             }
             match self.read_from(member, question).await {

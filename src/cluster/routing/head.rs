@@ -1,6 +1,6 @@
 //! Asks a shard's leader for the head position of its log.
 //!
-//! It combines two calls that every protocol version with feeds supports: a historical read, which
+//! It combines two calls that every protocol version supports: a historical read, which
 //! is a read barrier, and the request for a member's replicas.
 
 use std::time::Duration;
@@ -16,7 +16,6 @@ use super::Router;
 use crate::cluster::membership::members::Members;
 use crate::cluster::protocol::{self, ReplicasRequest, ReplicasResponse};
 use crate::net::NodeId;
-use crate::net::handshake::PROTOCOL_WITH_FEEDS;
 use crate::net::rpc::transport::{CallKind, Lane};
 
 impl Router {
@@ -55,9 +54,6 @@ impl Router {
 
     async fn head_at(&self, node: NodeId, shard: ShardId, within: Duration) -> Option<u64> {
         let peers = &self.0.cluster.as_ref()?.peers;
-        if peers.protocol(node) < PROTOCOL_WITH_FEEDS {
-            return None;
-        }
         let question = ReplicasRequest {
             wanted: vec![(shard, None)],
             wait_ms: 0,

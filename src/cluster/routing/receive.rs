@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Answer, EventView, FailureKind};
 use phalanx_actors::runtime::admission::Charge;
 use tokio::time::Instant;
@@ -74,10 +74,9 @@ impl Router {
                     .await
             }
             Way::On(node) => {
-                let stream = heading.stream.clone();
                 let left = deadline.saturating_duration_since(Instant::now());
                 let handed = self.hand_on(cluster, spoken, node, heading, &asked, left);
-                return in_version(spoken, &stream, Box::pin(handed).await?);
+                return Box::pin(handed).await;
             }
             Way::Soon | Way::None => not_here(cluster, shard),
         };
@@ -233,15 +232,6 @@ impl Router {
         };
         self.written(&said, spoken)
     }
-}
-
-/// What another node said, for an asker that may be older than it.
-fn in_version(spoken: u32, stream: &StreamName, bytes: Bytes) -> Result<Bytes, String> {
-    if spoken >= protocol::CIRCUMSTANCES_SINCE {
-        return Ok(bytes);
-    }
-    let (node, said) = protocol::read_said(stream, &bytes).map_err(|error| error.to_string())?;
-    protocol::said(node, &said, spoken).map_err(|error| error.to_string())
 }
 
 fn not_here(cluster: &Cluster, shard: ShardId) -> Response {

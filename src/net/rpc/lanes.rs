@@ -26,7 +26,7 @@ use super::transport::{Lane, PATH, TransportOptions};
 use crate::net::NodeId;
 use crate::net::handshake::duplicate_nodes::{Attendance, Telling};
 use crate::net::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use crate::net::handshake::{DUPLICATE_NODE, FOUNDERS, Identity, PROTOCOL_WITH_ECHO, Ways};
+use crate::net::handshake::{DUPLICATE_NODE, FOUNDERS, Identity, Ways};
 use crate::net::tls::{Proof, SecurityError};
 use crate::util::Backoff;
 
@@ -332,9 +332,7 @@ impl LaneLink {
         };
         self.told.note(false);
         let protocol = identity.spoken.read().get(&self.to).copied();
-        if protocol >= Some(PROTOCOL_WITH_ECHO) {
-            calls.say(self.segments.echo());
-        }
+        calls.say(self.segments.echo());
         *self.state.lock() = LaneState::Open(Arc::clone(calls));
         tracing::info!(peer = self.to, lane = ?self.lane, protocol, "connected");
         loop {

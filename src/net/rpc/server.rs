@@ -47,7 +47,7 @@ use crate::net::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
 use crate::net::handshake::unauthenticated::{
     Eviction, Guarded, Place, UnauthenticatedConnections,
 };
-use crate::net::handshake::{Caller, FOUNDERS, Identity, PROTOCOL_WITH_GO_AWAY, Refusal, Ways};
+use crate::net::handshake::{Caller, FOUNDERS, Identity, Refusal, Ways};
 use crate::net::tls::{Proof, SecurityError, Socket, refused_from};
 use crate::util::log_throttle::LogThrottle;
 
@@ -292,7 +292,7 @@ impl Server {
             }
         };
         place.welcome();
-        let (from, lane, protocol) = (hello.from.node, hello.lane, welcome.protocol);
+        let (from, lane) = (hello.from.node, hello.lane);
         self.identity.note_ways(from, ways);
         let welcome = match phalanx_actors::format::codec::to_bytes(&welcome) {
             Ok(welcome) => self.identity.introduction(Tag::Welcome, welcome.into()),
@@ -324,8 +324,7 @@ impl Server {
             match message {
                 Ok(Some(frame)) if frame.tag == Tag::Request => {
                     if let Err(refusal) = self.identity.admits(from) {
-                        let first = (protocol >= PROTOCOL_WITH_GO_AWAY).then_some(frame.id);
-                        return see_off(&refusal, first, calls, &out).await;
+                        return see_off(&refusal, frame.id, calls, &out).await;
                     }
                     match self.call(from, &line, frame, calls.len()).await {
                         Call::Said(answer) => {
@@ -443,15 +442,13 @@ enum Call {
 /// from `first` on were not looked at, and the others are answered.
 async fn see_off(
     refusal: &Refusal,
-    first: Option<u64>,
+    first: u64,
     mut calls: FuturesUnordered<BoxFuture<'static, Option<Frame>>>,
     out: &mpsc::Sender<Frame>,
 ) {
     tracing::info!(%refusal, "closing a peer connection");
     let say = |tag, id| out.send(Frame::plain(tag, id, refusal.to_string()));
-    if let Some(first) = first {
-        let _gone = say(Tag::GoAway, first).await;
-    }
+    let _gone = say(Tag::GoAway, first).await;
     while let Some(answer) = calls.next().await {
         if let Some(answer) = answer {
             let _gone = out.send(answer).await;

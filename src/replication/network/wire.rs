@@ -403,8 +403,8 @@ mod tests {
         }
     }
     #[test]
-    fn raft_of_version_1() {
-        let mut golden = Golden::version(1);
+    fn raft_of_version_5() {
+        let mut golden = Golden::version(5);
         let request = request();
         let mut append = golden.check("append.ask", &append_to_bytes(9, &request).unwrap());
         assert_eq!(take_shard(&mut append).unwrap(), 9);

@@ -1,12 +1,14 @@
 //! Releases that speak different versions of the protocol between nodes, made by a failpoint.
 
+use std::collections::BTreeSet;
+
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::{skipped, temp_dir, wait};
 
 /// Versions that this release speaks, from and to.
-const OURS: (u32, u32) = (1, 6);
+const OURS: (u32, u32) = (5, 6);
 
 /// Lets a node speak these versions instead.
 fn speaking(cluster: &mut Cluster, node: u64, (least, most): (u32, u32)) {
@@ -36,12 +38,12 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
     }
     let (least, most) = OURS;
     // Older releases, and the one behind this one.
-    for neighbour in [
+    for neighbour in BTreeSet::from([
         (least - 1, most),
         (least, least),
         (least, most - 1),
         (least, most + 1),
-    ] {
+    ]) {
         let common = most.min(neighbour.1);
         let directory = temp_dir();
         let mut cluster = Cluster::new(directory.path());
@@ -123,7 +125,7 @@ fn an_id_that_an_older_member_cannot_read_waits_for_its_upgrade() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     let upgraded = cluster.setups[2].clone();
-    speaking(&mut cluster, 3, (1, 5));
+    speaking(&mut cluster, 3, (5, 5));
     cluster.start_ready();
     wait_spoken(&cluster, 1, 3, 5);
     let open = client::open("ada+shop@example.com");
@@ -134,61 +136,4 @@ fn an_id_that_an_older_member_cannot_read_waits_for_its_upgrade() {
     cluster.setups[2] = upgraded;
     cluster.start(3);
     assert_eq!(cluster.store_at(1, &open).status, 201);
-}
-
-#[test]
-fn an_older_leader_is_not_asked_what_it_does_not_know() {
-    if without_failpoints("an older leader") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    speaking(&mut cluster, 3, (1, 1));
-    for node in 1..=3 {
-        cluster.start(node);
-    }
-    let accounts = cluster.open_accounts(16);
-    cluster.wait_spread(&accounts);
-    let (mut answered, mut refused) = (0, 0);
-    for (number, (id, _)) in accounts.iter().cycle().enumerate() {
-        // The older one may lead nothing for a while, on a busy machine.
-        if number >= accounts.len() {
-            if answered > 0 && refused > 0 {
-                break;
-            }
-            assert!(number < 20 * accounts.len(), "{answered} {refused}");
-            cluster.wait_spread(&accounts);
-        }
-        let place = format!("/v1/aggregates/account/{id}");
-        // A question of the first version is answered by all of them.
-        let past = Request::get(&format!("{place}?at_sequence=1"));
-        let leader = || {
-            wait::until("the past is told", SOON, || {
-                let past = cluster.ask(1, &past);
-                (past.status == 200).then(|| past.json()["served_by"]["node"].as_u64())
-            })
-        };
-        let question = Request::post(
-            &format!("{place}/what-if"),
-            "{\"insert\":[{\"after_sequence\":1,\"type\":\"MoneyDeposited\",\
-             \"data\":{\"amount_cents\":5}}]}",
-        );
-        // Leaders may move at any time: what counts is an answer between two that name the same one.
-        let (leader, answer) = wait::until("a leader that stays", SOON, || {
-            let before = leader();
-            let answer = cluster.ask(1, &question);
-            let upgrade = answer.text().contains("Upgrade that node");
-            let missing = matches!(answer.status, 503 | 504) && !upgrade;
-            (!missing && leader() == before).then_some((before, answer))
-        });
-        if leader == Some(3) {
-            refused += 1;
-            assert_eq!(answer.status, 503, "{}", answer.text());
-            let detail = answer.json()["detail"].to_string();
-            assert!(detail.contains("Upgrade that node"), "{detail}");
-        } else {
-            answered += 1;
-            assert_eq!(answer.status, 200, "{}", answer.text());
-        }
-    }
 }

@@ -208,7 +208,7 @@ fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(patient);
     let todays = cluster.setups.clone();
-    cluster.set_up(|setup| setup.variable("FAILPOINTS", "cluster::protocol=return(1-1)"));
+    cluster.set_up(|setup| setup.variable("FAILPOINTS", "cluster::protocol=return(5-5)"));
     restart_all(what, ready(cluster), todays);
 }
 

@@ -150,19 +150,6 @@ async fn who_leaves_or_stops_is_not_brought_back() {
 }
 
 #[tokio::test]
-async fn a_member_of_an_older_release_is_not_asked_what_it_does_not_know() {
-    let others = Others {
-        older: vec![2],
-        ..ALL_THERE
-    };
-    let house = house(others, &[(2, 0), (3, 0)], None);
-    // The call would fail the test: the others answer nothing but how they are.
-    let refused = house.manager.undrain(2).await.unwrap_err();
-    assert!(matches!(refused, UndrainError::Older { node: 2 }));
-    assert!(refused.to_string().contains("restart it"), "{refused}");
-}
-
-#[tokio::test]
 async fn a_drain_that_is_taken_back_meanwhile_ends() {
     let others = Others {
         away: vec![2, 3],

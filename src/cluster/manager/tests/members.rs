@@ -35,7 +35,7 @@ impl Answering for Taker {
         } else {
             Response::failed(FailureKind::NoLeader, "an election")
         };
-        let answer = protocol::said(to, &said, PROTOCOL_MAX).unwrap();
+        let answer = protocol::said(to, &said, crate::net::handshake::PROTOCOL_MAX).unwrap();
         Box::pin(std::future::ready(Ok(answer)))
     }
 }

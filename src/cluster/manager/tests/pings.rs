@@ -8,15 +8,14 @@ const LEASE: Duration = Duration::from_millis(600);
 const KEY_LIFETIME: Duration = Duration::from_hours(24);
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_is_silent_after_a_lease_until_it_answers_and_an_older_one_never() {
-    let older = vec![3];
-    let house = house(Others { older, ..ALL_THERE }, &[], None);
+async fn a_peer_is_silent_after_a_lease_until_it_answers() {
+    let house = house(ALL_THERE, &[], None);
     let silent = || [2, 3].map(|node| house.groups.leaders.is_silent(node));
     tokio::spawn(Arc::new(house.manager).ping(LEASE, KEY_LIFETIME));
     sleep(LEASE * 5 / 6).await;
     assert_eq!(silent(), [false, false]);
     sleep(LEASE / 3).await;
-    assert_eq!(silent(), [true, false]);
+    assert_eq!(silent(), [true, true]);
     house.there.pong.notify_waiters();
     sleep(LEASE / 3).await;
     assert_eq!(silent(), [false, false]);
@@ -24,9 +23,8 @@ async fn a_peer_is_silent_after_a_lease_until_it_answers_and_an_older_one_never(
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_wait_for_the_time_of_a_peer_and_not_for_that_of_an_older_one() {
-    let older = vec![3];
-    let house = house(Others { older, ..ALL_THERE }, &[], None);
+async fn keys_wait_for_the_time_of_a_peer() {
+    let house = house(ALL_THERE, &[], None);
     tokio::spawn(Arc::new(house.manager).ping(LEASE, KEY_LIFETIME));
     // The clock is paused: each sleep lets some rounds pass.
     sleep(LEASE).await;

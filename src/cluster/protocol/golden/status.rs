@@ -2,9 +2,7 @@
 
 use super::Golden;
 use crate::cluster::protocol::*;
-use crate::net::handshake::{
-    PROTOCOL_MAX, PROTOCOL_WITH_PINGS, PROTOCOL_WITH_REACH, PROTOCOL_WITH_SPACE,
-};
+use crate::net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
 use crate::net::status::{FollowerView, NodeView, ShardView};
 
 fn sample() -> NodeView {
@@ -59,13 +57,13 @@ fn sample() -> NodeView {
 
 #[test]
 fn how_a_node_is_in_every_version() {
-    for version in 1..=PROTOCOL_MAX {
+    for version in PROTOCOL_MIN..=PROTOCOL_MAX {
         let mut golden = Golden::version(version);
         for (draining, full) in [(true, false), (false, false), (false, true)] {
             let view = NodeView {
                 draining,
                 full,
-                reached: (version >= PROTOCOL_WITH_REACH).then(|| vec![2, 4]),
+                reached: Some(vec![2, 4]),
                 ..sample()
             };
             let name = match (draining, full) {
@@ -73,26 +71,11 @@ fn how_a_node_is_in_every_version() {
                 (_, true) => "status.answer.full",
                 _ => "status.answer",
             };
-            let knows = version >= PROTOCOL_WITH_SPACE;
-            if full && !knows {
-                // It has no word for it, so it says the next best.
-                let written = node_view(&view, version).unwrap();
-                let read = read_node_view(&written, version).unwrap();
-                assert_eq!((read.draining, read.full), (true, false));
-                continue;
-            }
             let stored = golden.check(name, &node_view(&view, version).unwrap());
             assert_eq!(read_node_view(&stored, version).unwrap(), view);
-            // No version takes another one's bytes for its own.
-            let other = if knows { 1 } else { PROTOCOL_WITH_SPACE };
-            assert!(read_node_view(&stored, other).is_err());
         }
-        if version >= PROTOCOL_WITH_SPACE {
-            golden.check("status.ask", &WITH_DAMAGE);
-        }
-        if version >= PROTOCOL_WITH_PINGS {
-            golden.check("status.ask.brief", &WITHOUT_SHARDS);
-        }
+        golden.check("status.ask", &WITH_DAMAGE);
+        golden.check("status.ask.brief", &WITHOUT_SHARDS);
         golden.end();
     }
 }

@@ -181,7 +181,7 @@ impl Inner {
         question: &ReplicasRequest,
         within: Duration,
     ) -> Option<ReplicasResponse> {
-        if !self.can_be_asked(member) {
+        if !self.peers.is_connected(member) {
             return None;
         }
         let request = protocol::housekeeping(question).ok()?;

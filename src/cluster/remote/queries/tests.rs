@@ -29,7 +29,6 @@ struct Others {
     members: Vec<NodeId>,
     keepers: Mutex<Vec<NodeId>>,
     away: Mutex<Vec<NodeId>>,
-    old: Vec<NodeId>,
     does: Mutex<BTreeMap<NodeId, Does>>,
     asked: Mutex<VecDeque<(NodeId, QueryRequest)>>,
 }
@@ -48,10 +47,6 @@ impl Answering for Others {
 
     fn is_away(&self, peer: NodeId) -> bool {
         self.away.lock().contains(&peer)
-    }
-
-    fn speaks(&self, peer: NodeId) -> u32 {
-        QUERIES_SINCE - u32::from(self.old.contains(&peer))
     }
 
     fn answer(
@@ -230,7 +225,7 @@ async fn an_operation_that_may_have_been_done_is_not_asked_of_another_one() {
 
 #[tokio::test(start_paused = true)]
 async fn without_anybody_it_is_said_why() {
-    let (others, queries) = site(|others| others.old = vec![2, 3, 4]);
+    let (others, queries) = site(|others| others.away.lock().extend([2, 3, 4]));
     let nobody = queries
         .ask(&query(false), QueryTarget::Any)
         .await
