@@ -1,8 +1,10 @@
 //! Dispatches incoming RPCs to the router, the remote readers and the cluster manager.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use phalanx_actors::replay::ports::BoxFuture;
 
 use super::manager::ClusterManager;
@@ -44,6 +46,13 @@ impl Receiver {
     }
 }
 
+/// The transport carries an error as its text.
+fn as_text<E: Display + 'static>(
+    answer: impl Future<Output = Result<Bytes, E>> + Send + 'static,
+) -> BoxFuture<'static, Result<Bytes, String>> {
+    Box::pin(answer.map_err(|error| error.to_string()))
+}
+
 impl Service for Receiver {
     fn handle(
         &self,
@@ -54,7 +63,7 @@ impl Service for Receiver {
         match kind {
             CallKind::Command | CallKind::Read | CallKind::History | CallKind::Past => {
                 let router = self.router.clone();
-                Box::pin(async move { router.receive(from, request).await })
+                as_text(async move { router.receive(from, request).await })
             }
             CallKind::Status
             | CallKind::Transfer
@@ -66,9 +75,9 @@ impl Service for Receiver {
                 let manager = Arc::clone(&self.manager);
                 Box::pin(async move { manager.receive(from, kind, &request).await })
             }
-            CallKind::Copies | CallKind::Records => self.feed.receive(kind, &request),
-            CallKind::Stream => self.streams.receive(&request),
-            CallKind::Query => self.queries.receive(&request),
+            CallKind::Copies | CallKind::Records => as_text(self.feed.receive(kind, &request)),
+            CallKind::Stream => as_text(self.streams.receive(&request)),
+            CallKind::Query => as_text(self.queries.receive(&request)),
             CallKind::Vote | CallKind::PreVote | CallKind::Append | CallKind::TakeOver => Box::pin(
                 std::future::ready(Err(format!("{kind:?} is not for the router"))),
             ),

@@ -293,7 +293,7 @@ async fn start_shards(
             }
             Some(Err(reason)) => {
                 tracing::error!(shard, %reason, "the shard is refused");
-                handle.refuse(reason);
+                handle.refuse(reason.to_string());
             }
             None => {}
         }

@@ -9,14 +9,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::watch;
 
 use crate::journal::Journal;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
-use crate::replication::group::{Group, GroupOptions};
+use crate::replication::group::{Group, GroupError, GroupOptions};
 use crate::replication::network::follower_batching::FollowerBatching;
 use crate::settings::Settings;
+
+/// Why a shard has no group on this node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GroupStartError {
+    #[error(transparent)]
+    Storage(#[from] JournalError),
+    #[error(transparent)]
+    Group(#[from] GroupError),
+}
 
 /// Starts a shard's Raft group on this node.
 #[derive(Debug, Clone)]
@@ -65,9 +75,8 @@ impl GroupStarter {
         &self,
         shard: ShardId,
         replicas: &[NodeId],
-    ) -> Result<Arc<Group>, String> {
-        let health = self.journal.shard_health(shard);
-        health.map_err(|error| error.to_string())?;
+    ) -> Result<Arc<Group>, GroupStartError> {
+        self.journal.shard_health(shard)?;
         let me = self.options.node_id;
         let options = GroupOptions {
             voters: replicas.iter().copied().collect(),
@@ -76,7 +85,6 @@ impl GroupStarter {
             ..self.options.clone()
         };
         let (journal, peers) = (self.journal.clone(), Arc::clone(&self.peers));
-        let started = Group::start(shard, journal, peers, options).await;
-        started.map_err(|error| error.to_string())
+        Ok(Group::start(shard, journal, peers, options).await?)
     }
 }

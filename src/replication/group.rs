@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::candidacy::Candidacy;
+use self::service::RaftCallError;
 use super::election::lease::{LeaderLease, LeaseGrant};
 use super::election::tie_break::TieBreak;
 use super::election::vote_guard::VoteGuard;
@@ -429,12 +430,12 @@ impl Group {
     }
 
     /// Takes entries or a heartbeat from a leader. Its first step hands them to the group.
-    pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, String> {
-        let request = wire::append_from_bytes(request).map_err(text)?;
+    pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, RaftCallError> {
+        let request = wire::append_from_bytes(request)?;
         if !request.entries.is_empty() && self.journal.must_spare(self.shard) {
             // The leader would send them again at once.
             tokio::time::sleep(FULL_DISK_BACKOFF).await;
-            return Err("the disk of this node is full".to_owned());
+            return Err(RaftCallError::DiskFull);
         }
         // Until a new leader has committed something of its own, it does not know how much there is.
         let term = request.vote.leader_id.term;
@@ -444,12 +445,16 @@ impl Group {
             self.told.fetch_max(committed, Ordering::Relaxed);
             self.told_first.get_or_init(|| committed);
         }
-        let answer = self.raft.append_entries(request).await.map_err(text)?;
+        let answer = self
+            .raft
+            .append_entries(request)
+            .await
+            .map_err(RaftCallError::raft)?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             self.heard.store(true, Ordering::Relaxed);
             self.has_news.store(true, Ordering::Relaxed);
         }
-        wire::append_answer_to_bytes(&answer).map_err(text)
+        Ok(wire::append_answer_to_bytes(&answer)?)
     }
 
     /// Whether openraft finds that this node leads in the term.

@@ -37,6 +37,7 @@ use tokio::time::Instant;
 
 use self::pages::Pages;
 use crate::cluster::protocol::{self, RecordsRequest, RecordsResponse, ReplicasRequest};
+use crate::cluster::remote::error::RemoteError;
 use crate::net::NodeId;
 use crate::net::metrics::FeedMetrics;
 use crate::net::rpc::peers::Peers;
@@ -179,21 +180,21 @@ impl ClusterFeed {
         &self,
         kind: CallKind,
         request: &[u8],
-    ) -> BoxFuture<'static, Result<Bytes, String>> {
+    ) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let inner = Arc::clone(&self.0);
         let answered = match kind {
             CallKind::Copies => match protocol::read_housekeeping::<ReplicasRequest>(request) {
                 Ok(question) => {
                     return Box::pin(async move {
                         let answer = following::tell_copies(inner, question).await;
-                        protocol::housekeeping(&answer).map_err(|error| error.to_string())
+                        Ok(protocol::housekeeping(&answer)?)
                     });
                 }
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error.into()),
             },
             _ => match protocol::read_housekeeping::<RecordsRequest>(request) {
                 Ok(question) => return Box::pin(async move { inner.tell_records(question) }),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error.into()),
             },
         };
         Box::pin(std::future::ready(answered))
@@ -205,21 +206,21 @@ impl Inner {
         self.shards.get(usize::try_from(shard).ok()?)
     }
 
-    fn tell_records(&self, question: RecordsRequest) -> Result<Bytes, String> {
+    fn tell_records(&self, question: RecordsRequest) -> Result<Bytes, RemoteError> {
         let RecordsRequest {
             shard,
             after,
             max_bytes,
         } = question;
         if !self.copies.copy(shard).serves_others() {
-            return Err(format!("this node has no replica of shard {shard}"));
+            return Err(RemoteError::NoReplica(shard));
         }
         let max_bytes = usize::try_from(max_bytes)
             .unwrap_or(usize::MAX)
             .min(PAGE_BYTES);
         let mut cursor = FeedCursor::after(shard, after);
         let read = self.local.read_committed(&mut cursor, max_bytes);
-        let mut records = read.map_err(|error| error.to_string())?;
+        let mut records = read?;
         // Of a large entry, only the beginning.
         let mut bytes = 0;
         let too_many = records.iter().position(|record| {
@@ -229,7 +230,7 @@ impl Inner {
         records.truncate(too_many.map_or(records.len(), |kept| kept.max(1)));
         let committed = self.local.committed_position(shard);
         let answer = RecordsResponse { committed, records };
-        protocol::records(&answer).map_err(|error| error.to_string())
+        Ok(protocol::records(&answer)?)
     }
 
     /// Whether something behind a position can be read now. If not, sees to it that it will be.

@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::cluster::protocol::{self, Header, QueryRequest, QueryResponse};
+use crate::cluster::remote::error::RemoteError;
 use crate::net::NodeId;
 use crate::net::metrics::ForwardMetrics;
 use crate::net::rpc::peers::Peers;
@@ -216,24 +217,23 @@ impl Queries {
     }
 
     /// Answers a request of another member out of this node's read models.
-    pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, String>> {
+    pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let desk = self.0.desk.get().and_then(Weak::upgrade);
         let question = protocol::read_housekeeping::<QueryRequest>(request);
         let most = self.0.answer_bytes;
         Box::pin(async move {
-            let question = question.map_err(|error| error.to_string())?;
-            let desk = desk.ok_or("this node is not serving HTTP")?;
-            let answer = desk.answer(question).await?;
-            let message = protocol::query_answer(&answer).map_err(|error| error.to_string())?;
+            let question = question?;
+            let desk = desk.ok_or(RemoteError::NotServing)?;
+            let answer = desk.answer(question).await.map_err(RemoteError::Query)?;
+            let message = protocol::query_answer(&answer)?;
             if message.len() <= most {
                 return Ok(message);
             }
             // It would end the connection, and every other call on it.
-            Err(format!(
-                "the response has {} bytes; transport.max_message_bytes allows {most} between \
-                 nodes",
-                message.len()
-            ))
+            Err(RemoteError::TooLong {
+                len: message.len(),
+                max: most,
+            })
         })
     }
 }

@@ -16,6 +16,7 @@ use phalanx_actors::replay::ports::{BoxFuture, Journal, Streams};
 
 use super::feed::LocalReplicas;
 use crate::cluster::protocol::{self, RecordsResponse, StreamRequest};
+use crate::cluster::remote::error::RemoteError;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
 use crate::net::rpc::transport::{CallKind, Lane};
@@ -56,15 +57,15 @@ impl ClusterStreams {
     }
 
     /// Answers a question of another member, from this node's own copy only.
-    pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, String>> {
+    pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let inner = Arc::clone(&self.0);
         let question = protocol::read_housekeeping::<StreamRequest>(request);
         Box::pin(async move {
-            let question = question.map_err(|error| error.to_string())?;
+            let question = question?;
             let records = inner.read_here(&question).await?;
             let committed = inner.journal.indexed_position(question.shard);
             let answer = RecordsResponse { committed, records };
-            protocol::records(&answer).map_err(|error| error.to_string())
+            Ok(protocol::records(&answer)?)
         })
     }
 }
@@ -93,7 +94,7 @@ impl Inner {
         if self.copies.copy(question.shard).counts() {
             match self.read_here(question).await {
                 Ok(records) => return Ok(records),
-                Err(reason) => why.push(reason),
+                Err(reason) => why.push(reason.to_string()),
             }
         }
         for member in self.peers.peers() {
@@ -117,7 +118,7 @@ impl Inner {
     }
 
     /// Reads from the copy of this node.
-    async fn read_here(&self, question: &StreamRequest) -> Result<Vec<Record>, String> {
+    async fn read_here(&self, question: &StreamRequest) -> Result<Vec<Record>, RemoteError> {
         let StreamRequest {
             shard,
             from_sequence,
@@ -126,19 +127,15 @@ impl Inner {
         } = *question;
         let stream = stream_of(question)?;
         if !self.copies.copy(shard).serves_others() {
-            return Err(format!("this node has no replica of shard {shard}"));
+            return Err(RemoteError::NoReplica(shard));
         }
         let indexed = self.journal.wait_indexed(shard, until);
         let indexed = tokio::time::timeout(INDEX_TIMEOUT, indexed).await;
-        let behind =
-            |_| format!("the local replica of shard {shard} has not reached position {until}");
-        indexed
-            .map_err(behind)?
-            .map_err(|error| error.to_string())?;
+        indexed.map_err(|_| RemoteError::LocalReplicaBehind { shard, until })??;
         let read = self
             .journal
             .read_stream(shard, &stream, from_sequence, MAX_BATCH_RECORDS);
-        let mut records = read.map_err(|error| error.to_string())?;
+        let mut records = read?;
         let mut bytes = 0;
         let too_many = records.iter().position(|record| {
             bytes += record.bytes.len();
@@ -152,26 +149,28 @@ impl Inner {
         &self,
         member: NodeId,
         question: &StreamRequest,
-    ) -> Result<Vec<Record>, String> {
-        let request = protocol::housekeeping(question).map_err(|error| error.to_string())?;
+    ) -> Result<Vec<Record>, RemoteError> {
+        let request = protocol::housekeeping(question)?;
         let (lane, kind) = (Lane::Bulk, CallKind::Stream);
         let called = self.peers.call(member, lane, kind, request, CALL_TIMEOUT);
-        let answer = called.await.map_err(|error| error.to_string())?;
-        let answer = protocol::read_records(&answer).map_err(|error| error.to_string())?;
+        let answer = called.await?;
+        let answer = protocol::read_records(&answer)?;
         let stream = stream_of(question)?;
         if answer.committed < question.until {
-            return Err(format!("its replica ends at {}", answer.committed));
+            return Err(RemoteError::PeerBehind {
+                committed: answer.committed,
+            });
         }
         if is_whole(&stream, question.from_sequence, &answer.records) {
             Ok(answer.records)
         } else {
-            Err("it returned records that were not asked for".to_owned())
+            Err(RemoteError::UnexpectedRecords)
         }
     }
 }
 
-fn stream_of(question: &StreamRequest) -> Result<StreamName, String> {
-    StreamName::from_stored(&question.stream).ok_or_else(|| "invalid stream name".to_owned())
+fn stream_of(question: &StreamRequest) -> Result<StreamName, RemoteError> {
+    StreamName::from_stored(&question.stream).ok_or(RemoteError::InvalidStream)
 }
 
 /// Whether records are of the stream and follow one another from a sequence number on.

@@ -20,6 +20,18 @@ use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;
 use crate::net::rpc::transport::CallError;
 
+/// Why a forwarded request gets no response. The peer receives the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReceiveError {
+    #[error(transparent)]
+    Wire(#[from] protocol::WireError),
+    #[error("this node is not a member of a multi-node cluster")]
+    NotClustered,
+    /// The reason of the node to which the request was passed on.
+    #[error("{0}")]
+    Refused(String),
+}
+
 /// A large state on its way to another node; it counts here until the connection has taken it.
 struct Charged {
     message: Bytes,
@@ -46,11 +58,14 @@ enum Way {
 
 impl Router {
     /// Answers a question of another node. The transport drops it when nobody waits for the answer any more.
-    pub(crate) async fn receive(&self, from: NodeId, request: Bytes) -> Result<Bytes, String> {
-        let (heading, asked) =
-            protocol::read_question(&request).map_err(|error| error.to_string())?;
+    pub(crate) async fn receive(
+        &self,
+        from: NodeId,
+        request: Bytes,
+    ) -> Result<Bytes, ReceiveError> {
+        let (heading, asked) = protocol::read_question(&request)?;
         let Some(cluster) = &self.0.cluster else {
-            return Err("this node is not a member of a multi-node cluster".to_owned());
+            return Err(ReceiveError::NotClustered);
         };
         let deadline = Instant::now() + heading.time_left;
         let spoken = cluster.peers.protocol(from);
@@ -97,7 +112,7 @@ impl Router {
 
     /// Writes an answer so that it fits into a message. One that does not would end the connection,
     /// and every other call on it.
-    fn fitting(&self, mut said: Response, most: usize, spoken: u32) -> Result<Bytes, String> {
+    fn fitting(&self, mut said: Response, most: usize, spoken: u32) -> Result<Bytes, ReceiveError> {
         let write = |said: &Response| self.written(said, spoken);
         let reason = match write(&said) {
             Ok(message) if message.len() <= most => return Ok(message),
@@ -106,7 +121,7 @@ impl Router {
                  nodes",
                 message.len()
             ),
-            Err(reason) => reason,
+            Err(error) => error.to_string(),
         };
         tracing::warn!(%reason, "a response is too long to send to another node");
         let Response::Answer(Answer::Accepted(accepted)) = &mut said else {
@@ -125,8 +140,8 @@ impl Router {
         write(&Response::failed(FailureKind::OutcomeUnknown, reason))
     }
 
-    fn written(&self, said: &Response, spoken: u32) -> Result<Bytes, String> {
-        protocol::said(self.node_id(), said, spoken).map_err(|error| error.to_string())
+    fn written(&self, said: &Response, spoken: u32) -> Result<Bytes, ReceiveError> {
+        Ok(protocol::said(self.node_id(), said, spoken)?)
     }
 
     fn way(
@@ -191,7 +206,7 @@ impl Router {
         heading: RequestHeader,
         asked: &Request,
         left: Duration,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, ReceiveError> {
         let question = asked.question();
         if let Some(reason) = too_old(cluster, to, question) {
             let said = Response::failed(FailureKind::NoLeader, reason);
@@ -215,7 +230,7 @@ impl Router {
             ..heading
         };
         let message = protocol::question(&heading, question, cluster.peers.protocol(to));
-        let message = message.map_err(|error| error.to_string())?;
+        let message = message?;
         let call = cluster
             .peers
             .call(to, question.lane(), question.kind(), message, left);
@@ -228,7 +243,7 @@ impl Router {
             Err(error @ CallError::Unknown { .. }) => {
                 Response::failed(FailureKind::NoLeader, error.to_string())
             }
-            Err(CallError::Refused(reason)) => return Err(reason),
+            Err(CallError::Refused(reason)) => return Err(ReceiveError::Refused(reason)),
         };
         self.written(&said, spoken)
     }

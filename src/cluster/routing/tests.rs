@@ -87,7 +87,7 @@ impl Answering for Net {
             match fate {
                 Fate::Arrives => {
                     let answer = there.receive(self.me, request).await;
-                    answer.map_err(CallError::Refused)
+                    answer.map_err(|error| CallError::Refused(error.to_string()))
                 }
                 Fate::Stays => Err(CallError::NotSent {
                     to,

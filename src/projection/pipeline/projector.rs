@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::DecodedEvent;
-use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::work::{Batch, WriterHandle};
 use crate::projection::state::build::{Build, Progress};
+use crate::projection::state::error::StoreError;
 use crate::projection::state::reader_activity::ReaderActivity;
 use crate::projection::state::store_status::StoreStatusCell;
 use crate::projection::store::sqlite::disk_quota::DiskQuota;
@@ -114,11 +115,11 @@ impl Actor for Projector {
         state: &mut ProjectorState,
     ) -> Result<(), ActorProcessingErr> {
         let done = Box::pin(state.advance()).await;
-        match done.inspect_err(|reason| state.failed(reason)) {
+        match done.inspect_err(|error| state.failed(&error.to_string())) {
             Ok(Pulled::More) => myself.send_message(ProjectorMessage::Wake)?,
             Ok(Pulled::Nothing) => state.sleep(myself, None),
             Ok(Pulled::NoRoom) => state.sleep(myself, Some(QUOTA_POLL_INTERVAL)),
-            Err(reason) => return Err(reason.into()),
+            Err(error) => return Err(error.into()),
         }
         Ok(())
     }
@@ -135,6 +136,17 @@ impl Actor for Projector {
     }
 }
 
+/// Why a projector exits.
+#[derive(Debug, thiserror::Error)]
+enum ProjectorError {
+    #[error("there is no shard {0}")]
+    NoShard(ShardId),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(transparent)]
+    Store(#[from] Arc<StoreError>),
+}
+
 /// What one pull came to.
 enum Pulled {
     /// A full batch: there is more.
@@ -146,10 +158,10 @@ enum Pulled {
 }
 
 impl ProjectorState {
-    fn progress(&self) -> Result<&Progress, String> {
+    fn progress(&self) -> Result<&Progress, ProjectorError> {
         let ProjectorStart { build, shard, .. } = &self.start;
         let progress = build.progress(*shard);
-        progress.ok_or_else(|| format!("there is no shard {shard}"))
+        progress.ok_or(ProjectorError::NoShard(*shard))
     }
 
     fn failed(&self, reason: &str) {
@@ -159,7 +171,7 @@ impl ProjectorState {
     }
 
     /// Takes in one batch.
-    async fn advance(&mut self) -> Result<Pulled, String> {
+    async fn advance(&mut self) -> Result<Pulled, ProjectorError> {
         if *self.start.paused.borrow() {
             return Ok(Pulled::Nothing);
         }
@@ -184,7 +196,7 @@ impl ProjectorState {
         let read = context
             .feed
             .read_committed(&mut self.cursor, context.batch_bytes);
-        let records = read.map_err(|error| error.to_string())?;
+        let records = read?;
         let Some(first) = records.first() else {
             self.progress()?.set_oldest_us(0);
             return Ok(Pulled::Nothing);
@@ -222,7 +234,7 @@ impl ProjectorState {
         })
     }
 
-    async fn store(&mut self, to: u64, events: Vec<DecodedEvent>) -> Result<(), String> {
+    async fn store(&mut self, to: u64, events: Vec<DecodedEvent>) -> Result<(), ProjectorError> {
         let (reply, stored) = oneshot::channel();
         let batch = Batch {
             build: Arc::clone(&self.start.build),

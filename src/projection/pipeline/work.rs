@@ -21,7 +21,8 @@ pub(crate) struct Batch {
     /// The offset that it leads to.
     pub(crate) to: u64,
     pub(crate) events: Vec<DecodedEvent>,
-    pub(crate) reply: oneshot::Sender<Result<(), String>>,
+    /// All batches of a failed transaction share its error.
+    pub(crate) reply: oneshot::Sender<Result<(), Arc<StoreError>>>,
 }
 
 /// What else the writer does, each in a transaction of its own.
@@ -119,9 +120,9 @@ impl WriterHandle {
     pub(crate) async fn store(
         &self,
         batch: Batch,
-        stored: oneshot::Receiver<Result<(), String>>,
-    ) -> Result<(), String> {
-        let stopping = || StoreError::Stopping.to_string();
+        stored: oneshot::Receiver<Result<(), Arc<StoreError>>>,
+    ) -> Result<(), Arc<StoreError>> {
+        let stopping = || Arc::new(StoreError::Stopping);
         let sent = self.sender.send(Work::Batch(batch)).await;
         sent.map_err(|_| stopping())?;
         stored.await.unwrap_or_else(|_| Err(stopping()))

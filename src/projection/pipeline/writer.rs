@@ -233,8 +233,9 @@ impl Writer {
                 self.give_up(batches.iter().map(|batch| batch.build.id))
                     .await;
                 self.store.failed(&error);
+                let error = Arc::new(error);
                 for batch in batches {
-                    let _gone = batch.reply.send(Err(error.to_string()));
+                    let _gone = batch.reply.send(Err(Arc::clone(&error)));
                 }
             }
         }

@@ -12,13 +12,41 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
 
-use super::Group;
+use super::{Group, text};
 use crate::net::NodeId;
 use crate::net::rpc::transport::{CallKind, Service};
 use crate::replication::network::wire;
+
+/// Why a group did not answer a peer's Raft call. The peer receives the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RaftCallError {
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error(transparent)]
+    Raft(Box<dyn std::error::Error + Send + Sync>),
+    #[error("the disk of this node is full")]
+    DiskFull,
+    #[error(
+        "shard {0}: the local replica was discarded at a log position that the candidate has not reached"
+    )]
+    CandidateBehindDiscard(ShardId),
+    #[error(
+        "shard {0}: this node has just started and honors any lease it granted to the previous leader"
+    )]
+    LeaseMayHold(ShardId),
+    #[error("{0}")]
+    ElectionUnderWay(&'static str),
+}
+
+impl RaftCallError {
+    pub(super) fn raft(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Raft(Box::new(error))
+    }
+}
 
 /// Holds this node's Raft groups and serves peers' calls to them.
 #[derive(Debug, Default)]
@@ -58,10 +86,14 @@ impl RaftCalls {
             return refused(format!("this node has no replica of shard {shard}"));
         };
         match kind {
-            CallKind::Append => Box::pin(async move { group.append(request).await }),
-            CallKind::Vote => Box::pin(async move { group.vote(&request).await }),
-            CallKind::PreVote => Box::pin(async move { group.pre_vote(&request).await }),
-            CallKind::TakeOver => Box::pin(async move { group.take_over(&request).await }),
+            CallKind::Append => Box::pin(async move { group.append(request).await.map_err(text) }),
+            CallKind::Vote => Box::pin(async move { group.vote(&request).await.map_err(text) }),
+            CallKind::PreVote => {
+                Box::pin(async move { group.pre_vote(&request).await.map_err(text) })
+            }
+            CallKind::TakeOver => {
+                Box::pin(async move { group.take_over(&request).await.map_err(text) })
+            }
             other => refused(format!("raft does not answer {other:?}")),
         }
     }

@@ -365,7 +365,7 @@ async fn a_node_that_just_started_keeps_the_promises_of_the_one_before() {
         None,
     );
     let ask = wire::vote_ask_to_bytes(SHARD, &vote).unwrap().slice(4..);
-    let refused = again.vote(&ask).await.unwrap_err();
+    let refused = again.vote(&ask).await.unwrap_err().to_string();
     assert!(refused.contains("honors any lease"), "{refused}");
     assert!(again.pre_vote(&ask).await.is_err());
     let kept = tokio::time::timeout(LONG, async {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::service::RaftCallError;
 use super::{Group, text};
 use crate::replication::network::wire;
 use crate::replication::storage::types::RaftLogId;
@@ -16,8 +17,8 @@ use crate::replication::storage::types::RaftLogId;
 impl Group {
     /// Votes, but not while the process before this one may have promised a leader not to. That
     /// promise, the lease by which a leader answers reads, is not on disk; openraft forgets it.
-    pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, String> {
-        let request = wire::vote_ask_from_bytes(request).map_err(text)?;
+    pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
+        let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
         // A leader that hands over has given its lease up.
         if !request.leadership_transfer {
@@ -37,54 +38,58 @@ impl Group {
                 voted.await
             }
         };
-        wire::vote_answer_to_bytes(&answer.map_err(text)?).map_err(text)
+        Ok(wire::vote_answer_to_bytes(
+            &answer.map_err(RaftCallError::raft)?,
+        )?)
     }
 
     /// Says whether it would vote.
-    pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, String> {
-        let request = wire::vote_ask_from_bytes(request).map_err(text)?;
+    pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
+        let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
         self.keep_promises()?;
         let asker = request.vote.leader_id.voted_for;
-        let mut answer = self.raft.pre_vote(request.clone()).await.map_err(text)?;
+        let mut answer = self
+            .raft
+            .pre_vote(request.clone())
+            .await
+            .map_err(RaftCallError::raft)?;
         if answer.vote_granted && self.tie_break.grant(asker).await {
-            answer = self.raft.pre_vote(request).await.map_err(text)?;
+            answer = self
+                .raft
+                .pre_vote(request)
+                .await
+                .map_err(RaftCallError::raft)?;
         }
         // Afterwards: the request may have waited behind a vote.
-        self.vote_guard.allows_another()?;
-        wire::vote_answer_to_bytes(&answer).map_err(text)
+        self.vote_guard
+            .allows_another()
+            .map_err(RaftCallError::ElectionUnderWay)?;
+        Ok(wire::vote_answer_to_bytes(&answer)?)
     }
 
     /// An error where the copy here stands for one that was thrown away, and a candidate's log ends before
     /// everybody had to know that. The copy before may have confirmed its own removal; to an empty log,
     /// whoever lacks that and all that came after it looks complete.
-    fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), String> {
+    fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), RaftCallError> {
         if self.candidacy.may_lack(last) {
-            return Err(format!(
-                "shard {}: the local replica was discarded at a log position that the candidate \
-                 has not reached",
-                self.shard
-            ));
+            return Err(RaftCallError::CandidateBehindDiscard(self.shard));
         }
         Ok(())
     }
 
-    fn keep_promises(&self) -> Result<(), String> {
+    fn keep_promises(&self) -> Result<(), RaftCallError> {
         if Instant::now() < self.promised_until {
-            return Err(format!(
-                "shard {}: this node has just started and honors any lease it granted to the \
-                 previous leader",
-                self.shard
-            ));
+            return Err(RaftCallError::LeaseMayHold(self.shard));
         }
         Ok(())
     }
 
     /// Stands for election because the leader wants it to.
-    pub(crate) async fn take_over(&self, request: &[u8]) -> Result<Bytes, String> {
-        let request = wire::take_over_from_bytes(request).map_err(text)?;
+    pub(crate) async fn take_over(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
+        let request = wire::take_over_from_bytes(request)?;
         let answer = self.raft.handle_transfer_leader(request).await;
-        let refusal = answer.map_err(text)?.err().map(text);
-        wire::take_over_answer_to_bytes(refusal).map_err(text)
+        let refusal = answer.map_err(RaftCallError::raft)?.err().map(text);
+        Ok(wire::take_over_answer_to_bytes(refusal)?)
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::pages::fit;
 use super::{Inner, Remote, State};
 use crate::cluster::protocol::{self, RecordsRequest};
+use crate::cluster::remote::error::RemoteError;
 use crate::net::NodeId;
 use crate::net::rpc::transport::{CallKind, Lane};
 
@@ -103,24 +104,22 @@ impl Inner {
         member: NodeId,
         shard: ShardId,
         after: u64,
-    ) -> Result<Vec<Record>, String> {
+    ) -> Result<Vec<Record>, RemoteError> {
         let question = RecordsRequest {
             shard,
             after,
             max_bytes: u32::try_from(self.page_bytes).unwrap_or(u32::MAX),
         };
-        let request = protocol::housekeeping(&question).map_err(|error| error.to_string())?;
+        let request = protocol::housekeeping(&question)?;
         let (lane, kind) = (Lane::Bulk, CallKind::Records);
         let called = self.peers.call(member, lane, kind, request, FETCH_TIMEOUT);
-        let answer = called.await.map_err(|error| error.to_string())?;
-        let answer = protocol::read_records(&answer).map_err(|error| error.to_string())?;
+        let answer = called.await?;
+        let answer = protocol::read_records(&answer)?;
         if fit(after, &answer.records) {
             Ok(answer.records)
         } else {
             let committed = answer.committed;
-            Err(format!(
-                "it has committed up to {committed} but returned no following records"
-            ))
+            Err(RemoteError::MissingRecords { committed })
         }
     }
 }

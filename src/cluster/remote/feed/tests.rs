@@ -172,7 +172,7 @@ impl Answering for Net {
                 member.feed.receive(kind, &request).await
             };
             let answer = tokio::select! {
-                answer = answered => answer.map_err(CallError::Refused)?,
+                answer = answered => answer.map_err(|error| CallError::Refused(error.to_string()))?,
                 _ = alive.changed() => return Err(lost("died")),
                 () = tokio::time::sleep(timeout) => return Err(lost("too slow")),
             };

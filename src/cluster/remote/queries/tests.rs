@@ -333,14 +333,14 @@ async fn others_are_answered_while_there_is_a_desk_and_never_too_long() {
         };
         let request = protocol::housekeeping(&question).unwrap();
         let message = queries.receive(&request).await?;
-        Ok::<_, String>(protocol::read_query_answer(&message).unwrap())
+        Ok::<_, RemoteError>(protocol::read_query_answer(&message).unwrap())
     };
     assert!(ask("/a".to_owned()).await.is_err());
     let desk: Arc<dyn QueryHandler> = Arc::new(Echo);
     queries.open(Arc::downgrade(&desk));
     assert_eq!(ask("/a".to_owned()).await.unwrap().body, "/a");
     let long = ask("x".repeat(2000)).await.unwrap_err();
-    assert!(long.contains("max_message_bytes"), "{long}");
+    assert!(long.to_string().contains("max_message_bytes"), "{long}");
     drop(desk);
     assert!(ask("/a".to_owned()).await.is_err());
 }

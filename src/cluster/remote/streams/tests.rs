@@ -151,7 +151,9 @@ impl Answering for Net {
         let there = self.members[&to].clone();
         Box::pin(async move {
             let answer = tokio::time::timeout(timeout, there.receive(&request)).await;
-            answer.unwrap().map_err(CallError::Refused)
+            answer
+                .unwrap()
+                .map_err(|error| CallError::Refused(error.to_string()))
         })
     }
 }

@@ -85,7 +85,7 @@ async fn a_command_that_waited_for_its_shard_does_not_follow_its_own_rejection()
         )
     };
     let said =
-        |answer: Result<Bytes, String>| protocol::read_said(&tally(), &answer.unwrap()).unwrap().1;
+        |answer: Result<Bytes, _>| protocol::read_said(&tally(), &answer.unwrap()).unwrap().1;
 
     let mut early = Box::pin(ask());
     let waits =

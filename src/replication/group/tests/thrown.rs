@@ -54,7 +54,7 @@ async fn it_votes_for_nobody_who_lacks_what_came_before_its_end() {
         for leadership_transfer in [false, true] {
             let request = asked(9, last, leadership_transfer);
             for refused in [group.vote(&request).await, group.pre_vote(&request).await] {
-                let refused = refused.unwrap_err();
+                let refused = refused.unwrap_err().to_string();
                 assert!(refused.contains("discarded"), "{refused}");
             }
         }
