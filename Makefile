@@ -69,10 +69,16 @@ history: setup ## Show that events of the first release are understood: make his
 	.ci/test --test library releases::
 
 .PHONY: check
-check: setup ## Format, lints and documentation, warnings denied
+check: ## Format, licences and bans, lints and documentation, warnings denied
+	@.ci/setup peers
 	$(CARGO) fmt --all --check
+	.ci/deny --or-skip licenses bans sources
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --workspace --document-private-items
+
+.PHONY: audit
+audit: ## Check the dependencies against today's RustSec advisories; needs a network
+	.ci/deny advisories
 
 # As a user would: outside the checkout and without our Cargo.lock, so RocksDB is compiled once more.
 # NEW_ARGS chooses the source of the crates, e.g. NEW_ARGS="--git file://$PWD".
@@ -99,7 +105,8 @@ microbench: setup ## The criterion benches of the parts
 # The references beside Phalanx: each is started, measured and stopped, in turns.
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
 .PHONY: compare
-compare: setup ## Measure one and three nodes beside PostgreSQL, etcd, Redis and others
+compare: ## Measure one and three nodes beside PostgreSQL, etcd, Redis and others
+	@.ci/setup peers
 	$(CARGO) build --profile $(PROFILE) --package phalanx
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \

@@ -13,7 +13,6 @@
 mod cases;
 mod cli;
 mod commands;
-mod dependencies;
 mod description;
 mod docs;
 mod probe;
