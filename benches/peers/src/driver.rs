@@ -12,9 +12,9 @@ use tokio::time::Instant;
 /// The share of commands that take from an account, as in the load generator.
 const WITHDRAWALS: f64 = 0.25;
 /// What a withdrawal takes.
-pub(crate) const TAKEN_CENTS: i64 = 123;
+const TAKEN_CENTS: i64 = 123;
 /// What a deposit adds.
-pub(crate) const ADDED_CENTS: i64 = 345;
+const ADDED_CENTS: i64 = 345;
 
 /// When to measure and when to end.
 #[derive(Debug, Clone, Copy)]

@@ -1,30 +1,28 @@
-//! The etcd peer, driven directly over gRPC: state and event in one transaction per command.
+//! The etcd peer, driven through `etcd-client`: state and event in one transaction per command.
 //!
 //! There is no HTTP between this driver and etcd, and requests go to the leader, so the comparison
 //! favours etcd by the cost of a web server and of a hop. Its own gateway for JSON would cost etcd
 //! more than it costs us. Reads are linearizable, which is etcd's default.
 
 mod client;
-mod grpc;
-mod messages;
-mod wire;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use etcd_client::ConnectOptions;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::driver::{Choices, Report, Seen, Window};
 use client::{Client, ClientError, Known};
-use grpc::Channel;
-use wire::Message;
 
 /// How long the members may take to agree on a leader.
 const LEADER_WITHIN: Duration = Duration::from_secs(30);
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+/// How long connecting or a call may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Settings of the etcd driver.
 #[derive(Debug, Clone, clap::Args)]
@@ -67,7 +65,7 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
     let leader = find_leader(&args.addresses).await?;
     let mut channels = Vec::new();
     for _ in 0..args.connections.clamp(1, args.clients.max(1)) {
-        channels.push(Channel::open(leader).await?);
+        channels.push(connect(leader).await?.kv_client());
     }
     let known = Arc::new(Known::new(usize::try_from(args.aggregates)?));
     let client = |number: usize| {
@@ -142,8 +140,15 @@ async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std
 }
 
 async fn leads(address: SocketAddr) -> Result<bool, ClientError> {
-    let mut channel = Channel::open(address).await?;
-    let answer = channel.call(messages::STATUS, &Message::default()).await?;
-    let status = messages::status(&answer)?;
-    Ok(status.leader != 0 && status.leader == status.member)
+    let status = connect(address).await?.status().await?;
+    let member = status.header().map(etcd_client::ResponseHeader::member_id);
+    Ok(status.leader() != 0 && Some(status.leader()) == member)
+}
+
+/// One HTTP/2 connection to one member, made at the first call. Clones share it.
+async fn connect(address: SocketAddr) -> Result<etcd_client::Client, ClientError> {
+    let options = ConnectOptions::new()
+        .with_connect_timeout(CALL_TIMEOUT)
+        .with_timeout(CALL_TIMEOUT);
+    Ok(etcd_client::Client::connect([address.to_string()], Some(options)).await?)
 }

@@ -1,18 +1,17 @@
-//! The Redis peer, driven directly: the rule and the event in one Lua script per command.
+//! The Redis peer, driven through the crate `redis`: the rule and the event in one Lua script per command.
 //!
 //! There is no HTTP between this driver and Redis, so the comparison favours Redis by the cost of
 //! a web server.
 
 mod client;
-mod resp;
 
 use std::net::SocketAddr;
 
+use redis::{RedisResult, Script};
 use tokio::task::JoinSet;
 
 use crate::driver::{Choices, Report, Seen, Window};
-use client::{Client, Link};
-use resp::encode;
+use client::{Client, connect};
 
 /// Settings of the Redis driver.
 #[derive(Debug, Clone, clap::Args)]
@@ -63,9 +62,9 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
     let window = Window::new(args.warmup, args.duration);
     let mut tasks = JoinSet::new();
     for number in 0..args.clients {
-        let link = Link::open(args.address).await?;
+        let connection = connect(args.address).await?;
         let choices = Choices::new(args.aggregates, args.reads, number as u64);
-        let client = Client::new(link, &script, choices);
+        let client = Client::new(connection, script.clone(), choices);
         tasks.spawn(client.run(window));
     }
     let mut all = Seen::new()?;
@@ -75,28 +74,22 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
     Ok(Report::new(&all, args.duration))
 }
 
-/// Loads the script and opens the accounts; returns the script's name.
-async fn prepare(args: &Args) -> Result<String, Box<dyn std::error::Error>> {
-    let mut link = Link::open(args.address).await?;
-    let loaded = link.exchange(&encode(&["SCRIPT", "LOAD", CHANGE])).await?;
-    let text = String::from_utf8(loaded.to_vec())?;
-    let script = text
-        .lines()
-        .nth(1)
-        .ok_or("SCRIPT LOAD gave no name")?
-        .to_owned();
+/// Loads the script and opens the accounts; returns the script's hash.
+async fn prepare(args: &Args) -> RedisResult<String> {
+    let mut connection = connect(args.address).await?;
+    let script = Script::new(CHANGE).load_async(&mut connection).await?;
     if !args.skip_setup {
+        let owner = "x".repeat(16);
+        let fields = [
+            ("owner", owner.as_str()),
+            ("currency", "EUR"),
+            ("balance", "1000"),
+            ("sequence", "2"),
+        ];
         for number in 0..args.aggregates {
-            let key = client::account_key(number);
-            let owner = "x".repeat(16);
-            let fields = [
-                "HSET", &key, "owner", &owner, "currency", "EUR", "balance", "1000",
-            ];
-            let request = encode(&[&fields[..], &["sequence", "2"]].concat());
-            let reply = link.exchange(&request).await?;
-            if reply.first() == Some(&b'-') {
-                return Err(String::from_utf8_lossy(reply).into_owned().into());
-            }
+            let mut open = redis::cmd("HSET");
+            open.arg(client::account_key(number)).arg(&fields[..]);
+            open.exec_async(&mut connection).await?;
         }
     }
     Ok(script)

@@ -7,13 +7,13 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use etcd_client::{
+    Compare, CompareOp, GetOptions, KeyValue, KvClient, ResponseHeader, Txn, TxnOp, TxnOpResponse,
+};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::time::Instant;
 
-use super::grpc::{Channel, GrpcError};
-use super::messages::{self, Change, Changed, KeyValue};
-use super::wire::Malformed;
 use crate::account::record;
 use crate::driver::{Choices, Next, Seen, Window, event_type};
 
@@ -25,10 +25,7 @@ const ATTEMPTS: usize = 100;
 pub(crate) enum ClientError {
     /// A call failed.
     #[error(transparent)]
-    Grpc(#[from] GrpcError),
-    /// An answer cannot be read.
-    #[error(transparent)]
-    Answer(#[from] Malformed),
+    Call(Box<etcd_client::Error>),
     /// A stored account cannot be read.
     #[error("a stored account cannot be read: {0}")]
     Account(#[from] serde_json::Error),
@@ -41,6 +38,12 @@ pub(crate) enum ClientError {
     /// A histogram cannot be made.
     #[error(transparent)]
     Histogram(#[from] hdrhistogram::CreationError),
+}
+
+impl From<etcd_client::Error> for ClientError {
+    fn from(error: etcd_client::Error) -> Self {
+        Self::Call(Box::new(error))
+    }
 }
 
 /// An account as it is stored.
@@ -78,7 +81,7 @@ impl Account {
 #[derive(Debug, Clone)]
 struct Version {
     account: Account,
-    revision: u64,
+    revision: i64,
 }
 
 /// What the clients know of all accounts.
@@ -92,7 +95,7 @@ impl Known {
     }
 
     /// Learns what an account holds, unless something newer is known.
-    pub(super) fn learn(&self, number: u64, account: Account, revision: u64) {
+    pub(super) fn learn(&self, number: u64, account: Account, revision: i64) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = usize::try_from(number).ok().and_then(|at| all.get_mut(at));
         if let Some(slot) = slot
@@ -120,16 +123,23 @@ pub(super) fn account_number(key: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
+/// How a transaction ended.
+enum Changed {
+    /// It took effect in this revision.
+    Done { revision: i64 },
+    /// Another client wrote the key in between; this is what it holds now.
+    Stale { current: Option<KeyValue> },
+}
+
 /// One client.
-#[derive(Debug)]
 pub(super) struct Client {
-    channel: Channel,
+    channel: KvClient,
     known: Arc<Known>,
     choices: Choices,
 }
 
 impl Client {
-    pub(super) fn new(channel: Channel, known: Arc<Known>, choices: Choices) -> Self {
+    pub(super) fn new(channel: KvClient, known: Arc<Known>, choices: Choices) -> Self {
         Self {
             channel,
             known,
@@ -158,10 +168,8 @@ impl Client {
 
     /// A linearizable read.
     async fn read(&mut self, number: u64) -> Result<(), ClientError> {
-        let request = messages::get(account_key(number).as_bytes());
-        let answer = self.channel.call(messages::RANGE, &request).await?;
-        let page = messages::found(&answer)?;
-        match page.found.first() {
+        let page = self.channel.get(account_key(number), None).await?;
+        match page.kvs().first() {
             Some(_) => Ok(()),
             None => Err(ClientError::Missing(number)),
         }
@@ -186,8 +194,8 @@ impl Client {
                 }
                 Changed::Stale { current } => {
                     let current = current.ok_or(ClientError::Missing(number))?;
-                    let account = serde_json::from_slice(&current.value)?;
-                    self.known.learn(number, account, current.revision);
+                    let account = serde_json::from_slice(current.value())?;
+                    self.known.learn(number, account, current.mod_revision());
                 }
             }
         }
@@ -205,47 +213,60 @@ impl Client {
         &mut self,
         number: u64,
         account: &Account,
-        revision: u64,
+        revision: i64,
         delta_cents: i64,
     ) -> Result<Changed, ClientError> {
         let sequence = account.sequence_number;
         let name = format!("bench-{number:08}");
-        let change = Change {
-            key: account_key(number).as_bytes(),
-            revision,
-            value: &serde_json::to_vec(account)?,
-            also_key: format!("event/{number:08}/{sequence:010}").as_bytes(),
-            also_value: &record(&name, event_type(delta_cents), sequence, delta_cents),
+        let key = account_key(number);
+        let event_key = format!("event/{number:08}/{sequence:010}");
+        let event = record(&name, event_type(delta_cents), sequence, delta_cents);
+        // A key that does not exist has revision 0.
+        let txn = Txn::new()
+            .when([Compare::mod_revision(
+                key.as_str(),
+                CompareOp::Equal,
+                revision,
+            )])
+            .and_then([
+                TxnOp::put(key.as_str(), serde_json::to_vec(account)?, None),
+                TxnOp::put(event_key, event, None),
+            ])
+            .or_else([TxnOp::get(key, None)]);
+        let answer = self.channel.txn(txn).await?;
+        if answer.succeeded() {
+            let revision = answer.header().map_or(0, ResponseHeader::revision);
+            return Ok(Changed::Done { revision });
         }
-        .encode();
-        let answer = self.channel.call(messages::TXN, &change).await?;
-        Ok(messages::changed(&answer)?)
+        let current = match answer.op_responses().pop() {
+            Some(TxnOpResponse::Get(mut read)) => read.take_kvs().pop(),
+            _ => None,
+        };
+        Ok(Changed::Stale { current })
     }
 }
 
 /// Learns every account that is stored, a page at a time.
-pub(super) async fn learn_all(channel: &mut Channel, known: &Known) -> Result<u64, ClientError> {
+pub(super) async fn learn_all(channel: &mut KvClient, known: &Known) -> Result<u64, ClientError> {
     // The end is the first key behind all that begin with the prefix.
-    let (mut from, end) = (b"account/".to_vec(), b"account0");
+    let (mut from, end) = (b"account/".to_vec(), "account0");
     let mut learned = 0;
     loop {
-        let request = messages::page(&from, end, 1_000);
-        let answer = channel.call(messages::RANGE, &request).await?;
-        let page = messages::found(&answer)?;
-        for KeyValue {
-            key,
-            value,
-            revision,
-        } in &page.found
-        {
-            if let Some(number) = account_number(key) {
-                known.learn(number, serde_json::from_slice(value)?, *revision);
+        let options = GetOptions::new().with_range(end).with_limit(1_000);
+        let page = channel.get(from, Some(options)).await?;
+        for pair in page.kvs() {
+            if let Some(number) = account_number(pair.key()) {
+                known.learn(
+                    number,
+                    serde_json::from_slice(pair.value())?,
+                    pair.mod_revision(),
+                );
                 learned += 1;
             }
         }
-        match page.found.last() {
-            Some(last) if page.more => {
-                from = last.key.clone();
+        match page.kvs().last() {
+            Some(last) if page.more() => {
+                from = last.key().to_vec();
                 from.push(0);
             }
             _ => return Ok(learned),

@@ -2,122 +2,45 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::ops::Range;
+use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use redis::aio::MultiplexedConnection;
+use redis::io::tcp::TcpSettings;
+use redis::{AsyncConnectionConfig, Cmd, IntoConnectionInfo as _, RedisResult};
 use tokio::time::Instant;
 
-use super::resp::{encode, reply_len};
 use crate::account::record;
-use crate::driver::{ADDED_CENTS, Choices, Next, Seen, TAKEN_CENTS, Window, event_type};
+use crate::driver::{Choices, Next, Seen, Window, event_type};
 
-/// Digits of an account's number in its key.
-const DIGITS: usize = 8;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection.
-#[derive(Debug)]
-pub(crate) struct Link {
-    stream: TcpStream,
-    buffer: Vec<u8>,
-}
-
-impl Link {
-    pub(crate) async fn open(address: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Self {
-            stream,
-            buffer: vec![0; 4_096],
-        })
-    }
-
-    /// Sends a command and returns the whole reply.
-    pub(crate) async fn exchange(&mut self, request: &[u8]) -> io::Result<&[u8]> {
-        self.stream.write_all(request).await?;
-        let mut filled = 0;
-        loop {
-            let room = self.buffer.get_mut(filled..).unwrap_or_default();
-            let count = self.stream.read(room).await?;
-            if count == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            filled += count;
-            let received = self.buffer.get(..filled).unwrap_or_default();
-            if let Some(length) = reply_len(received) {
-                return Ok(self.buffer.get(..length).unwrap_or_default());
-            }
-        }
-    }
-}
-
-/// A request whose account numbers are patched in place.
-#[derive(Debug)]
-struct Template {
-    bytes: Vec<u8>,
-    numbers: Vec<Range<usize>>,
-}
-
-impl Template {
-    /// Finds the places of the number `marker` in a request.
-    fn new(bytes: Vec<u8>, marker: &str) -> Self {
-        let marker = marker.as_bytes();
-        let starts = bytes.windows(marker.len()).enumerate();
-        let numbers = starts
-            .filter(|(_, part)| *part == marker)
-            .map(|(start, _)| start..start + marker.len())
-            .collect();
-        Self { bytes, numbers }
-    }
-
-    fn patch(&mut self, number: u64) -> &[u8] {
-        for place in &self.numbers {
-            let mut left = number;
-            for digit in self
-                .bytes
-                .get_mut(place.clone())
-                .into_iter()
-                .flatten()
-                .rev()
-            {
-                // The remainder is below ten.
-                *digit = b'0' + (left % 10) as u8;
-                left /= 10;
-            }
-        }
-        &self.bytes
-    }
+/// Opens a connection without Nagle's delay. Replies have no deadline, since the crate's default of
+/// half a second would end a run at the first slow fsync.
+pub(crate) async fn connect(address: SocketAddr) -> RedisResult<MultiplexedConnection> {
+    let info = (address.ip().to_string(), address.port())
+        .into_connection_info()?
+        .set_tcp_settings(TcpSettings::default().set_nodelay(true));
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(CONNECT_TIMEOUT))
+        .set_response_timeout(None);
+    redis::Client::open(info)?
+        .get_multiplexed_async_connection_with_config(&config)
+        .await
 }
 
 /// One client.
-#[derive(Debug)]
 pub(crate) struct Client {
-    link: Link,
-    deposit: Template,
-    withdraw: Template,
-    read: Template,
+    connection: MultiplexedConnection,
+    /// The hash of the script that changes an account.
+    script: String,
     choices: Choices,
 }
 
 impl Client {
-    pub(crate) fn new(link: Link, script: &str, choices: Choices) -> Self {
-        let marker = "9".repeat(DIGITS);
-        let (account, events) = (format!("account:{marker}"), format!("events:{marker}"));
-        let change = |amount: i64| {
-            let record = record(&format!("bench-{marker}"), event_type(amount), 100, amount);
-            let record = String::from_utf8_lossy(&record).into_owned();
-            let amount = amount.to_string();
-            let parts = ["EVALSHA", script, "2", &account, &events, &amount, &record];
-            Template::new(encode(&parts), &marker)
-        };
-        let fields = [
-            "HMGET", &account, "owner", "currency", "balance", "sequence",
-        ];
+    pub(crate) fn new(connection: MultiplexedConnection, script: String, choices: Choices) -> Self {
         Self {
-            deposit: change(ADDED_CENTS),
-            withdraw: change(-TAKEN_CENTS),
-            read: Template::new(encode(&fields), &marker),
-            link,
+            connection,
+            script,
             choices,
         }
     }
@@ -129,13 +52,13 @@ impl Client {
         while now < window.end {
             let begun = now;
             let next = self.choices.next();
-            let (template, number) = match next {
-                Next::Read(number) => (&mut self.read, number),
-                Next::Change(number, ..0) => (&mut self.withdraw, number),
-                Next::Change(number, _) => (&mut self.deposit, number),
+            let command = self.command(next);
+            let is_error = match command.exec_async(&mut self.connection).await {
+                Ok(()) => false,
+                // Only a reply of the server has a code.
+                Err(error) if error.code().is_some() => true,
+                Err(error) => return Err(io::Error::other(error)),
             };
-            let reply = self.link.exchange(template.patch(number)).await?;
-            let is_error = reply.first() == Some(&b'-');
             now = Instant::now();
             if begun < window.from {
                 continue;
@@ -148,23 +71,34 @@ impl Client {
         }
         Ok(seen)
     }
+
+    fn command(&self, next: Next) -> Cmd {
+        // Large enough for either command, so that it never grows.
+        let mut command = Cmd::with_capacity(8, 512);
+        match next {
+            Next::Read(number) => command
+                .arg("HMGET")
+                .arg(account_key(number))
+                .arg(&["owner", "currency", "balance", "sequence"][..]),
+            Next::Change(number, amount) => command
+                .arg("EVALSHA")
+                .arg(&self.script)
+                .arg(2)
+                .arg(account_key(number))
+                .arg(format!("events:{number:08}"))
+                .arg(amount)
+                .arg(record(
+                    &format!("bench-{number:08}"),
+                    event_type(amount),
+                    100,
+                    amount,
+                )),
+        };
+        command
+    }
 }
 
 /// The key of an account.
 pub(crate) fn account_key(number: u64) -> String {
-    format!("account:{number:0DIGITS$}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_keys_and_the_record_are_patched() {
-        let marker = "9".repeat(DIGITS);
-        let text = format!("a:{marker} e:{marker} r:{marker}");
-        let mut template = Template::new(text.into_bytes(), &marker);
-        assert_eq!(template.patch(42), b"a:00000042 e:00000042 r:00000042");
-        assert_eq!(template.patch(7), b"a:00000007 e:00000007 r:00000007");
-    }
+    format!("account:{number:08}")
 }
