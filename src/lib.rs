@@ -82,6 +82,7 @@ pub mod replication;
 pub mod settings;
 pub mod telemetry;
 pub mod testkit;
+mod timeline;
 mod util;
 pub mod verify;
 

@@ -1,0 +1,217 @@
+//! Timelines: the branches of a history that a restore or a recovery leaves behind.
+//!
+//! A timeline is named by its *start*, the position from which every shard numbers its new events.
+//! The start lies billions of positions beyond the end of the old log, and hidden *gap* records
+//! occupy the positions between. A position that was lost therefore never names another event: it
+//! falls into a gap. A cluster that was never restored is on timeline 0 and has no gaps.
+//!
+//! Invariant: everything below a timeline's start was written before its first node ran.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+
+use crate::util::files::{open_and_restore, replace_with_backup};
+
+/// The aggregate type of gap records. They count positions but hold no events.
+pub(crate) const GAP_TYPE: &str = "_timeline";
+
+const FILE: &str = "timeline";
+/// Positions per shard that an abandoned timeline may have used beyond its last known one.
+const MIN_GAP: u64 = 1 << 31;
+/// No gap record is shorter, so each holds a multiple of this.
+const PROBE_STEP: u64 = 1 << 30;
+
+/// The timeline that a node is on. Clones share it. The default is timeline 0, for good.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Timeline(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    start: AtomicU64,
+    /// The data directory, while the node has no history and may adopt any timeline.
+    undecided: Mutex<Option<PathBuf>>,
+}
+
+impl Timeline {
+    /// Reads the timeline of a data directory. One that `is_blank` may still adopt another.
+    ///
+    /// # Errors
+    /// When the file and its spare are damaged.
+    pub(crate) fn open(data_dir: &Path, is_blank: bool) -> io::Result<Self> {
+        let stored = open_and_restore(&data_dir.join(FILE), decode)?;
+        let undecided = (is_blank && stored.is_none()).then(|| data_dir.to_owned());
+        Ok(Self(Arc::new(Inner {
+            start: AtomicU64::new(stored.unwrap_or(0)),
+            undecided: Mutex::new(undecided),
+        })))
+    }
+
+    /// The first position of this timeline's own events, which is also its name.
+    pub(crate) fn start(&self) -> u64 {
+        self.0.start.load(Ordering::Acquire)
+    }
+
+    /// Moves a node without a history to the timeline of the cluster that it joins. Returns whether
+    /// the node is on that timeline now.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub(crate) fn adopt(&self, start: u64) -> io::Result<bool> {
+        let mut undecided = self.0.undecided.lock();
+        if let Some(data_dir) = undecided.as_deref().filter(|_| start > 0) {
+            store(data_dir, start)?;
+            self.0.start.store(start, Ordering::Release);
+            *undecided = None;
+            tracing::info!(timeline = start, "joining a restored cluster");
+        }
+        Ok(self.start() == start)
+    }
+
+    /// The cluster's name as other nodes and shared databases know it: `name@start` after a restore.
+    pub(crate) fn qualify(&self, cluster: &str) -> String {
+        match self.start() {
+            0 => cluster.to_owned(),
+            start => format!("{cluster}@{start}"),
+        }
+    }
+}
+
+/// The inverse of [`Timeline::qualify`].
+pub(crate) fn split_name(qualified: &str) -> (&str, u64) {
+    let parts = qualified.rsplit_once('@');
+    let parts = parts.and_then(|(cluster, start)| Some((cluster, start.parse().ok()?)));
+    parts.unwrap_or((qualified, 0))
+}
+
+/// Puts a data directory that no node is using on the timeline `start`.
+pub(crate) fn store(data_dir: &Path, start: u64) -> io::Result<()> {
+    replace_with_backup(&data_dir.join(FILE), encode(start).as_bytes())
+}
+
+fn encode(start: u64) -> String {
+    format!("{start} {:08x}\n", crc32c::crc32c(&start.to_le_bytes()))
+}
+
+fn decode(bytes: &[u8]) -> Result<u64, &'static str> {
+    let text = String::from_utf8_lossy(bytes);
+    let start = text.split(' ').next().and_then(|start| start.parse().ok());
+    let start = start.filter(|start| encode(*start) == text);
+    start.ok_or("checksum mismatch")
+}
+
+/// The start of a timeline that branches off logs whose highest position is `highest`. It is random,
+/// so that two restores of one backup do not share positions either.
+pub(crate) fn choose_start(highest: u64) -> u64 {
+    highest + MIN_GAP + rand::random_range(1..PROBE_STEP)
+}
+
+/// The records that take a shard from `last_position` to just before `start`, which must come from
+/// [`choose_start`].
+pub(crate) fn gap_records(
+    last_position: u64,
+    start: u64,
+    now: Timestamp,
+) -> Result<Vec<Record>, CodecError> {
+    let mut next = last_position + 1;
+    let pieces = start.saturating_sub(next).div_ceil(u64::from(u32::MAX));
+    let mut records = Vec::new();
+    for left in (1..=pieces).rev() {
+        let length = (start - next) / left;
+        let id = format!("{start}-{next}");
+        let head = RecordHead {
+            stream: &format!("{GAP_TYPE}\0{id}"),
+            first_sequence: 1,
+            event_count: u32::try_from(length).unwrap_or(u32::MAX),
+            time_us: now.as_microsecond(),
+            command: "StartTimeline",
+            key: &id,
+            fingerprint: [0; 16],
+            flags: FLAG_GENERATED_KEY,
+            traceparent: "",
+        };
+        let bytes = Draft::new::<()>(&head, 1, &[])?.finish(next);
+        records.push(Record::from_stored(bytes)?);
+        next += length;
+    }
+    Ok(records)
+}
+
+pub(crate) fn is_gap(record: &Record) -> bool {
+    record.stream.aggregate_type() == GAP_TYPE
+}
+
+/// The committed record that holds a position above 0, if the feed has it at hand.
+pub(crate) fn record_at(
+    feed: &dyn Feed,
+    shard: ShardId,
+    position: u64,
+) -> Result<Option<Record>, JournalError> {
+    let mut cursor = FeedCursor::after(shard, position.saturating_sub(1));
+    Ok(feed.read_committed(&mut cursor, 1)?.into_iter().next())
+}
+
+/// The number of events behind position `after`, up to `until`: their distance less the gaps. It reads
+/// the feed only across a billion positions or more, and counts a gap that it cannot read.
+pub(crate) fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until: u64) -> u64 {
+    let mut events = until.saturating_sub(after);
+    if events < PROBE_STEP {
+        return events;
+    }
+    let mut probe = (after + 1).next_multiple_of(PROBE_STEP);
+    while probe <= until {
+        let record = record_at(feed, shard, probe).ok().flatten();
+        if let Some(gap) = record.filter(is_gap) {
+            probe = gap.last_position();
+            events -= probe.min(until) - after.max(gap.first_position - 1);
+        }
+        probe = (probe + 1).next_multiple_of(PROBE_STEP);
+    }
+    events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_cover_every_position_before_the_start() {
+        for (last, highest) in [(0, 0), (17, 40), (5, 20_000_000_000)] {
+            let start = choose_start(highest);
+            let mut next = last + 1;
+            for gap in gap_records(last, start, Timestamp::UNIX_EPOCH).unwrap() {
+                assert!(is_gap(&gap) && u64::from(gap.event_count) >= PROBE_STEP);
+                assert_eq!(gap.first_position, next);
+                next = gap.last_position() + 1;
+            }
+            assert_eq!(next, start);
+        }
+    }
+
+    #[test]
+    fn only_a_blank_directory_adopts_a_timeline_and_only_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = |is_blank| Timeline::open(directory.path(), is_blank).unwrap();
+        assert!(!open(false).adopt(7).unwrap());
+        let joiner = open(true);
+        assert!(joiner.adopt(7).unwrap());
+        assert!(!joiner.adopt(8).unwrap() && !joiner.adopt(0).unwrap());
+        assert!(!open(true).adopt(8).unwrap());
+        assert_eq!(split_name(&open(false).qualify("bank")), ("bank", 7));
+        assert_eq!(Timeline::default().qualify("bank"), "bank");
+    }
+
+    #[test]
+    fn a_changed_digit_is_damage() {
+        assert_eq!(decode(encode(31).as_bytes()), Ok(31));
+        assert!(decode(encode(31).replacen("31", "33", 1).as_bytes()).is_err());
+    }
+}
