@@ -1,5 +1,5 @@
-//! The sample aggregates that the stock node ships: a savings account, an order, a prescription
-//! and a workshop's day; and the views over them.
+//! The sample aggregates that the stock node ships: a savings account, an order, a prescription, a
+//! workshop's day, and three with effects (transfer, standing order, customer); and the views over them.
 //!
 //! This directory owns business rules and nothing else: no I/O, no clock but the one in
 //! [`phalanx_actors::Context`], no knowledge of how events are stored or served. Names of commands,
@@ -9,8 +9,11 @@
 use phalanx_actors::Justification;
 
 pub mod account;
+pub mod customer;
 pub mod order;
 pub mod prescription;
+pub mod standing_order;
+pub mod transfer;
 pub mod views;
 pub mod workshop_day;
 
@@ -18,10 +21,16 @@ pub mod workshop_day;
 mod random_commands;
 
 pub use account::{Account, AccountCommand, AccountEvent, AccountRejection, AccountState};
+pub use customer::{Customer, CustomerCommand, CustomerEvent, CustomerRejection, CustomerState};
 pub use order::{Order, OrderCommand, OrderEvent, OrderRejection, OrderState};
 pub use prescription::{
     Prescription, PrescriptionCommand, PrescriptionEvent, PrescriptionRejection, PrescriptionState,
 };
+pub use standing_order::{
+    StandingOrder, StandingOrderCommand, StandingOrderEvent, StandingOrderRejection,
+    StandingOrderState,
+};
+pub use transfer::{Transfer, TransferCommand, TransferEvent, TransferRejection, TransferState};
 pub use workshop_day::{
     WorkshopDay, WorkshopDayCommand, WorkshopDayEvent, WorkshopDayRejection, WorkshopDayState,
 };

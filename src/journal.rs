@@ -48,9 +48,12 @@ pub use self::format::types::{
 #[doc(hidden)]
 pub use crate::compat::journal::Kept;
 
+pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queued_at_us};
+
 use self::format::disk::DiskError;
 use self::format::rows;
 use self::open::directory::Directory;
+use self::open::format_version::FormatVersion;
 use self::read::log::read_rows;
 use self::write::expiry_clock::ExpiryClock;
 use self::write::queue::{IndexWork, LogWork, LogWorkKind};
@@ -76,6 +79,7 @@ struct Inner {
     threads: Mutex<Vec<JoinHandle<()>>>,
     shared: Arc<Shared>,
     incarnation: Uuid,
+    format: FormatVersion,
     directory: Option<Directory>,
 }
 
@@ -133,6 +137,7 @@ impl Journal {
             threads: Mutex::new(threads),
             shared,
             incarnation,
+            format: FormatVersion::of(directory.as_ref()),
             directory,
         })))
     }
@@ -155,6 +160,14 @@ impl Journal {
     /// Appends entries behind the last one. They are readable through [`Journal::read_log`] when
     /// this returns, and on disk when `done` says so.
     pub fn append(&self, shard: ShardId, entries: Vec<LogEntry>, done: Done) {
+        if let Err(error) = self.raise_format_for(&entries) {
+            let failure = StorageFailure::Disk {
+                what: "the format file".to_owned(),
+                source: Arc::new(error),
+            };
+            self.0.shared.fatal.call(&failure);
+            return done(Err(failure));
+        }
         self.log_work(shard, done, |state, log| {
             Ok(LogWorkKind::Append(log.append(state.id, entries)?))
         });
@@ -332,6 +345,7 @@ impl Journal {
         }
         log.applied = Some(applied.clone());
         state.committed_by(&records);
+        state.announce_effects(&records);
         let work = IndexWork::Apply(state.life(), records, applied);
         shared.queue.push_index(work);
         drop(log);

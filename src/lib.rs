@@ -69,6 +69,7 @@ mod client;
 pub mod cluster;
 mod compat;
 pub mod domain;
+mod effects;
 #[doc(hidden)]
 pub mod http;
 #[doc(hidden)]

@@ -7,7 +7,9 @@ mod builder;
 #[doc(hidden)]
 pub mod core;
 mod error;
+mod format_gate;
 mod groups;
+mod hidden_types;
 mod members;
 mod open_files;
 mod read_side;

@@ -27,6 +27,7 @@ pub use self::origin::Origin;
 pub(crate) use self::rules::{MESSAGE_OVERHEAD_BYTES, is_host_port};
 pub use self::sections::actors::ActorSettings;
 pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode};
+pub use self::sections::effects::EffectSettings;
 pub use self::sections::http::HttpSettings;
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};
@@ -57,6 +58,8 @@ pub struct Settings {
     pub journal: JournalSettings,
     /// `[actors]`: aggregates in memory and the admission of commands.
     pub actors: ActorSettings,
+    /// `[effects]`: the delivery of commands, timers and claims between aggregates.
+    pub effects: EffectSettings,
     /// `[projections]`: the read models of this node.
     pub projections: ProjectionSettings,
     /// `[log]`: what is logged and in which form.

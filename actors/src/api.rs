@@ -1,6 +1,7 @@
-//! The API that domain code uses: aggregates, upcasters, projections, names and requests.
+//! The API that domain code uses: aggregates, effects, upcasters, projections, names and requests.
 
 pub mod aggregate;
+pub mod effects;
 pub mod evolution;
 pub mod names;
 pub mod projection;

@@ -1,10 +1,12 @@
 //! The stored forms of records, events and states, and the checks of their serialization.
 
 pub mod codec;
+pub mod effects;
 #[doc(hidden)]
 pub mod idempotency;
 pub mod json_patch;
 mod json_text;
+pub mod lasting;
 pub(crate) mod payload;
 pub mod record;
 pub mod state_hash;

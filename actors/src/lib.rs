@@ -75,7 +75,7 @@ pub mod runtime;
 pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
-pub use crate::api::{aggregate, evolution, names, projection, request};
+pub use crate::api::{aggregate, effects, evolution, names, projection, request};
 #[doc(hidden)]
 pub use crate::compat::{
     activations, admission, codec, fold, history, idempotency, incarnation, json_patch, metrics,
@@ -113,6 +113,7 @@ pub mod prelude {
     #[doc(no_inline)]
     pub use crate::{
         Aggregate, Context, Justification,
+        effects::Effects,
         evolution::{self, Retired, Upcast, Upcasters},
         projection::{
             self, EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,

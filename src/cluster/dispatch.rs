@@ -8,6 +8,7 @@ use futures_util::TryFutureExt as _;
 use phalanx_actors::replay::ports::BoxFuture;
 
 use super::manager::ClusterManager;
+use super::protocol::leader_calls;
 use super::remote::feed::ClusterFeed;
 use super::remote::queries::Queries;
 use super::remote::streams::ClusterStreams;
@@ -77,6 +78,10 @@ impl Service for Receiver {
             }
             CallKind::Copies | CallKind::Records => as_text(self.feed.receive(kind, &request)),
             CallKind::Stream => as_text(self.streams.receive(&request)),
+            CallKind::Query if leader_calls::is_call(&request) => {
+                let router = self.router.clone();
+                Box::pin(async move { Ok(router.receive_leader_call(&request).await) })
+            }
             CallKind::Query => as_text(self.queries.receive(&request)),
             CallKind::Vote | CallKind::PreVote | CallKind::Append | CallKind::TakeOver => Box::pin(
                 std::future::ready(Err(format!("{kind:?} is not for the router"))),

@@ -297,6 +297,11 @@ impl ClusterManager {
         self.pinger.ping(silence, key_lifetime).await;
     }
 
+    /// How far this node's clock is ahead of most members', by the answers to [`Self::ping`].
+    pub(crate) fn clock_lead(&self) -> Duration {
+        *self.pinger.clock_lead.lock()
+    }
+
     /// Hands a shard to another voter, wherever it is led.
     ///
     /// # Errors

@@ -11,6 +11,7 @@
 //! ```
 
 mod feed;
+pub(crate) mod leader_calls;
 mod queries;
 mod relay;
 mod requests;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_actors::format::lasting::LastingKey;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind};
@@ -38,7 +40,7 @@ pub(crate) use self::relay::{Relayed, Unanswered};
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
 pub(crate) use self::status::{pong, read_pong};
 use crate::net::NodeId;
-use crate::net::handshake::PROTOCOL_MIN;
+use crate::net::handshake::{PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2};
 use crate::net::leader_cache::LeaderHint;
 use crate::net::rpc::transport::{CallKind, Lane};
 
@@ -108,6 +110,12 @@ impl RequestRef<'_> {
     #[must_use]
     pub fn known_since(self) -> u32 {
         match self {
+            // An older node would take it for an ordinary key.
+            Self::Command(request)
+                if (request.idempotency_key.as_deref()).is_some_and(LastingKey::is_encoded) =>
+            {
+                PROTOCOL_WITH_FORMAT_2
+            }
             Self::Command(_)
             | Self::Read
             | Self::History { .. }

@@ -18,6 +18,7 @@
 
 mod forwarding;
 mod head;
+mod leader_calls;
 mod readiness;
 mod receive;
 
@@ -33,6 +34,8 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 
 use self::forwarding::{ForwardingAttempts, Span, until};
+pub(crate) use self::leader_calls::LeaderService;
+use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
 use super::protocol::{PAGE_BYTES, RequestRef, Response, history_weight};
 use crate::net::NodeId;
@@ -64,6 +67,7 @@ struct Inner {
     cluster: Option<Cluster>,
     /// Whether nobody is waited for any more.
     ended: watch::Sender<bool>,
+    leader_services: LeaderServices,
 }
 
 /// What a router of several nodes needs.
@@ -107,6 +111,7 @@ impl Router {
             model,
             cluster,
             ended: watch::Sender::new(false),
+            leader_services: LeaderServices::default(),
         }))
     }
 
@@ -187,6 +192,9 @@ impl Router {
         };
         if let Some(reason) = forwarding::id_too_new(cluster, stream, || cluster.peers.peers()) {
             return Answer::Failed(Failure::new(FailureKind::NotReady, reason));
+        }
+        if forwarding::type_too_new(cluster, stream) {
+            return Answer::Failed(Failure::format_gate());
         }
         let span = Span::from_now(within);
         let mut keyed = request.clone();

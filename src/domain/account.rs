@@ -56,7 +56,7 @@ pub enum AccountStatus {
 }
 
 /// What a client may ask of an account.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub enum AccountCommand {
     /// Opens the account with a balance of 0.

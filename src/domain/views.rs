@@ -5,17 +5,23 @@
 
 mod account_totals;
 mod accounts;
+mod customers;
 mod maintenance_jobs;
 mod orders;
 mod prescriptions;
+mod standing_orders;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 pub use account_totals::AccountTotals;
 pub use accounts::Accounts;
+pub use customers::Customers;
 pub use maintenance_jobs::MaintenanceJobs;
 pub use orders::Orders;
 pub use prescriptions::Prescriptions;
+pub use standing_orders::StandingOrders;
+pub use transfers::Transfers;
 
 use phalanx_actors::projection::{EventMeta, HandlerError, Row, Rows};
 

@@ -1,6 +1,7 @@
 //! The stored form of keys and rows, and the trait that a disk implements.
 
 pub(super) mod disk;
+pub(super) mod effect_rows;
 pub(super) mod entries;
 pub(super) mod mark;
 pub(super) mod rows;

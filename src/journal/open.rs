@@ -8,6 +8,7 @@
 //! Invariant: a refused shard keeps its mark, so it stays refused after a restart.
 
 pub(super) mod directory;
+pub(super) mod format_version;
 pub(super) mod quarantine;
 mod read_only;
 

@@ -1,5 +1,6 @@
 //! The read path: logs, streams and the feed of committed events.
 
+mod effects;
 mod feed;
 pub(super) mod log;
 mod port;

@@ -36,7 +36,7 @@ pub(super) mod unauthenticated;
 pub const PROTOCOL_MIN: u32 = 5;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
-pub const PROTOCOL_MAX: u32 = 6;
+pub const PROTOCOL_MAX: u32 = 7;
 /// The first version in which a node says whether it has space.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -62,6 +62,8 @@ pub const PROTOCOL_WITH_TIME: u32 = 5;
 pub const PROTOCOL_WITH_RELAY: u32 = 5;
 /// The first version whose nodes accept `+`, `|` and `=` in the id of an aggregate.
 pub(crate) const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
+/// The first version whose nodes read data format 2: effects, lasting keys and the hidden types beside them.
+pub(crate) const PROTOCOL_WITH_FORMAT_2: u32 = 7;
 
 /// The header in which a caller tells [`peer_addresses::PeerAddresses::founders`]. Older releases
 /// neither send nor read it.
@@ -170,6 +172,8 @@ pub(crate) struct Identity {
     /// directions and all lanes: it follows from what the two processes speak, and a process that
     /// was replaced has lost its connections.
     pub(crate) spoken: RwLock<BTreeMap<NodeId, u32>>,
+    /// Set once this node's data is at format 2, which older peers must not receive.
+    pub(crate) has_format_2: Arc<AtomicBool>,
     /// This node's.
     ways: Ways,
     /// Those of others, as they said when they were connected last.
@@ -177,6 +181,26 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
+    /// The oldest version that this node speaks now.
+    pub(crate) fn protocol_min(&self) -> u32 {
+        let Introduction {
+            protocol_min,
+            protocol_max,
+            ..
+        } = self.me;
+        match self.has_format_2.load(Ordering::Acquire) {
+            true => protocol_min.max(PROTOCOL_WITH_FORMAT_2.min(protocol_max)),
+            false => protocol_min,
+        }
+    }
+
+    fn introduce(&self) -> Introduction {
+        Introduction {
+            protocol_min: self.protocol_min(),
+            ..self.me.clone()
+        }
+    }
+
     pub(crate) fn new(
         me: Introduction,
         process: u64,
@@ -184,6 +208,7 @@ impl Identity {
         pins: KnownPeers,
     ) -> Self {
         Self {
+            has_format_2: Arc::default(),
             ways: Ways::default(),
             others: RwLock::default(),
             me,
@@ -326,7 +351,7 @@ impl Identity {
         let attendance = self.pin(&hello.from, process)?;
         self.spoken.write().insert(hello.from.node, protocol);
         let welcome = Welcome {
-            from: self.me.clone(),
+            from: self.introduce(),
             protocol,
         };
         Ok(Caller {
@@ -385,7 +410,7 @@ impl Identity {
     /// The first words to `to`.
     pub(crate) fn hello(&self, to: NodeId, lane: u8) -> Result<Bytes, CodecError> {
         let hello = Hello {
-            from: self.me.clone(),
+            from: self.introduce(),
             to,
             lane,
         };
@@ -403,13 +428,13 @@ impl Identity {
             });
         }
         let newest = other.protocol_max.min(self.me.protocol_max);
-        if newest < other.protocol_min.max(self.me.protocol_min) {
+        if newest < other.protocol_min.max(self.protocol_min()) {
             return Err(Refusal::Protocol {
                 node,
                 me,
                 theirs_min: other.protocol_min,
                 theirs_max: other.protocol_max,
-                ours_min: self.me.protocol_min,
+                ours_min: self.protocol_min(),
                 ours_max: self.me.protocol_max,
             });
         }

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use phalanx_actors::Aggregate;
+use phalanx_actors::effects::Effects;
 use phalanx_actors::projection::{Projection, ProjectionError, ProjectionRegistry};
 use phalanx_actors::replay::ports::{Clock, SystemClock};
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
@@ -16,10 +17,12 @@ use tokio::sync::watch;
 
 use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
-use super::{Node, NodeError, members, open_files, read_side};
-use crate::cluster::membership::members::Members;
-use crate::domain::views::{AccountTotals, Accounts, MaintenanceJobs, Orders, Prescriptions};
-use crate::domain::{Account, Order, Prescription, WorkshopDay};
+use super::{Node, NodeError, hidden_types, members, open_files, read_side};
+use crate::domain::views::{
+    AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
+    Transfers,
+};
+use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay};
 use crate::http::{self, Callers, HttpApp, HttpLimits};
 use crate::journal::{Identity, Journal, JournalOptions, Storage};
 use crate::projection::ProjectionDeps;
@@ -59,6 +62,18 @@ impl NodeBuilder {
         self
     }
 
+    /// Attaches effects to the events of `A` from outside: `hook` is called like [`Aggregate::effects`], for
+    /// the events that are decided from now on. `name` keeps its timers apart from those of others.
+    #[must_use]
+    pub fn reactor<A: Aggregate>(
+        mut self,
+        name: &'static str,
+        hook: impl Fn(&A::State, &A::Event, &mut Effects<'_, A>) + Send + Sync + 'static,
+    ) -> Self {
+        self.types.add_reactor::<A>(name, hook);
+        self
+    }
+
     /// Adds a projection, whose view can then be queried.
     #[must_use]
     pub fn projection<P: Projection>(mut self) -> Self {
@@ -75,11 +90,17 @@ impl NodeBuilder {
             .aggregate::<Order>()
             .aggregate::<Prescription>()
             .aggregate::<WorkshopDay>()
+            .aggregate::<Transfer>()
+            .aggregate::<StandingOrder>()
+            .aggregate::<Customer>()
             .projection::<Accounts>()
             .projection::<AccountTotals>()
             .projection::<Orders>()
             .projection::<Prescriptions>()
             .projection::<MaintenanceJobs>()
+            .projection::<Transfers>()
+            .projection::<StandingOrders>()
+            .projection::<Customers>()
     }
 
     /// The types of the node, and those of the runtime, for reading a journal without running it.
@@ -91,7 +112,7 @@ impl NodeBuilder {
             return Err(error.into());
         }
         let mut types = self.types;
-        types.register_hidden::<Members>()?;
+        hidden_types::register(&mut types)?;
         Ok(types)
     }
 

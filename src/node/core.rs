@@ -23,17 +23,17 @@ use super::repair::Repair;
 use super::replicas::NodeReplicas;
 use super::routing::Routing;
 use super::starter::GroupStarter;
-use super::{NodeError, members};
+use super::{NodeError, format_gate, hidden_types, members};
 use crate::cluster::dispatch::Receiver;
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::membership::cache::MembershipCache;
-use crate::cluster::membership::members::Members;
 use crate::cluster::remote::feed::{ClusterFeed, LocalReplicas};
 use crate::cluster::remote::queries::{Queries, QueryLimits, Roles};
 use crate::cluster::remote::streams::ClusterStreams;
 use crate::cluster::routing::Router;
 #[doc(hidden)]
 pub use crate::compat::node::core::Ground;
+use crate::effects::{self, EffectsDeps};
 use crate::journal::Journal;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
@@ -98,12 +98,13 @@ impl Core {
             Admission::new(admission_limits(settings)),
         ));
         let mut types = std::mem::take(&mut ground.types);
-        types.register_hidden::<Members>()?;
+        hidden_types::register(&mut types)?;
         let placed = members::founding_placement(settings, &ground.roster);
         // Who founds a cluster alone need not ask anybody.
         let alone = members::is_alone(settings, &ground.roster);
         let (consent, consented) = watch::channel(alone);
         if !alone {
+            ground.journal.gate_format_2();
             // Their voters are not known yet, and starting a group reads old entries. Better a shard that is
             // refused than a node that cannot start.
             for shard in 0..settings.cluster.shards {
@@ -120,7 +121,13 @@ impl Core {
             Arc::clone(&services),
             ground.key_seed,
         );
+        model.limit_effects(settings.effects.max_per_command);
         let peers = Arc::clone(&ground.peers);
+        let format_gate = format_gate::watch(
+            ground.journal.clone(),
+            Arc::clone(&peers),
+            Arc::clone(&ground.roster),
+        );
         let routing = Routing::start(
             settings,
             &ground.journal,
@@ -147,7 +154,17 @@ impl Core {
             query_limits(settings),
         );
         let mut background = started.background;
+        background.extend(effects::start(
+            &settings.effects,
+            EffectsDeps {
+                router: routing.router.clone(),
+                manager: Arc::clone(&routing.manager),
+                journal: ground.journal.clone(),
+                clock: Arc::clone(&ground.clock),
+            },
+        ));
         if routing.router.has_peers() {
+            background.push(tokio::spawn(format_gate));
             background.extend(keep_house(settings, &routing));
             let manager = Arc::clone(&routing.manager);
             let agree = manager.bootstrap(placed, consent);

@@ -106,7 +106,8 @@ pub(crate) fn connect(
         lease: Duration::from_millis(settings.raft.election_timeout_max_ms),
         copies: factor(settings),
     };
-    let transport = Transport::start(who, options(settings)).map_err(NodeError::KnownMembers)?;
+    let transport = Transport::start_gated(who, options(settings), journal.format_2_flag())
+        .map_err(NodeError::KnownMembers)?;
     let address = settings.cluster.listen;
     let failed = |source| NodeError::ListenForMembers { address, source };
     let listener = (!alone)

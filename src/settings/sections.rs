@@ -2,6 +2,7 @@
 
 pub(super) mod actors;
 pub(super) mod cluster;
+pub(super) mod effects;
 pub(super) mod http;
 pub(super) mod journal;
 pub(super) mod log;

@@ -14,11 +14,14 @@ const MAX_FILES_PER_FOLDER: usize = 20;
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "util timeline settings telemetry journal net replication cluster projection http domain node verify testkit client cli",
+        "util timeline settings telemetry journal net replication cluster effects projection http domain node verify testkit client cli",
     ),
     ("actors/src", "api+format+replay runtime testkit"),
     ("src/journal", "format disk write read open"),
-    ("src/net", "http_client metrics status leader_cache tls handshake rpc"),
+    (
+        "src/net",
+        "http_client metrics status leader_cache tls handshake rpc",
+    ),
     ("src/replication", "election storage network group"),
     (
         "src/cluster",

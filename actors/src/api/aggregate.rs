@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::effects::Effects;
 use super::evolution::Upcasters;
 
 /// A consistency boundary: one stream of events, one state, one rule book.
@@ -63,6 +64,13 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
 
     /// Folds one event into the state. It must accept every event that `decide` ever produced.
     fn evolve(state: &mut Self::State, event: &Self::Event);
+
+    /// Names what an event sets off: commands for other aggregates, timers and claims. `state` includes
+    /// the event.
+    ///
+    /// It is called once, when the event is decided, and never on replay. Mark the commands that only
+    /// effects may send with `#[schemars(skip)]`: clients can then neither see nor send them.
+    fn effects(_state: &Self::State, _event: &Self::Event, _effects: &mut Effects<'_, Self>) {}
 
     /// How events that earlier releases stored become events of today: one chain for each event type
     /// whose fields changed since its first release. An event type without one is in version 1.

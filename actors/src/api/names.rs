@@ -6,6 +6,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 /// A shard's number, from 0.
 pub type ShardId = u32;
 
@@ -33,6 +35,27 @@ impl StreamName {
         name.push('\0');
         name.push_str(id);
         Ok(Self(name.into()))
+    }
+
+    /// The first of `{id_prefix}.0`, `{id_prefix}.1` ... that lies in `shard`: the name of a hidden aggregate
+    /// that belongs to that shard.
+    ///
+    /// # Errors
+    /// [`InvalidId`] when the prefix makes no valid id, or there is no such shard.
+    #[doc(hidden)]
+    pub fn in_shard(
+        aggregate_type: &str,
+        id_prefix: &str,
+        shard: ShardId,
+        shards: u32,
+    ) -> Result<Self, InvalidId> {
+        for number in (0_u64..).take_while(|_| shard < shards) {
+            let name = Self::new(aggregate_type, &format!("{id_prefix}.{number}"))?;
+            if name.shard(shards) == shard {
+                return Ok(name);
+            }
+        }
+        Err(InvalidId)
     }
 
     /// Reads a stored name.
@@ -75,6 +98,19 @@ pub fn shard_of(name: &[u8], shards: u32) -> ShardId {
     u32::try_from(hash % u64::from(shards.max(1))).unwrap_or(0)
 }
 
+impl Serialize for StreamName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for StreamName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        Self::from_stored(&name).ok_or_else(|| de::Error::custom("not a stream name"))
+    }
+}
+
 impl std::borrow::Borrow<str> for StreamName {
     fn borrow(&self) -> &str {
         &self.0
@@ -110,7 +146,7 @@ pub struct InvalidId;
 /// A place in a shard's committed events: `shard:number`.
 ///
 /// Numbers count the shard's events from 1 without a gap. 0 stands before the first event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// The shard.
     pub shard: ShardId,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::names::{Position, StreamName};
@@ -68,8 +69,9 @@ impl Origin {
 }
 
 /// A condition on the aggregate's sequence number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Precondition {
+    // Stored with scheduled commands: never reorder the variants.
     /// None.
     #[default]
     Any,
@@ -220,5 +222,25 @@ impl Failure {
             retry_after,
             pointer: None,
         }
+    }
+
+    /// The refusal of a command that needs stored forms which some member may be unable to read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn format_gate() -> Self {
+        let detail = "this needs data format 2, which is written only after every member of the cluster \
+                      has been reached on a release that reads it; start or upgrade the others. Nothing \
+                      was stored";
+        Self {
+            pointer: Some("/events".to_owned()),
+            ..Self::new(FailureKind::NotReady, detail)
+        }
+    }
+
+    /// Whether it is [`Self::format_gate`]: no other failure of its kind points at events.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_format_gate(&self) -> bool {
+        self.kind == FailureKind::NotReady && self.pointer.is_some()
     }
 }

@@ -5,14 +5,15 @@
 //!
 //! ```text
 //! | envelope (13) | first position u64 LE | head (bincode) | length, event | ...
-//!                         ... | length, command metadata (bincode) | request id u64 LE | state hash |
+//!                         ... | length, command metadata (bincode) | request id u64 LE |
+//!                         ... | length, effects section (bincode) | state hash |
 //! ```
 //!
 //! If all events have the same schema version, the envelope carries it; this is the usual case, as
 //! most records hold one event. Otherwise it carries [`MIXED`], and each event starts with its own
 //! version (u16 LE, included in the length). The command metadata is present if [`FLAG_METADATA`]
-//! is set, the request id if [`FLAG_REQUEST_ID`] is, and the hash of the resulting state if
-//! [`FLAG_STATE_HASH`] is. Each is placed so that a reader unaware of it can still parse the rest.
+//! is set, the request id if [`FLAG_REQUEST_ID`] is, the effects section if [`FLAG_EFFECTS`] is, and
+//! the hash of the resulting state if [`FLAG_STATE_HASH`] is. Each is placed so that a reader unaware of it can still parse the rest.
 //!
 //! An event is `variant index, fields` in bincode, or
 //! `0xFF, variant index (bincode), fields (MessagePack)`. The command metadata may be followed,
@@ -24,6 +25,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError, HEADER_LEN, ValueType};
+use super::effects::Section;
 use super::idempotency::Fingerprint;
 use super::state_hash::StateHash;
 use crate::api::aggregate::Aggregate;
@@ -42,6 +44,10 @@ pub const FLAG_STATE_HASH: u8 = 8;
 pub const FLAG_METADATA: u8 = 16;
 /// Set when a [request id](crate::api::request::CommandRequest::request_id) stands behind the events.
 pub const FLAG_REQUEST_ID: u8 = 32;
+/// Set when an effects [`Section`] stands behind the events. Format 2.
+pub const FLAG_EFFECTS: u8 = 64;
+/// Set when the idempotency key never expires. Format 2.
+pub const FLAG_LASTING_KEY: u8 = 128;
 
 /// In place of a schema version: each event says its own.
 pub const MIXED: u16 = u16::MAX;
@@ -215,7 +221,7 @@ impl EncodedEvents {
         Ok(Self { version, bytes })
     }
 
-    fn unchecked<E: Serialize>(version: u16, events: &[E]) -> Result<Self, CodecError> {
+    pub(crate) fn unchecked<E: Serialize>(version: u16, events: &[E]) -> Result<Self, CodecError> {
         let mut bytes = Vec::new();
         for event in events {
             codec::append_sized_behind(&mut bytes, &[], event)?;
@@ -251,7 +257,13 @@ impl Draft {
         behind: RecordTrailer<'_>,
     ) -> Result<Self, CodecError> {
         let events = EncodedEvents::new::<A>(schema, &mut events.to_vec());
-        Self::build(head, &events.map_err(|(_, error)| error)?, behind, None)
+        Self::build(
+            head,
+            &events.map_err(|(_, error)| error)?,
+            behind,
+            None,
+            None,
+        )
     }
 
     /// Encodes head and events, all in the same version and in bincode, without reading them back; the
@@ -265,15 +277,16 @@ impl Draft {
         events: &[E],
     ) -> Result<Self, CodecError> {
         let events = EncodedEvents::unchecked(event_schema_version, events)?;
-        Self::build(head, &events, RecordTrailer::default(), None)
+        Self::build(head, &events, RecordTrailer::default(), None, None)
     }
 
-    /// A canonical fingerprint needs [`FLAG_METADATA`] in the head.
+    /// A canonical fingerprint needs [`FLAG_METADATA`] in the head, and a section [`FLAG_EFFECTS`].
     pub(crate) fn build(
         head: &RecordHead<'_>,
         events: &EncodedEvents,
         behind: RecordTrailer<'_>,
         canonical_fingerprint: Option<[u8; 16]>,
+        section: Option<&Section>,
     ) -> Result<Self, CodecError> {
         let RecordTrailer {
             circumstances,
@@ -295,6 +308,9 @@ impl Draft {
             }
             if let Some(id) = request_id {
                 out.extend_from_slice(&id.to_le_bytes());
+            }
+            if let Some(section) = section {
+                codec::append_sized_behind(out, &[], section)?;
             }
             if let Some(state) = state {
                 state.append(out);
@@ -402,14 +418,35 @@ impl<'a> RecordView<'a> {
         if self.head.flags & FLAG_REQUEST_ID == 0 {
             return Ok(None);
         }
-        let mut rest = self.behind_events()?;
-        if self.head.flags & FLAG_METADATA != 0 {
-            (_, rest) = codec::take_sized(rest)?;
-        }
+        let rest = self.behind_metadata()?;
         let id = rest
             .first_chunk()
             .ok_or(CodecError::Short { len: rest.len() })?;
         Ok(Some(u64::from_le_bytes(*id)))
+    }
+
+    /// What the record says about effects; empty if it says nothing.
+    ///
+    /// # Errors
+    /// When the section should be there and is of another shape.
+    pub fn effects(&self) -> Result<Section, CodecError> {
+        if self.head.flags & FLAG_EFFECTS == 0 {
+            return Ok(Section::default());
+        }
+        let mut rest = self.behind_metadata()?;
+        if self.head.flags & FLAG_REQUEST_ID != 0 {
+            rest = rest.get(8..).unwrap_or_default();
+        }
+        // A later release may put more behind the fields.
+        Ok(codec::take_borrowed(codec::take_sized(rest)?.0)?.0)
+    }
+
+    fn behind_metadata(&self) -> Result<&'a [u8], CodecError> {
+        let rest = self.behind_events()?;
+        if self.head.flags & FLAG_METADATA == 0 {
+            return Ok(rest);
+        }
+        Ok(codec::take_sized(rest)?.1)
     }
 
     fn behind_events(&self) -> Result<&'a [u8], CodecError> {
@@ -440,169 +477,4 @@ impl<'a> RecordView<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn head(flags: u8) -> RecordHead<'static> {
-        RecordHead {
-            stream: "account\0a-1",
-            first_sequence: 4,
-            event_count: 2,
-            time_us: 1_700_000_000_000_005,
-            command: "Deposit",
-            key: "k",
-            fingerprint: [7; 16],
-            flags,
-            traceparent: "",
-        }
-    }
-
-    fn sealed(head: &RecordHead<'_>, behind: RecordTrailer<'_>) -> Bytes {
-        let events = EncodedEvents::unchecked(3, &["one", "two"]).unwrap();
-        Draft::build(head, &events, behind, None)
-            .unwrap()
-            .finish(99)
-    }
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|b| format!("{b:02x}")).collect()
-    }
-
-    const ADA: CommandMetadata<'static> = CommandMetadata {
-        principal: "ada",
-        occurred_at_us: Some(1_600_000_000_000_007),
-    };
-    const STATE: StateHash = StateHash {
-        state_version: 2,
-        hash: 0x0102_0304_0506_0708,
-    };
-
-    #[test]
-    fn circumstances_change_no_byte_before_them_but_flag_length_and_checksum() {
-        let flags = FLAG_CREATED | FLAG_STATE_HASH;
-        let state = Some(STATE);
-        let with = RecordTrailer {
-            circumstances: ADA,
-            request_id: None,
-            state,
-        };
-        let without = RecordTrailer {
-            state,
-            ..RecordTrailer::default()
-        };
-        let with = sealed(&head(flags | FLAG_METADATA), with);
-        let without = sealed(&head(flags), without);
-        assert_eq!(hex(&without), WITHOUT);
-        assert_eq!(hex(&with), WITH);
-        let view = RecordView::open(&with).unwrap();
-        assert_eq!(view.metadata().unwrap(), ADA);
-        assert_eq!(view.state_hash(), state);
-        assert_eq!(view.events().filter_map(Result::ok).count(), 2);
-        let view = RecordView::open(&without).unwrap();
-        assert_eq!(view.metadata().unwrap(), CommandMetadata::default());
-        assert_eq!(view.state_hash(), state);
-    }
-
-    const WITHOUT: &str = "\
-         a70101030055000000c56a7a0663000000000000000b6163636f756e7400612d310402fd\
-         0a803c3048140c00074465706f736974016b070707070707070707070707070707070900\
-         04000000036f6e65040000000374776f02000807060504030201";
-    const WITH: &str = "\
-         a701010300670000000d31407e63000000000000000b6163636f756e7400612d310402fd\
-         0a803c3048140c00074465706f736974016b070707070707070707070707070707071900\
-         04000000036f6e65040000000374776f0e0000000361646101fd0e00480f625e0b000200\
-         0807060504030201";
-
-    #[test]
-    fn a_request_id_stands_between_circumstances_and_state_hash() {
-        for circumstances in [ADA, CommandMetadata::default()] {
-            for (state, end) in [(None, ""), (Some(STATE), "02000807060504030201")] {
-                let request_id = Some(0x1112_1314_1516_1718);
-                let behind = RecordTrailer {
-                    circumstances,
-                    request_id,
-                    state,
-                };
-                let bytes = sealed(&head(behind.flags()), behind);
-                assert!(hex(&bytes).ends_with(&format!("1817161514131211{end}")));
-                let view = RecordView::open(&bytes).unwrap();
-                assert_eq!(view.request_id().unwrap(), request_id);
-                assert_eq!(view.metadata().unwrap(), circumstances);
-                assert_eq!(view.state_hash(), state);
-            }
-        }
-    }
-
-    #[test]
-    fn a_canonical_fingerprint_stands_behind_the_circumstances() {
-        let events = EncodedEvents::unchecked(3, &["one", "two"]).unwrap();
-        let head = head(FLAG_METADATA);
-        let draft = Draft::build(&head, &events, RecordTrailer::default(), Some([9; 16]));
-        let bytes = draft.unwrap().finish(99);
-        assert!(hex(&bytes).ends_with(&format!("13000000000001{}", "09".repeat(16))));
-        let view = RecordView::open(&bytes).unwrap();
-        assert_eq!(view.metadata().unwrap(), CommandMetadata::default());
-        let Fingerprint { exact, canonical } = view.fingerprint().unwrap();
-        assert_eq!((exact, canonical), ([7; 16], Some([9; 16])));
-    }
-
-    #[test]
-    fn what_a_later_release_says_besides_is_passed_over() {
-        let head = head(FLAG_METADATA | FLAG_STATE_HASH);
-        let bytes = codec::draft(ValueType::Record, 3, 64, |out| {
-            out.extend_from_slice(&[0; 8]);
-            codec::append(out, &head)?;
-            codec::append_sized_behind(out, &[], "one")?;
-            codec::append_sized_behind(out, &[], "two")?;
-            codec::append_sized_behind(out, &[], &(ADA, "and more", 7_u64))?;
-            STATE.append(out);
-            Ok(())
-        });
-        let mut bytes = bytes.unwrap();
-        codec::finish(&mut bytes);
-        let view = RecordView::open(&bytes).unwrap();
-        assert_eq!(view.metadata().unwrap(), ADA);
-        assert_eq!(view.state_hash(), Some(STATE));
-    }
-
-    #[test]
-    fn circumstances_that_are_announced_and_missing_are_reported() {
-        let bytes = codec::draft(ValueType::Record, 3, 64, |out| {
-            out.extend_from_slice(&[0; 8]);
-            codec::append(out, &head(FLAG_METADATA))?;
-            codec::append_sized_behind(out, &[], "one")?;
-            codec::append_sized_behind(out, &[], "two")
-        });
-        let mut bytes = bytes.unwrap();
-        codec::finish(&mut bytes);
-        let view = RecordView::open(&bytes).unwrap();
-        assert!(view.metadata().is_err());
-    }
-
-    #[test]
-    fn a_record_reads_back() {
-        let head = RecordHead {
-            stream: "account\0a-1",
-            first_sequence: 4,
-            event_count: 2,
-            time_us: -5,
-            command: "Deposit",
-            key: "k",
-            fingerprint: [7; 16],
-            flags: FLAG_CREATED,
-            traceparent: "",
-        };
-        let bytes = Draft::new(&head, 3, &["one", "two"]).unwrap().finish(99);
-        let view = RecordView::open(&bytes).unwrap();
-        assert_eq!((view.event_schema_version, view.first_position), (3, 99));
-        assert_eq!(view.head, head);
-        let events: Vec<String> = view
-            .events()
-            .map(|e| codec::from_bytes(e.unwrap().bytes).unwrap())
-            .collect();
-        assert_eq!(events, ["one", "two"]);
-        let record = Record::from_stored(bytes).unwrap();
-        assert_eq!((record.first_sequence, record.first_position), (4, 99));
-        assert_eq!(record.stream.id(), "a-1");
-    }
-}
+mod tests;

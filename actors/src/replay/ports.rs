@@ -94,6 +94,24 @@ pub trait Journal: Debug + Send + Sync + 'static {
         now: Timestamp,
     ) -> Result<Option<Record>, JournalError>;
 
+    /// The sequence number and effect number of a stream's pending timer of this name.
+    ///
+    /// # Errors
+    /// See [`JournalError`].
+    fn current_timer(
+        &self,
+        _shard: ShardId,
+        _stream: &StreamName,
+        _name: &str,
+    ) -> Result<Option<(u64, u32)>, JournalError> {
+        Ok(None)
+    }
+
+    /// Whether every member can read format 2: effects, lasting keys and the hidden types that came with them.
+    fn accepts_format_2(&self) -> bool {
+        true
+    }
+
     /// Saves a snapshot some time soon. It is a cache: losing it costs a replay.
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>);
 

@@ -11,8 +11,12 @@
 mod keys;
 mod live;
 mod message;
+mod request;
+pub(super) mod room;
+mod timers;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
@@ -98,6 +102,16 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
             state.phase = Phase::Cold;
             let clock = &state.incarnation.services().clock;
             state.occupancy.count_uses(clock.monotonic_ns());
+        }
+        if let Phase::Live(live) = &state.phase
+            && live.is_stale
+        {
+            // Loading reads only what is committed. This is rare, so polling will do.
+            let (ticket, sequencer) = (live.ticket, state.incarnation.sequencer());
+            while !sequencer.has_committed(ticket) && !sequencer.is_closed() {
+                Box::pin(tokio::time::sleep(Duration::from_millis(1))).await;
+            }
+            state.phase = Phase::Cold;
         }
         if matches!(state.phase, Phase::Cold)
             && let Err(failure) = Box::pin(state.activate()).await

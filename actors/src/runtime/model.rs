@@ -15,10 +15,11 @@ pub use self::past::comparison_weight;
 use super::activation_queue::ActivationPermit;
 use super::actor::Key;
 use super::admission::Permit;
+use super::leadership::Leadership;
 use super::sequencer::Reply;
 use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm, overloaded};
-use super::types::{AnswerReceiver, ErasedType};
+use super::types::{AnswerReceiver, ErasedType, unknown_type};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
@@ -38,7 +39,7 @@ pub struct CommandModel(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     node_id: u64,
-    types: TypeRegistry,
+    types: Arc<TypeRegistry>,
     shards: Vec<ShardHandle>,
     services: Arc<Services>,
     stopping: AtomicBool,
@@ -76,6 +77,8 @@ impl CommandModel {
         services: Arc<Services>,
         key_seed: u64,
     ) -> Self {
+        let types = Arc::new(types);
+        services.types.get_or_init(|| Arc::clone(&types));
         Self(Arc::new(Inner {
             node_id,
             types,
@@ -86,6 +89,34 @@ impl CommandModel {
             key_seed,
             next_key: AtomicU64::new(1),
         }))
+    }
+
+    /// Replays a stored reply only to the principal that sent its command; anyone else's use of the key is
+    /// answered with [`Answer::KeyReused`].
+    pub fn restrict_replays(&self) {
+        let services = &self.0.services;
+        services.restricts_replays.store(true, Ordering::Relaxed);
+    }
+
+    /// Refuses commands that have more than `count` effects.
+    pub fn limit_effects(&self, count: usize) {
+        self.0.services.max_effects.store(count, Ordering::Relaxed);
+    }
+
+    /// The term in which this node serves a shard now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leadership(&self, shard: ShardId) -> Option<Leadership> {
+        self.shard(shard)?.leadership()
+    }
+
+    /// Waits until this node serves a shard.
+    #[doc(hidden)]
+    pub async fn wait_for_leadership(&self, shard: ShardId) -> Leadership {
+        match self.shard(shard) {
+            Some(handle) => handle.wait_for_leadership().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// The types it serves.
@@ -309,12 +340,7 @@ impl CommandModel {
 
     fn erased(&self, stream: &StreamName) -> Result<&Arc<dyn ErasedType>, Failure> {
         let name = stream.aggregate_type();
-        self.0.types.erased(name).ok_or_else(|| {
-            Failure::new(
-                FailureKind::UnknownAggregateType,
-                format!("there is no aggregate type `{name}`; GET /v1/types lists them"),
-            )
-        })
+        self.0.types.erased(name).ok_or_else(|| unknown_type(name))
     }
 
     fn serving(&self, stream: &StreamName) -> Result<(&ShardHandle, Arc<ShardTerm>), Failure> {

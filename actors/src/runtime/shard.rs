@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::admission::Gauge;
+use super::leadership::Leadership;
 use super::sequencer::{Sequencer, SequencerLimits};
 use super::shard_term::{Services, ShardTerm};
 use crate::api::names::ShardId;
@@ -157,6 +158,23 @@ impl ShardHandle {
             let began = self.shared.began.notified();
             if self.serving().is_some_and(|serving| serving.term() >= term) {
                 return;
+            }
+            began.await;
+        }
+    }
+
+    /// The term in which this node serves the shard now.
+    pub(crate) fn leadership(&self) -> Option<Leadership> {
+        let serving = self.serving().filter(|term| !term.sequencer().is_closed());
+        serving.map(|term| Leadership::new(term, Arc::clone(self.load())))
+    }
+
+    /// Waits until this node serves the shard.
+    pub(crate) async fn wait_for_leadership(&self) -> Leadership {
+        loop {
+            let began = self.shared.began.notified();
+            if let Some(leadership) = self.leadership() {
+                return leadership;
             }
             began.await;
         }

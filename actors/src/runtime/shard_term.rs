@@ -3,11 +3,12 @@
 //! All speculative state belongs to a `ShardTerm` and never outlives the term. On retirement its
 //! actors stop and pending requests are answered; the next one starts from the log.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
+use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRuntime, MessagingErr};
 use tokio::sync::Notify;
 
@@ -17,6 +18,7 @@ use super::actor::{AggregateActor, AggregateArguments, AggregateMessage};
 use super::admission::{Admission, Exhausted, Occupancy};
 use super::metrics::{CommandMetrics, ResidencyMetrics, SequencerMetrics};
 use super::sequencer::{Reply, Sequencer, closed};
+use super::types::TypeRegistry;
 use crate::api::aggregate::Aggregate;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
@@ -63,6 +65,10 @@ pub struct Services {
     pub(crate) room: Notify,
     /// Their order.
     pub(crate) turns: Arc<ActivationQueue>,
+    /// Set by the command model, through which every command comes.
+    pub(crate) types: OnceLock<Arc<TypeRegistry>>,
+    pub(crate) max_effects: AtomicUsize,
+    pub(crate) restricts_replays: AtomicBool,
 }
 
 impl Services {
@@ -86,7 +92,24 @@ impl Services {
             crowded: Notify::new(),
             room: Notify::new(),
             turns: Arc::default(),
+            types: OnceLock::new(),
+            max_effects: AtomicUsize::new(usize::MAX),
+            restricts_replays: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn types(&self) -> Option<&TypeRegistry> {
+        self.types.get().map(|types| &**types)
+    }
+
+    /// The most effects that one command may have.
+    pub(crate) fn max_effects(&self) -> usize {
+        self.max_effects.load(Ordering::Relaxed)
+    }
+
+    /// Whether a stored reply is replayed only to its own principal.
+    pub(crate) fn restricts_replays(&self) -> bool {
+        self.restricts_replays.load(Ordering::Relaxed)
     }
 
     /// Aggregates in memory.
@@ -132,6 +155,8 @@ pub struct ShardTerm {
     services: Arc<Services>,
     supervisor: ActorCell,
     pub(crate) registry: DashMap<StreamName, Resident>,
+    /// The stream of this term's effect updates and its sequence number, once there is one.
+    pub(crate) bookkeeping: Mutex<Option<(StreamName, u64)>>,
 }
 
 impl std::fmt::Debug for ShardTerm {
@@ -156,6 +181,7 @@ impl ShardTerm {
             services,
             supervisor,
             registry: DashMap::with_shard_amount(8),
+            bookkeeping: Mutex::default(),
         })
     }
 

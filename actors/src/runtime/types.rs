@@ -3,6 +3,7 @@
 
 mod erased;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,8 +13,10 @@ use serde_json::{Map, Value, json};
 use self::erased::Typed;
 pub(crate) use self::erased::{AnswerReceiver, ErasedType};
 use crate::api::aggregate::{Aggregate, Justification};
+use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::{self, UpcasterError};
 use crate::api::names::{ShardId, StreamName};
+use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
 use crate::format::variant;
 use crate::replay::history::RecordedEvent;
@@ -60,6 +63,8 @@ pub struct TypeRegistry {
     types: BTreeMap<&'static str, (TypeDescription, Arc<dyn ErasedType>)>,
     /// Types of the runtime's own, which have no description.
     hidden: BTreeMap<&'static str, Arc<dyn ErasedType>>,
+    /// For each type `A` that has any, its `Vec<Reactor<A>>`.
+    reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
 }
 
 impl TypeRegistry {
@@ -99,6 +104,39 @@ impl TypeRegistry {
         let typed = Typed::<A>::new(&describe::<A>()?);
         self.hidden.insert(name, Arc::new(typed));
         Ok(())
+    }
+
+    /// Attaches an effects hook to the events of `A`. It runs after the aggregate's own, and after the
+    /// reactors that were added before it.
+    pub fn add_reactor<A: Aggregate>(
+        &mut self,
+        name: &'static str,
+        hook: impl Fn(&A::State, &A::Event, &mut Effects<'_, A>) + Send + Sync + 'static,
+    ) {
+        let mut all = self.reactors::<A>().map_or(Vec::new(), |all| all.to_vec());
+        let hook = Arc::new(hook);
+        all.push(Reactor { name, hook });
+        self.reactors.insert(A::TYPE, Arc::new(all));
+    }
+
+    pub(crate) fn reactors<A: Aggregate>(&self) -> Option<Arc<Vec<Reactor<A>>>> {
+        Arc::clone(self.reactors.get(A::TYPE)?).downcast().ok()
+    }
+
+    /// Checks that a command parses. `is_effect` admits the commands that are hidden from clients.
+    ///
+    /// # Errors
+    /// The failure that sending it would give.
+    pub fn check_command(
+        &self,
+        aggregate_type: &str,
+        command: &str,
+        body: &[u8],
+        is_effect: bool,
+    ) -> Result<(), Failure> {
+        let known = self.erased(aggregate_type);
+        let known = known.ok_or_else(|| unknown_type(aggregate_type))?;
+        known.check_command(command, body, is_effect)
     }
 
     /// The description of a type that is not hidden.
@@ -150,6 +188,13 @@ impl TypeRegistry {
         let public = self.types.get(name).map(|(_, erased)| erased);
         public.or_else(|| self.hidden.get(name))
     }
+}
+
+pub(crate) fn unknown_type(name: &str) -> Failure {
+    Failure::new(
+        FailureKind::UnknownAggregateType,
+        format!("there is no aggregate type `{name}`; GET /v1/types lists them"),
+    )
 }
 
 /// Why a type was not accepted.

@@ -70,6 +70,18 @@ impl Clocks {
         known.max().copied().unwrap_or_default()
     }
 
+    /// How far the clock here is ahead of a majority of the members, this node included. A peer that has not
+    /// told the time is taken to agree.
+    pub(super) fn lead_over_majority(&self, peers: &[NodeId]) -> Duration {
+        let lead = |peer| self.behind.get(peer).copied().unwrap_or_default();
+        let mut leads: Vec<Duration> = peers.iter().map(lead).chain([Duration::ZERO]).collect();
+        leads.sort_unstable();
+        leads
+            .get((leads.len() - 1) / 2)
+            .copied()
+            .unwrap_or_default()
+    }
+
     /// Whether one of these peers, or of those before them, has not told the time and is still waited for.
     pub(super) fn awaits(&mut self, peers: &[NodeId]) -> bool {
         for peer in peers {
@@ -117,5 +129,14 @@ mod tests {
         clocks.note(4, at(100), at(900)..=at(920));
         assert_eq!(clocks.lead(&[2, 3, 4]), Duration::from_secs(800));
         assert_eq!(clocks.lead(&[2, 3]), Duration::ZERO, "it has left");
+    }
+
+    #[test]
+    fn one_slow_clock_holds_no_timer_back_and_a_majority_does() {
+        let mut clocks = Clocks::new(DAY);
+        clocks.note(2, at(100), at(900)..=at(900));
+        assert_eq!(clocks.lead_over_majority(&[2, 3]), Duration::ZERO);
+        clocks.note(3, at(200), at(900)..=at(900));
+        assert_eq!(clocks.lead_over_majority(&[2, 3]), Duration::from_secs(700));
     }
 }

@@ -77,6 +77,8 @@ pub(super) struct Pinger {
     pinged_by: Mutex<BTreeSet<NodeId>>,
     /// It reaches others, and none of them reaches it.
     pub(super) is_unreachable: AtomicBool,
+    /// How far this node's clock is ahead of most members'.
+    pub(super) clock_lead: Mutex<Duration>,
 }
 
 impl Pinger {
@@ -86,6 +88,7 @@ impl Pinger {
             members: Arc::clone(members),
             pinged_by: Mutex::default(),
             is_unreachable: AtomicBool::new(false),
+            clock_lead: Mutex::default(),
         }
     }
 
@@ -168,6 +171,7 @@ impl Pinger {
 
     fn compare_clocks(&self, clocks: &mut Clocks) {
         let peers = self.node.peers.peers();
+        *self.clock_lead.lock() = clocks.lead_over_majority(&peers);
         let awaits = clocks.awaits(&peers);
         self.node.groups.set_clock_lead(clocks.lead(&peers), awaits);
     }

@@ -27,8 +27,9 @@ pub(crate) struct Golden {
 impl Golden {
     pub(crate) fn version(version: u32) -> Self {
         let lines = match version {
-            // Version 6 differs in the ids that it accepts, and in no message.
-            5 | 6 => include_str!("../../../tests/golden/protocol_5.txt"),
+            // Version 6 differs in the ids that it accepts, and in no message. The leader calls of
+            // version 7 are pinned in `leader_calls`.
+            5..=7 => include_str!("../../../tests/golden/protocol_5.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {

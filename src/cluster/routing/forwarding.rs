@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_actors::Aggregate as _;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::admission::Permit;
@@ -16,9 +17,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Cluster, Router, no_majority, removed};
+use crate::cluster::membership::members::Members;
 use crate::cluster::protocol::{self, RequestHeader, RequestRef, Response};
 use crate::net::NodeId;
-use crate::net::handshake::PROTOCOL_WITH_WIDE_IDS;
+use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_WIDE_IDS};
 use crate::net::leader_cache::{LeaderHint, LeaderInfo};
 use crate::net::rpc::transport::CallError;
 use crate::util::Backoff;
@@ -32,6 +34,9 @@ const MAX_BACKOFF: Duration = Duration::from_millis(100);
 const MIN_ATTEMPT_DURATION: Duration = Duration::from_millis(10);
 /// How long a leader may take from its election until it serves, before whoever waits looks again.
 pub(crate) const TERM_START_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a command waits for the format gate, which a new cluster opens a moment after it is ready.
+const FORMAT_GATE_WAIT: Duration = Duration::from_secs(2);
 
 /// The time of a request.
 #[derive(Debug, Clone, Copy)]
@@ -395,6 +400,13 @@ impl<'a> ForwardingAttempts<'a> {
                 FailureKind::Overloaded if !self.unresolved.any() => {
                     Some(Response::Answer(Answer::Failed(failure)))
                 }
+                FailureKind::NotReady
+                    if failure.is_format_gate()
+                        && !self.unresolved.any()
+                        && self.span.began.elapsed() >= FORMAT_GATE_WAIT =>
+                {
+                    Some(Response::Answer(Answer::Failed(failure)))
+                }
                 FailureKind::NoLeader
                 | FailureKind::ShuttingDown
                 | FailureKind::NotReady
@@ -600,6 +612,15 @@ pub(crate) fn id_too_new(
     Some(format!(
         "node {node} runs a release that does not accept `+`, `|` or `=` in an id. Upgrade that node"
     ))
+}
+
+/// Whether the stream is of a hidden type that an older member, which may be its leader, does not have.
+pub(crate) fn type_too_new(cluster: &Cluster, stream: &StreamName) -> bool {
+    let kind = stream.aggregate_type();
+    let is_older = |node: NodeId| cluster.peers.protocol(node) < PROTOCOL_WITH_FORMAT_2;
+    kind.starts_with('_')
+        && kind != Members::TYPE
+        && cluster.peers.peers().into_iter().any(is_older)
 }
 
 fn no_leader(shard: ShardId) -> String {

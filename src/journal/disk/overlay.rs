@@ -22,6 +22,7 @@ use crate::journal::format::rows::LogKey;
 #[derive(Debug)]
 pub(crate) struct Overlay<D> {
     below: D,
+    /// An empty value hides the row below; no stored row is empty.
     index: RwLock<BTreeMap<Vec<u8>, Bytes>>,
 }
 
@@ -48,6 +49,7 @@ impl<D: Disk> Disk for Overlay<D> {
     fn write(&self, batch: &Batch, durability: Durability) -> Result<(), DiskError> {
         let rows = |change| match change {
             Change::Put(Table::Index, key, value) => Some((key, value)),
+            Change::Delete(Table::Index, key) => Some((key, &[][..])),
             Change::Put(..) | Change::Delete(..) | Change::DeleteRange(..) => None,
         };
         let rows: Option<Vec<_>> = batch.changes().map(rows).collect();
@@ -68,7 +70,7 @@ impl<D: Disk> Disk for Overlay<D> {
         if table == Table::Index
             && let Some(value) = self.index.read().get(key)
         {
-            return Ok(Some(value.clone()));
+            return Ok((!value.is_empty()).then(|| value.clone()));
         }
         self.below.get(table, key)
     }
@@ -81,6 +83,10 @@ impl<D: Disk> Disk for Overlay<D> {
         if scan.table != Table::Index {
             return self.below.scan(scan, visit);
         }
+        let mut visit = |key: &[u8], row: &[u8]| match row.is_empty() {
+            true => ControlFlow::Continue(()),
+            false => visit(key, row),
+        };
         let index = self.index.read();
         let range = index.range::<[u8], _>((
             std::ops::Bound::Included(scan.from),
@@ -120,7 +126,7 @@ impl<D: Disk> Disk for Overlay<D> {
             std::ops::Bound::Included(scan.from),
             std::ops::Bound::Excluded(scan.to),
         ));
-        let above = range.next_back();
+        let above = range.rfind(|(_, row)| !row.is_empty());
         let above = above.map(|(key, row)| (key.clone(), row.clone()));
         // Of equal keys the later one is taken.
         Ok(below.into_iter().chain(above).max_by(|a, b| a.0.cmp(&b.0)))

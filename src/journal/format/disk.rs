@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_actors::format::codec::CodecError;
 
 use super::rows::LogKey;
 
@@ -64,6 +65,13 @@ pub(crate) enum DiskError {
     /// The simulated machine is gone, and with it everybody who could be told.
     #[error("the simulated machine crashed")]
     Crashed,
+}
+
+impl From<CodecError> for DiskError {
+    /// A row that cannot be encoded cannot be written.
+    fn from(error: CodecError) -> Self {
+        Self::io(error)
+    }
 }
 
 impl DiskError {

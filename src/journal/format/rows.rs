@@ -16,6 +16,8 @@
 //! meta      "note", shard u32 BE                              Entry: opaque
 //! ```
 //!
+//! `effect_rows` adds the index rows of pending effects.
+//!
 //! Records are stored exactly as their actor sealed them. The records of a run (see `run`) are
 //! concatenated, each carrying its own length. The entry header shares a row with the first run, so
 //! a single-command entry costs one row. A command's two index rows sort close together, which
@@ -34,6 +36,9 @@ const KIND_DEDUP: u8 = 2;
 
 /// Bytes before the stream name in a key of the index table.
 const INDEX_HEAD: usize = 4;
+
+/// No type name begins with a lower byte. Those start the rows of a shard as a whole.
+const FIRST_NAME_BYTE: u8 = b' ';
 
 /// The key of a log row.
 pub(crate) type LogKey = [u8; 16];
@@ -72,9 +77,15 @@ pub(crate) fn behind_stream(shard: ShardId, stream: &StreamName) -> Vec<u8> {
     key
 }
 
-/// The stream that a row of the index belongs to.
+/// Where the rows of a shard's streams begin, behind those of the shard as a whole.
+pub(crate) fn streams_start(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
+    let [a, b, c, d] = shard.to_be_bytes();
+    [a, b, c, d, FIRST_NAME_BYTE]
+}
+
+/// The stream whose events a row of the index locates. A stream without events may have other rows.
 pub(crate) fn parse_stream_name(key: &[u8]) -> Option<StreamName> {
-    let end = stream_prefix_len(key)?;
+    let end = stream_prefix_len(key).filter(|end| key.get(*end) == Some(&KIND_STREAM))?;
     let name = key.get(INDEX_HEAD..end.checked_sub(1)?)?;
     StreamName::from_stored(std::str::from_utf8(name).ok()?)
 }
@@ -86,7 +97,7 @@ pub(crate) fn applied_key(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
 }
 
 /// Writes the common front of a stream's rows.
-fn index_prefix(out: &mut Vec<u8>, shard: ShardId, kind: u8, stream: &StreamName) {
+pub(super) fn index_prefix(out: &mut Vec<u8>, shard: ShardId, kind: u8, stream: &StreamName) {
     out.clear();
     out.extend_from_slice(&shard.to_be_bytes());
     out.extend_from_slice(stream.as_str().as_bytes());
@@ -127,6 +138,9 @@ pub(crate) fn stream_prefix(key: &[u8]) -> &[u8] {
 }
 
 fn stream_prefix_len(key: &[u8]) -> Option<usize> {
+    if *key.get(INDEX_HEAD)? < FIRST_NAME_BYTE {
+        return None;
+    }
     let nul_after = |from: usize| {
         let rest = key.get(from..)?;
         let at = rest.iter().position(|byte| *byte == 0)?;

@@ -29,8 +29,10 @@ use crate::journal::format::mark::{self, Marks};
 use crate::journal::format::types::{Identity, OpenError};
 use crate::util::files::{read_or_backup, replace_with_backup, restore};
 
-/// The newest format that this release reads, and the one that it writes.
-const FORMAT_VERSION: u32 = 1;
+/// The newest format that this release reads.
+const FORMAT_VERSION: u32 = 2;
+/// That of a new directory, which may join a cluster of an earlier release. See `format_version`.
+const INITIAL_FORMAT_VERSION: u32 = 1;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
@@ -51,7 +53,7 @@ impl Format {
     /// Of a new directory.
     pub(crate) fn new(identity: &Identity, incarnation: Uuid) -> Self {
         Self {
-            version: FORMAT_VERSION,
+            version: INITIAL_FORMAT_VERSION,
             cluster_name: identity.cluster_name.clone(),
             node_id: identity.node_id,
             shards: identity.shards,
@@ -70,6 +72,10 @@ impl Format {
 
     pub(crate) fn incarnation(&self) -> Uuid {
         Uuid::from_bytes(self.incarnation)
+    }
+
+    pub(crate) fn is_format_2(&self) -> bool {
+        self.version >= 2
     }
 
     #[cfg(test)]
@@ -205,6 +211,16 @@ impl Directory {
             format,
             marks,
         })
+    }
+
+    /// Rewrites the format file, so that releases which know only format 1 refuse the directory.
+    pub(crate) fn write_format_2(&self) -> std::io::Result<()> {
+        let format = Format {
+            version: 2,
+            ..self.format.clone()
+        };
+        let bytes = format.seal().map_err(std::io::Error::other)?;
+        replace_with_backup(&self.path.join(FORMAT), &bytes)
     }
 
     /// Opens the mark file for reading, which is all that can be done with it then.

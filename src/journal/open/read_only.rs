@@ -16,6 +16,7 @@ use phalanx_actors::replay::ports::{Clock, JournalError, SystemClock};
 
 use super::Opened;
 use super::directory::Directory;
+use super::format_version::FormatVersion;
 use crate::journal::disk::overlay::Overlay;
 use crate::journal::disk::rocks::RocksDisk;
 use crate::journal::format::disk::{Batch, Durability, Scan, Table};
@@ -63,6 +64,7 @@ impl Journal {
             threads: Mutex::default(),
             shared,
             incarnation,
+            format: FormatVersion::of(Some(&directory)),
             directory: Some(directory),
         };
         Ok((Self(Arc::new(inner)), identity))
@@ -159,7 +161,7 @@ impl Shared {
         let state = self.readable(shard)?;
         let from = match after {
             Some(after) => rows::behind_stream(shard, after),
-            None => rows::shard_start(shard).to_vec(),
+            None => rows::streams_start(shard).to_vec(),
         };
         let to = rows::shard_start(shard.saturating_add(1)).to_vec();
         let scan = Scan {
@@ -172,7 +174,6 @@ impl Shared {
         let scanned = self.disk.scan(scan, &mut |key, _| {
             next = rows::parse_stream_name(key);
             match next {
-                // The applied mark stands before all streams.
                 None => ControlFlow::Continue(()),
                 Some(_) => ControlFlow::Break(()),
             }

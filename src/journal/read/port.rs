@@ -44,6 +44,20 @@ impl ports::Journal for Journal {
         self.0.shared.find_key(shard, stream, key_hash, now)
     }
 
+    fn current_timer(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        name: &str,
+    ) -> Result<Option<(u64, u32)>, JournalError> {
+        let id = self.timer_id(shard, stream, name)?;
+        Ok(id.map(|id| (id.sequence, id.number)))
+    }
+
+    fn accepts_format_2(&self) -> bool {
+        self.0.format.accepts_format_2()
+    }
+
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>) {
         let shared = &self.0.shared;
         let Some(state) = shared.shard(shard) else {

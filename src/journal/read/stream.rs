@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use phalanx_actors::format::effects;
 use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Clock as _, JournalError, STREAM_READ_BYTES};
@@ -267,7 +268,8 @@ impl Shared {
         let value = value.map_err(|error| shard.read_failed("the log", error))?;
         let record = nth_record(&row, value);
         let record = record.map_err(|damage| shard.damaged(damage))?;
-        if record.key_hash != key_hash || record.stream != *stream {
+        let is_receipt = || effects::home_stream(&record).is_ok_and(|home| home == *stream);
+        if record.key_hash != key_hash || !(record.stream == *stream || is_receipt()) {
             return Err(shard.corrupt(what(), "it points to another command"));
         }
         Ok(Some(record))

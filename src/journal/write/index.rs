@@ -4,15 +4,18 @@
 //! rewriting them is idempotent.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::record::FLAG_GENERATED_KEY;
+use phalanx_actors::format::effects;
+use phalanx_actors::format::record::{FLAG_EFFECTS, FLAG_GENERATED_KEY, FLAG_LASTING_KEY};
 use phalanx_actors::names::ShardId;
 
+use super::effect_index::{EffectIndex, EffectIndexError};
 use super::queue::IndexWork;
 use super::shard::Shard;
 use super::shared::Shared;
-use crate::journal::format::disk::{Batch, Table};
+use crate::journal::format::disk::{Batch, DiskError, Table};
 use crate::journal::format::rows::{self, AppliedRow, DedupRow, StreamRow};
 use crate::journal::format::run::{self, leading_run};
 use crate::journal::format::types::AppliedRecord;
@@ -22,8 +25,9 @@ pub(crate) fn fill(
     batch: &mut Batch,
     shared: &Shared,
     work: &[IndexWork],
-) -> Result<BTreeMap<ShardId, u64>, CodecError> {
+) -> Result<BTreeMap<ShardId, u64>, DiskError> {
     let mut applied: BTreeMap<ShardId, AppliedRow> = BTreeMap::new();
+    let mut effects: BTreeMap<ShardId, EffectIndex<'_>> = BTreeMap::new();
     let mut key = Vec::new();
     for work in work {
         let life = work.life();
@@ -34,12 +38,19 @@ pub(crate) fn fill(
         match work {
             IndexWork::Apply(_, records, mark) => {
                 let before = applied.get(shard).map(|row| row.position);
-                let Some(position) = before.or_else(|| shared.indexed(*shard)) else {
+                let Some(before) = before.or_else(|| shared.indexed(*shard)) else {
                     continue;
                 };
-                let Some(position) = follow(shared, *shard, position, records) else {
+                let Some(position) = follow(shared, *shard, before, records) else {
                     continue;
                 };
+                if let Err(error) = index_effects(&mut effects, shared, *shard, before, records) {
+                    // Nothing of the shard may move on, or its mark and its effects would disagree.
+                    effects.remove(shard);
+                    applied.remove(shard);
+                    refuse(shared, *shard, error)?;
+                    continue;
+                }
                 put_runs(batch, &mut key, shared.retention_us, *shard, records)?;
                 let row = AppliedRow {
                     index: mark.index,
@@ -54,6 +65,9 @@ pub(crate) fn fill(
             }
         }
     }
+    for index in effects.into_values() {
+        index.write(batch)?;
+    }
     for (shard, row) in &applied {
         batch.put(Table::Index, &rows::applied_key(*shard), [&row.seal()?[..]]);
     }
@@ -62,6 +76,40 @@ pub(crate) fn fill(
         .into_iter()
         .map(|(shard, row)| (shard, row.position))
         .collect())
+}
+
+/// Applies the records behind position number `indexed` to the shard's effects.
+fn index_effects<'a>(
+    all: &mut BTreeMap<ShardId, EffectIndex<'a>>,
+    shared: &'a Shared,
+    shard: ShardId,
+    indexed: u64,
+    records: &[AppliedRecord],
+) -> Result<(), EffectIndexError> {
+    for AppliedRecord { record, .. } in records {
+        if record.flags & FLAG_EFFECTS == 0 || record.first_position <= indexed {
+            continue;
+        }
+        let index = match all.entry(shard) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(EffectIndex::new(&*shared.disk, shard)?),
+        };
+        index.apply(record)?;
+    }
+    Ok(())
+}
+
+/// Refuses a shard whose effect rows are damaged. Any other failure of the disk fails the whole batch.
+fn refuse(shared: &Shared, shard: ShardId, error: EffectIndexError) -> Result<(), DiskError> {
+    match error {
+        EffectIndexError::Codec(_) | EffectIndexError::Disk(DiskError::Corrupt(_)) => {
+            if let Some(shard) = shared.shard(shard) {
+                shard.corrupt("the index of effects", error);
+            }
+            Ok(())
+        }
+        EffectIndexError::Disk(error) => Err(error),
+    }
 }
 
 /// The position after the records; `None`, with the shard refused, when they leave a gap.
@@ -126,12 +174,21 @@ fn put_runs(
             if record.flags & FLAG_GENERATED_KEY != 0 {
                 continue;
             }
-            rows::dedup_key(key, shard, &record.stream, record.key_hash);
+            let is_lasting = record.flags & FLAG_LASTING_KEY != 0;
+            match is_lasting {
+                true => {
+                    rows::dedup_key(key, shard, &effects::home_stream(record)?, record.key_hash)
+                }
+                false => rows::dedup_key(key, shard, &record.stream, record.key_hash),
+            }
             let row = DedupRow {
                 index: row.index,
                 slot: row.slot,
                 nth,
-                expires_us: record.time_us.saturating_add(retention_us),
+                expires_us: match is_lasting {
+                    true => i64::MAX,
+                    false => record.time_us.saturating_add(retention_us),
+                },
             };
             batch.put(Table::Index, key, [&row.seal()?[..]]);
         }

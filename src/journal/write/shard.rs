@@ -29,6 +29,8 @@ pub(crate) struct Shard {
     /// Position number of the last event that is known to be committed. It runs ahead of `indexed`
     /// and never backwards, but to 0 when the shard begins anew.
     pub(crate) committed: watch::Sender<u64>,
+    /// Of the committed records that concern effects.
+    pub(crate) effect_news: watch::Sender<EffectNews>,
     /// Counts how often everything of the shard was thrown away.
     lives: AtomicU64,
     /// Why the shard must not be served.
@@ -46,6 +48,7 @@ impl Shard {
             log: Mutex::new(log),
             indexed: watch::Sender::new(indexed),
             committed: watch::Sender::new(indexed),
+            effect_news: watch::Sender::new(EffectNews::NONE),
             lives: AtomicU64::new(0),
             refused: RwLock::new(None),
             is_short: AtomicBool::new(false),
@@ -77,6 +80,7 @@ impl Shard {
         self.lives.fetch_add(1, Ordering::AcqRel);
         self.indexed.send_replace(0);
         self.committed.send_replace(0);
+        self.effect_news.send_replace(EffectNews::NONE);
         *self.refused.write() = None;
     }
 
@@ -125,6 +129,22 @@ impl Shard {
             reason: reason.to_string(),
         })
     }
+}
+
+/// Sums up committed records that concern effects.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EffectNews {
+    /// Position number of the newest one's last event.
+    pub(crate) position: u64,
+    /// The earliest of their times: none of their timers is queued before it.
+    pub(crate) oldest_time_us: i64,
+}
+
+impl EffectNews {
+    pub(crate) const NONE: Self = Self {
+        position: 0,
+        oldest_time_us: i64::MAX,
+    };
 }
 
 /// The end of a log.

@@ -520,7 +520,7 @@ impl Writer {
             Ok(indexed) => indexed,
             Err(error) => {
                 batch.clear();
-                return self.fail(shared, "the index", DiskError::io(error), none);
+                return self.fail(shared, "the index", error, none);
             }
         };
         let written = self.write(shared, batch, Durability::Lazy);

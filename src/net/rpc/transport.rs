@@ -297,6 +297,15 @@ impl Transport {
     /// # Errors
     /// When the note of the peers' incarnations cannot be read.
     pub fn start(who: TransportIdentity, options: TransportOptions) -> io::Result<Self> {
+        Self::start_gated(who, options, Arc::default())
+    }
+
+    /// As [`Self::start`]. Once `has_format_2` is set, peers that cannot read that format are refused.
+    pub(crate) fn start_gated(
+        who: TransportIdentity,
+        options: TransportOptions,
+        has_format_2: Arc<std::sync::atomic::AtomicBool>,
+    ) -> io::Result<Self> {
         let (protocol_min, protocol_max) = spoken();
         let me = Introduction {
             node: who.node,
@@ -307,8 +316,9 @@ impl Transport {
             protocol_max,
         };
         let pins = KnownPeers::open(&who.data_dir)?;
-        let identity = Identity::new(me, who.process, who.security, pins)
+        let mut identity = Identity::new(me, who.process, who.security, pins)
             .with_ways(Ways::new(who.lease, who.copies));
+        identity.has_format_2 = has_format_2;
         let transport = Self(Arc::new(Inner {
             identity: Arc::new(identity),
             options,
@@ -483,6 +493,10 @@ impl Transport {
             return Err(not_sent(TWIN_WAITS.to_owned()));
         }
         let calls = self.calls(to, lane).map_err(not_sent)?;
+        // The connection may be older than the new format.
+        if (self.protocol_of(to)).is_some_and(|spoken| spoken < self.0.identity.protocol_min()) {
+            return Err(not_sent("its release cannot read data format 2".to_owned()));
+        }
         calls.begin(kind, request, timeout)
     }
 

@@ -14,7 +14,8 @@ use crate::api::evolution;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind};
 use crate::format::idempotency::Fingerprint;
-use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView};
+use crate::format::lasting;
+use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView, hash_key};
 use crate::replay::fold;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
@@ -31,6 +32,8 @@ pub(crate) struct Keys {
 pub(crate) struct PendingKey {
     pub(crate) hash: u128,
     pub(crate) fingerprint: Fingerprint,
+    /// See [`principal_hash`].
+    pub(crate) principal: u128,
     pub(crate) request_id: Option<u64>,
     pub(crate) ticket: u64,
     pub(crate) accepted: Accepted,
@@ -64,6 +67,12 @@ impl Keys {
             Ok(Some((ticket, answer))) => {
                 metrics.replayed.increment(1);
                 let sequencer = incarnation.sequencer();
+                let answer = match answer {
+                    Answer::Accepted(reply) if message.key.lasting.is_none() => {
+                        lasting::open_receipt(reply)
+                    }
+                    answer => answer,
+                };
                 if message.dry_run {
                     sequencer.read_after(ticket, answer, message.reply);
                 } else {
@@ -103,7 +112,12 @@ impl Keys {
     ) -> Result<Option<(u64, Answer)>, Failure> {
         let key = &message.key;
         if let Some(pending) = self.pending.iter().find(|pending| pending.hash == hash) {
-            let answer = if pending.fingerprint.matches(&message.fingerprint) {
+            let answer = if is_retry(
+                incarnation,
+                message,
+                &pending.fingerprint,
+                pending.principal,
+            ) {
                 Answer::Accepted(Accepted {
                     replayed: key.replays(pending.request_id),
                     ..pending.accepted.clone()
@@ -113,7 +127,8 @@ impl Keys {
             };
             return Ok(Some((pending.ticket, answer)));
         }
-        if key.is_new || !self.in_journal {
+        // An aggregate without events may have receipts.
+        if key.is_new || !(self.in_journal || key.lasting.is_some()) {
             return Ok(None);
         }
         let services = incarnation.services();
@@ -148,6 +163,33 @@ impl Keys {
     }
 }
 
+/// Identifies the sender of a command without keeping the name; 0 for nobody.
+pub(super) fn principal_hash(principal: &str) -> u128 {
+    if principal.is_empty() {
+        0
+    } else {
+        hash_key(principal)
+    }
+}
+
+/// Whether a command repeats the earlier one under its key, and may be given its reply.
+fn is_retry<A: Aggregate>(
+    term: &ShardTerm,
+    message: &CommandMessage<A>,
+    fingerprint: &Fingerprint,
+    principal: u128,
+) -> bool {
+    if message.key.is_of_effect() {
+        return true;
+    }
+    let sender = message.origin.as_ref().and_then(|o| o.principal.as_deref());
+    // A command from before there was authentication belongs to nobody, and its retry must still work.
+    let is_foreign = term.services().restricts_replays()
+        && principal != 0
+        && principal != principal_hash(sender.unwrap_or_default());
+    !is_foreign && fingerprint.matches(&message.fingerprint)
+}
+
 /// Renders the stored reply of a record; `None` when another key happens to have the same hash.
 fn replay_answer<A: Aggregate>(
     stream: &StreamName,
@@ -161,18 +203,29 @@ fn replay_answer<A: Aggregate>(
         return Ok(None);
     }
     let fingerprint = view.fingerprint().map_err(|error| error.to_string())?;
-    if !fingerprint.matches(&message.fingerprint) {
+    let metadata = view.metadata().map_err(|error| error.to_string())?;
+    let principal = principal_hash(metadata.principal);
+    if !is_retry(incarnation, message, &fingerprint, principal) {
         return Ok(Some(Answer::KeyReused));
     }
     let stored_by = view.request_id().map_err(|error| error.to_string())?;
+    let position = Position {
+        shard: incarnation.shard(),
+        number: record.last_position(),
+    };
+    if record.stream != *stream {
+        let section = view.effects().map_err(|error| error.to_string())?;
+        let receipt = section.receipt.ok_or("a key points to another aggregate")?;
+        return Ok(Some(Answer::Accepted(Accepted {
+            replayed: message.key.replays(stored_by),
+            ..receipt.reply(position)
+        })));
+    }
     let representation = view.head.flags & FLAG_REPRESENTATION != 0;
     Ok(Some(Answer::Accepted(Accepted {
         stream: stream.clone(),
         sequence_number: record.first_sequence + u64::from(record.event_count) - 1,
-        position: Position {
-            shard: incarnation.shard(),
-            number: record.first_position + u64::from(record.event_count) - 1,
-        },
+        position,
         created: view.head.flags & FLAG_CREATED != 0,
         replayed: message.key.replays(stored_by),
         events: stored_views::<A>(&view, representation)?.into(),

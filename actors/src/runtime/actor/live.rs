@@ -7,21 +7,23 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::keys::{Keys, PendingKey};
-use super::message::{CommandMessage, Key};
+use super::keys::{Keys, PendingKey, principal_hash};
+use super::message::CommandMessage;
 use super::quarantined;
+use super::request::{Content, Request};
+use super::room::{check_format_gate, check_room};
+use super::timers::RecentTimers;
 use crate::api::aggregate::{Aggregate, Context};
+use crate::api::effects::{EffectError, Effects, Reactor};
 use crate::api::evolution::{self, EventSchema};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Origin, Precondition, StateView,
 };
 use crate::format::codec::CodecError;
-use crate::format::idempotency::Fingerprint;
-use crate::format::record::{
-    CommandMetadata, Draft, EncodedEvents, FLAG_CREATED, FLAG_GENERATED_KEY, FLAG_METADATA,
-    FLAG_REPRESENTATION, RecordHead, RecordTrailer, flag_if,
-};
+use crate::format::effects::{Action, Section, StoredEffect};
+use crate::format::lasting::Receipt;
+use crate::format::record::{CommandMetadata, EncodedEvents};
 use crate::format::state_hash::Hasher;
 use crate::format::variant;
 use crate::replay::fold::{self, Bound, Folded, LoadError};
@@ -40,27 +42,18 @@ pub(crate) struct Live<A: Aggregate> {
     snapshot_sequence: u64,
     /// The commands that it has answered.
     pub(crate) keys: Keys,
+    timers: RecentTimers,
+    reactors: Option<Arc<Vec<Reactor<A>>>>,
+    /// The state includes events that were refused afterwards, so the aggregate must be loaded again.
+    pub(crate) is_stale: bool,
 }
 
 /// What a decision led to.
 enum Plan {
-    /// Nothing is stored.
+    /// There are no events to store.
     Answer(Answer),
-    /// There is something to be stored, and no room for it.
-    NoRoom(FailureKind, &'static str),
-    /// The events are folded; their record is to be appended.
-    Store(NewRecord, Accepted),
-}
-
-/// A command but for its content.
-struct Request<'a> {
-    name: &'a str,
-    key: &'a Key,
-    fingerprint: Fingerprint,
-    representation: bool,
-    dry_run: bool,
-    traceparent: &'a str,
-    circumstances: CommandMetadata<'a>,
+    /// The events are folded; their record, with these effects, is to be appended.
+    Store(NewRecord, Accepted, Vec<StoredEffect>),
 }
 
 impl<A: Aggregate> Live<A> {
@@ -99,6 +92,9 @@ impl<A: Aggregate> Live<A> {
             hasher: Hasher::default(),
             ticket: 0,
             snapshot_sequence,
+            timers: RecentTimers::default(),
+            reactors: services.types().and_then(|types| types.reactors::<A>()),
+            is_stale: false,
         };
         // This node may not have led the shard before. The next time it need not replay everything again.
         live.snapshot_if_due(stream, incarnation);
@@ -161,16 +157,22 @@ impl<A: Aggregate> Live<A> {
         let Some(message) = again else {
             return Ok(());
         };
-        if !holds(message.precondition, self.folded.sequence) {
-            let answer = Answer::SequenceMismatch {
-                current_sequence_number: self.folded.sequence,
-            };
-            incarnation
-                .sequencer()
-                .answer_after(self.ticket, answer, message.reply);
-            return Ok(());
-        }
-        self.decide_and_store(stream, incarnation, metrics, *message)
+        let timer = message
+            .key
+            .lasting
+            .as_ref()
+            .and_then(|key| key.timer.as_ref());
+        let answer = match timer.map(|timer| self.timers.is_current(incarnation, stream, timer)) {
+            None | Some(Ok(true)) => {
+                return self.decide_and_store(stream, incarnation, metrics, *message);
+            }
+            // A replaced timer never becomes current again, so dropping it needs no receipt.
+            Some(Ok(false)) => Answer::Accepted(self.accepted(stream, incarnation, Vec::new())),
+            Some(Err(error)) => Answer::Failed(LoadError::from(error).into_failure(stream)),
+        };
+        let sequencer = incarnation.sequencer();
+        sequencer.answer_after(self.ticket, answer, message.reply);
+        Ok(())
     }
 
     fn decide_and_store(
@@ -185,12 +187,12 @@ impl<A: Aggregate> Live<A> {
             name,
             key,
             fingerprint,
+            precondition,
             representation,
             dry_run,
             traceparent,
             origin,
             reply,
-            ..
         } = message;
         let request = Request {
             name: &name,
@@ -201,21 +203,24 @@ impl<A: Aggregate> Live<A> {
             traceparent: traceparent.as_deref().unwrap_or_default(),
             circumstances: origin.as_deref().map(circumstances).unwrap_or_default(),
         };
-        match fold::guarded(|| self.plan(stream, incarnation, metrics, command, &request)) {
-            Ok(Plan::Answer(answer)) => {
-                incarnation
-                    .sequencer()
-                    .answer_after(self.ticket, answer, reply);
-            }
-            Ok(Plan::NoRoom(kind, reason)) => {
-                // Whoever leads by now may have stored the command, which this node would not know.
-                let refused = Answer::Failed(Failure::new(kind, reason));
-                incarnation
-                    .sequencer()
-                    .answer_after(self.ticket, refused, reply);
-            }
-            Ok(Plan::Store(record, accepted)) => {
-                self.store(incarnation, record, accepted, &request, reply);
+        let plan = if holds(precondition, self.folded.sequence) {
+            fold::guarded(|| self.plan(stream, incarnation, metrics, command, &request))
+        } else {
+            Ok(Plan::Answer(Answer::SequenceMismatch {
+                current_sequence_number: self.folded.sequence,
+            }))
+        };
+        match plan {
+            Ok(Plan::Answer(answer)) => self.answer(stream, incarnation, answer, &request, reply),
+            Ok(Plan::Store(record, accepted, effects)) => {
+                let first_sequence = record.first_sequence;
+                if let Some(position) = self.append(incarnation, record, accepted, &request, reply)
+                {
+                    self.folded.position = position;
+                    self.timers
+                        .note(incarnation, effects, first_sequence, position);
+                    self.snapshot_if_due(stream, incarnation);
+                }
             }
             Err(reason) => {
                 incarnation
@@ -265,115 +270,138 @@ impl<A: Aggregate> Live<A> {
             }
         };
         let store = !events.is_empty() && !request.dry_run;
-        if store && services.journal.is_full() {
-            let reason = "the disk has less free space than the reserve; nothing was stored";
-            return Ok(Plan::NoRoom(FailureKind::StorageFull, reason));
+        let is_lasting = request.key.lasting.is_some();
+        if store && let Err(failure) = check_room(incarnation, stream, is_lasting) {
+            // Whoever leads by now may have stored the command, which this node would not know.
+            return Ok(Plan::Answer(Answer::Failed(failure)));
         }
-        // A hidden type is the node's own: who the members are can be changed to bring space.
-        let is_own = stream.aggregate_type().starts_with('_');
-        if store && !is_own && services.journal.is_short(incarnation.shard()) {
-            let reason = "the disks of most nodes that keep this shard have less free space than the reserve; \
-                          nothing was stored";
-            return Ok(Plan::NoRoom(FailureKind::StorageFull, reason));
-        }
-        if store && services.journal.is_behind(incarnation.shard()) {
-            let reason = "the disk does not keep up with what is stored; nothing was stored";
-            return Ok(Plan::NoRoom(FailureKind::Overloaded, reason));
-        }
-        metrics.accepted.increment(1);
-        let before = self.folded.sequence;
-        let accepted = Accepted {
-            stream: stream.clone(),
-            sequence_number: before + events.len() as u64,
-            position: self.position(incarnation),
-            created: store && before == 0,
-            replayed: false,
-            events: event_views::<A>(&events, before + 1, request.representation)?.into(),
-        };
+        let views = event_views::<A>(&events, self.folded.sequence + 1, request.representation)?;
+        let mut accepted = self.accepted(stream, incarnation, views);
         if !store {
+            metrics.accepted.increment(1);
             return Ok(Plan::Answer(Answer::Accepted(accepted)));
         }
-        let record = self.take_in(&events, &encoded, now_us, request, &accepted)?;
+        accepted.created = self.folded.sequence == 0;
+        let effects = match self.evolve(incarnation, &events, &context) {
+            Ok(effects) => effects,
+            Err(failure) => {
+                self.is_stale = true;
+                return Ok(Plan::Answer(Answer::Failed(failure)));
+            }
+        };
+        metrics.accepted.increment(1);
+        let section = Section {
+            cause: request.cause().cloned(),
+            effects,
+            ..Section::default()
+        };
+        let has_section = section.cause.is_some() || !section.effects.is_empty();
+        let record = request.record(&Content {
+            stream,
+            first_sequence: self.folded.sequence + 1,
+            event_count: u32::try_from(events.len()).map_err(|_| "too many events")?,
+            time_us: now_us,
+            events: &encoded,
+            state: self.hasher.next::<A>(&self.folded.state),
+            section: has_section.then_some(&section),
+        });
+        let record = record.map_err(|error| error.to_string())?;
         let (weight, most) = (record.draft.weight(), services.limits.max_record_bytes);
         if weight > most {
             return Err(format!(
                 "its events take {weight} bytes, but at most {most} can be replicated"
             ));
         }
-        Ok(Plan::Store(record, accepted))
+        self.folded.sequence = accepted.sequence_number;
+        self.folded.last_time_us = now_us;
+        Ok(Plan::Store(record, accepted, section.effects))
     }
 
-    /// Folds what was decided, and writes the record of it.
-    fn take_in(
+    /// The reply to a command with these events, but for its final position.
+    fn accepted(&self, stream: &StreamName, term: &ShardTerm, events: Vec<EventView>) -> Accepted {
+        Accepted {
+            stream: stream.clone(),
+            sequence_number: self.folded.sequence + events.len() as u64,
+            position: self.position(term),
+            created: false,
+            replayed: false,
+            events: events.into(),
+        }
+    }
+
+    /// Folds decided events and collects their effects. The events are in the state even on an error.
+    fn evolve(
         &mut self,
+        term: &ShardTerm,
         events: &[A::Event],
-        encoded: &EncodedEvents,
-        time_us: i64,
-        request: &Request<'_>,
-        accepted: &Accepted,
-    ) -> Result<NewRecord, String> {
+        context: &Context<'_>,
+    ) -> Result<Vec<StoredEffect>, Failure> {
+        let reactors = self.reactors.as_deref().map_or(&[][..], Vec::as_slice);
+        let mut effects = Effects::<A>::new(context);
         for event in events {
             A::evolve(&mut self.folded.state, event);
+            effects.collect(reactors, &self.folded.state, event);
         }
-        let behind = RecordTrailer {
-            circumstances: request.circumstances,
-            request_id: request.key.request_id,
-            state: self.hasher.next::<A>(&self.folded.state),
-        };
-        let Fingerprint { exact, canonical } = request.fingerprint;
-        let head = RecordHead {
-            stream: accepted.stream.as_str(),
-            first_sequence: self.folded.sequence + 1,
-            event_count: u32::try_from(events.len()).map_err(|_| "too many events")?,
-            time_us,
-            command: request.name,
-            key: &request.key.text,
-            fingerprint: exact,
-            flags: flag_if(accepted.created, FLAG_CREATED)
-                | flag_if(request.representation, FLAG_REPRESENTATION)
-                | flag_if(!request.key.remembered, FLAG_GENERATED_KEY)
-                | flag_if(canonical.is_some(), FLAG_METADATA)
-                | behind.flags(),
-            traceparent: request.traceparent,
-        };
-        let draft = Draft::build(&head, encoded, behind, canonical).map_err(|e| e.to_string())?;
-        let record = NewRecord {
-            draft,
-            stream: accepted.stream.clone(),
-            first_sequence: head.first_sequence,
-            time_us,
-            key_hash: request.key.hash,
-            flags: head.flags,
-        };
-        self.folded.sequence = accepted.sequence_number;
-        self.folded.last_time_us = time_us;
-        Ok(record)
+        let effects = effects.finish().and_then(|list| deliverable(term, list));
+        let effects = effects.map_err(|(index, error)| {
+            let detail = format!("nothing was stored: an effect is invalid: {error}");
+            Failure {
+                pointer: Some(format!("/events/{index}")),
+                ..Failure::new(FailureKind::Internal, detail)
+            }
+        })?;
+        if !effects.is_empty() {
+            check_format_gate(term)?;
+        }
+        Ok(effects)
     }
 
-    fn store(
+    /// Replies to a command without events. Under a lasting key, its outcome is stored first.
+    fn answer(
         &mut self,
-        incarnation: &ShardTerm,
+        stream: &StreamName,
+        term: &ShardTerm,
+        mut answer: Answer,
+        request: &Request<'_>,
+        reply: Reply,
+    ) {
+        if request.key.lasting.is_some()
+            && !request.dry_run
+            && let Some(receipt) = Receipt::of(stream, self.folded.sequence, &answer)
+        {
+            let accepted = receipt.reply(self.position(term));
+            match receipt_record(term, request, receipt) {
+                Ok(record) => {
+                    self.append(term, record, accepted, request, reply);
+                    return;
+                }
+                Err(failure) => answer = Answer::Failed(failure),
+            }
+        }
+        term.sequencer().answer_after(self.ticket, answer, reply);
+    }
+
+    /// Appends a record and remembers its key. Returns its last position, or `None` if the term has ended.
+    fn append(
+        &mut self,
+        term: &ShardTerm,
         record: NewRecord,
         accepted: Accepted,
         request: &Request<'_>,
         reply: Reply,
-    ) {
+    ) -> Option<u64> {
         let hash = record.key_hash;
-        let Some((ticket, accepted)) = incarnation.sequencer().append(record, accepted, reply)
-        else {
-            return;
-        };
+        let (ticket, accepted) = term.sequencer().append(record, accepted, reply)?;
         self.ticket = ticket.number;
-        self.folded.position = ticket.last_position;
-        let stream = accepted.stream.clone();
         self.keys.push(PendingKey {
             hash,
             fingerprint: request.fingerprint,
+            principal: principal_hash(request.circumstances.principal),
             request_id: request.key.request_id,
             ticket: ticket.number,
             accepted,
         });
-        self.snapshot_if_due(&stream, incarnation);
+        Some(ticket.last_position)
     }
 
     fn snapshot_if_due(&mut self, stream: &StreamName, incarnation: &ShardTerm) {
@@ -408,10 +436,51 @@ impl<A: Aggregate> Live<A> {
     /// Saves a snapshot unless the stream's tail is so short that replaying it costs no more.
     pub(crate) fn snapshot_on_passivation(&mut self, stream: &StreamName, incarnation: &ShardTerm) {
         let tail = self.folded.sequence - self.snapshot_sequence;
-        if tail >= incarnation.services().limits.snapshot_on_passivation_events {
+        if !self.is_stale && tail >= incarnation.services().limits.snapshot_on_passivation_events {
             self.snapshot(stream, incarnation);
         }
     }
+}
+
+/// The effects, if they are few enough and their targets exist; else the index of an event and its mistake.
+fn deliverable(
+    term: &ShardTerm,
+    effects: Vec<StoredEffect>,
+) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
+    let services = term.services();
+    let (count, limit) = (effects.len(), services.max_effects());
+    if let Some(first_beyond) = effects.get(limit) {
+        return Err((first_beyond.event, EffectError::TooMany { count, limit }));
+    }
+    for StoredEffect { event, action } in &effects {
+        let Action::Deliver(delivery) = action else {
+            continue;
+        };
+        let kind = delivery.target.aggregate_type();
+        if services.types().is_some_and(|t| t.erased(kind).is_none()) {
+            return Err((*event, EffectError::UnknownTarget(kind.to_owned())));
+        }
+    }
+    Ok(effects)
+}
+
+fn receipt_record(
+    term: &ShardTerm,
+    request: &Request<'_>,
+    receipt: Receipt,
+) -> Result<NewRecord, Failure> {
+    check_room(term, &receipt.target, true)?;
+    let services = term.services();
+    let record = request.receipt(receipt, services.clock.now().as_microsecond());
+    let fitting = record.ok();
+    let fitting = fitting.filter(|r| r.draft.weight() <= services.limits.max_record_bytes);
+    fitting.ok_or_else(|| Failure {
+        pointer: Some("/events".to_owned()),
+        ..Failure::new(
+            FailureKind::Internal,
+            "nothing was stored: the rejection is too large to be replicated",
+        )
+    })
 }
 
 fn event_views<A: Aggregate>(

@@ -3,6 +3,7 @@
 use crate::api::aggregate::Aggregate;
 use crate::api::request::{Failure, Origin, Precondition};
 use crate::format::idempotency::{self, Fingerprint};
+use crate::format::lasting::LastingKey;
 use crate::format::record::hash_key;
 use crate::runtime::sequencer::Reply;
 
@@ -40,6 +41,8 @@ pub(crate) struct Key {
     pub(crate) remembered: bool,
     /// See [`CommandRequest::request_id`](crate::api::request::CommandRequest::request_id).
     pub(crate) request_id: Option<u64>,
+    /// Set if the key never expires.
+    pub(crate) lasting: Option<Box<LastingKey>>,
 }
 
 impl Key {
@@ -49,18 +52,26 @@ impl Key {
         remembered: bool,
         request_id: Option<u64>,
     ) -> Self {
+        let lasting = LastingKey::decode(&text).map(Box::new);
+        let text = lasting.as_ref().map_or(text, |lasting| lasting.key.clone());
         Self {
             hash: hash_key(&text),
             text,
             is_new,
             remembered,
             request_id,
+            lasting,
         }
+    }
+
+    /// Whether an effect sent the command. Its key is then unique and has one spelling.
+    pub(crate) fn is_of_effect(&self) -> bool {
+        self.lasting.as_ref().is_some_and(|key| key.cause.is_some())
     }
 
     /// The key's other spelling and its hash, if the key may have been used before.
     pub(crate) fn other_spelling(&self) -> Option<(String, u128)> {
-        if self.is_new {
+        if self.is_new || self.is_of_effect() {
             return None;
         }
         let text = idempotency::other_spelling(&self.text)?;

@@ -10,6 +10,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::evolution;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, StateView};
+use crate::format::effects::correlation_id;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
 use crate::format::variant;
@@ -34,6 +35,9 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
         key: Key,
         reply: Reply,
     );
+
+    /// Parses a command and drops it.
+    fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure>;
 
     /// Asks the aggregate for its state.
     fn read(&self, incarnation: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
@@ -100,8 +104,11 @@ impl<A: Aggregate> Typed<A> {
         }
     }
 
-    fn parse(&self, name: &str, body: &[u8]) -> Result<A::Command, Failure> {
-        if !self.commands.iter().any(|known| known == name) {
+    /// Commands without a schema are for effects only.
+    fn parse(&self, name: &str, body: &[u8], is_effect: bool) -> Result<A::Command, Failure> {
+        let is_internal =
+            || variant::variant_names::<A::Command>().is_some_and(|n| n.contains(&name));
+        if !(self.commands.iter().any(|known| known == name) || (is_effect && is_internal())) {
             let detail = format!(
                 "`{}` has no command `{name}`; it has {}",
                 A::TYPE,
@@ -127,12 +134,12 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         key: Key,
         reply: Reply,
     ) {
-        let command = match self.parse(&request.command, &request.body) {
+        let command = match self.parse(&request.command, &request.body, key.is_of_effect()) {
             Ok(command) => command,
             Err(failure) => return reply.fail(failure),
         };
         // A key that a node made up is only ever retried by that node, with the same bytes.
-        let fingerprint = if key.is_new {
+        let fingerprint = if key.is_new || key.is_of_effect() {
             Fingerprint::of_bytes(&request.command, &request.body)
         } else {
             Fingerprint::of_value(&request.command, &request.body)
@@ -151,6 +158,10 @@ impl<A: Aggregate> ErasedType for Typed<A> {
                 reply,
             }))
         });
+    }
+
+    fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
+        self.parse(name, body, is_effect).map(drop)
     }
 
     fn read(&self, incarnation: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
@@ -248,6 +259,8 @@ fn recorded_events<A: Aggregate>(
     let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
     let events = fold::decode_events::<A>(&view).map_err(|e| e.to_string())?;
     let circumstances = view.metadata().map_err(|e| e.to_string())?;
+    let cause = view.effects().map_err(|e| e.to_string())?.cause;
+    let causation_id = cause.as_ref().map_or(view.head.key, |c| &c.event_id);
     let schema = evolution::schema_of::<A>();
     let numbered = (record.first_sequence..).zip(record.first_position..);
     numbered
@@ -265,20 +278,14 @@ fn recorded_events<A: Aggregate>(
                 schema_version: schema.version(event_type),
                 data,
                 command: view.head.command.to_owned(),
-                causation_id: view.head.key.to_owned(),
-                correlation_id: correlation(view.head.traceparent, view.head.key),
+                causation_id: causation_id.to_owned(),
+                correlation_id: correlation_id(&view.head, cause.as_ref()).to_owned(),
                 traceparent: view.head.traceparent.to_owned(),
                 principal: circumstances.principal.to_owned(),
                 occurred_at: circumstances.occurred_at(),
             })
         })
         .collect()
-}
-
-/// The trace that the command belongs to, or the command itself.
-fn correlation(traceparent: &str, key: &str) -> String {
-    let trace_id = traceparent.split('-').nth(1);
-    trace_id.unwrap_or(key).to_owned()
 }
 
 /// Where an answer arrives.

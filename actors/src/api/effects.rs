@@ -1,0 +1,324 @@
+//! Effects: commands for other aggregates, timers and unique claims.
+//!
+//! [`Aggregate::effects`] names what an event sets off. The effects are stored in the same record as
+//! the event and delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry
+//! runs and what-if never call the hook.
+
+#[doc(hidden)]
+pub mod claims;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use self::claims::{Claim, ClaimCommand};
+use super::aggregate::{Aggregate, Context};
+use super::names::{InvalidId, StreamName};
+use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
+use crate::format::variant;
+
+/// The longest name of a timer, in bytes.
+pub const MAX_TIMER_NAME_BYTES: usize = 200;
+
+/// Collects the effects of the events of one command.
+///
+/// A mistake, such as an invalid id, fails the whole command: nothing is stored, and the client's
+/// problem names the cause.
+pub struct Effects<'a, A> {
+    aggregate_id: &'a str,
+    now: Timestamp,
+    first_sequence: u64,
+    /// The index of the current event.
+    event: u32,
+    /// The name of the reactor that is running, if one is.
+    reactor: Option<&'static str>,
+    list: Vec<StoredEffect>,
+    error: Option<(u32, EffectError)>,
+    _aggregate: PhantomData<fn() -> A>,
+}
+
+impl<A> fmt::Debug for Effects<'_, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(&self.list).finish()
+    }
+}
+
+/// Why an effect cannot be stored.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum EffectError {
+    #[error("the id of the target `{target_type}` is invalid: {InvalidId}")]
+    Id { target_type: &'static str },
+    #[error("the name of a timer has 1 to {MAX_TIMER_NAME_BYTES} bytes")]
+    TimerName,
+    #[error("a command for `{target_type}` does not read back from JSON: {reason}")]
+    Command {
+        target_type: &'static str,
+        reason: String,
+    },
+    #[error("the target type `{0}` is not registered on this node")]
+    UnknownTarget(String),
+    #[error("the command has {count} effects; effects.max_per_command allows {limit}")]
+    TooMany { count: usize, limit: usize },
+}
+
+impl<'a, A: Aggregate> Effects<'a, A> {
+    /// The id of the aggregate whose event this is.
+    #[must_use]
+    pub fn aggregate_id(&self) -> &'a str {
+        self.aggregate_id
+    }
+
+    /// The time of the event.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// The sequence number of the event.
+    #[must_use]
+    pub fn sequence_number(&self) -> u64 {
+        self.first_sequence + u64::from(self.event)
+    }
+
+    /// Sends a command to the aggregate of type `T` with this id.
+    ///
+    /// Commands from one aggregate to one target arrive in order. Delivery is retried until the target
+    /// accepts or rejects; a timeout is never a rejection.
+    pub fn send<T: Aggregate>(&mut self, id: &str, command: T::Command) -> Replies<'_, 'a, A>
+    where
+        T::Command: Serialize,
+    {
+        self.deliver(delivery::<T>(id, &command))
+    }
+
+    /// Sends this aggregate a command at `at`, or as soon after it as the shard has a leader. It replaces
+    /// a pending timer of the same name.
+    pub fn timer(&mut self, name: &str, at: Timestamp, command: A::Command)
+    where
+        A::Command: Serialize,
+    {
+        let delivery = self.timer_name(name).and_then(|name| {
+            // Rounded up: a timer never fires early.
+            let due_us = at.as_microsecond() + i64::from(at.subsec_nanosecond() % 1000 > 0);
+            Ok(Delivery {
+                timer: Some(Timer { name, due_us }),
+                ..delivery::<A>(self.aggregate_id, &command)?
+            })
+        });
+        self.deliver(delivery);
+    }
+
+    /// Cancels the timer of this name, if it is pending. Once this event is stored, it does not fire.
+    pub fn cancel(&mut self, name: &str) {
+        let name = self.timer_name(name);
+        self.push(name.map(Action::Cancel));
+    }
+
+    /// Claims `value` in `namespace` for this aggregate. The claim is done if the value is free or already
+    /// this aggregate's, and rejected with the code `value-taken` otherwise.
+    ///
+    /// Values are compared byte for byte, so normalise them first, for example to lower case.
+    pub fn claim(&mut self, namespace: &str, value: &str) -> Replies<'_, 'a, A> {
+        let owner = self.owner();
+        self.send::<Claim>(&claims::id(namespace, value), ClaimCommand::Claim { owner })
+    }
+
+    /// Frees a value that this aggregate has claimed. It does nothing to another aggregate's claim.
+    pub fn release(&mut self, namespace: &str, value: &str) {
+        let owner = self.owner();
+        let id = claims::id(namespace, value);
+        self.send::<Claim>(&id, ClaimCommand::Release { owner });
+    }
+
+    /// Delivers a command whose type is only known at run time.
+    #[doc(hidden)]
+    pub fn send_raw(&mut self, delivery: Delivery) -> Replies<'_, 'a, A> {
+        self.deliver(Ok(delivery))
+    }
+
+    fn deliver(&mut self, delivery: Result<Delivery, EffectError>) -> Replies<'_, 'a, A> {
+        self.push(delivery.map(|delivery| Action::Deliver(Box::new(delivery))));
+        Replies { effects: self }
+    }
+
+    fn push(&mut self, action: Result<Action, EffectError>) {
+        let event = self.event;
+        match action {
+            Ok(action) => self.list.push(StoredEffect { event, action }),
+            Err(error) => self.fail(error),
+        }
+    }
+
+    fn fail(&mut self, error: EffectError) {
+        self.error.get_or_insert((self.event, error));
+    }
+
+    fn owner(&self) -> String {
+        format!("{}/{}", A::TYPE, self.aggregate_id)
+    }
+
+    /// A reactor's timers are kept apart from the aggregate's own.
+    fn timer_name(&self, name: &str) -> Result<String, EffectError> {
+        if !(1..=MAX_TIMER_NAME_BYTES).contains(&name.len()) {
+            return Err(EffectError::TimerName);
+        }
+        Ok(match self.reactor {
+            Some(reactor) => format!("{reactor}:{name}"),
+            None => name.to_owned(),
+        })
+    }
+
+    /// For the events of the command that was decided in this context.
+    pub(crate) fn new(context: &Context<'a>) -> Self {
+        Self {
+            aggregate_id: context.aggregate_id,
+            now: context.now,
+            first_sequence: context.sequence_number + 1,
+            event: 0,
+            reactor: None,
+            list: Vec::new(),
+            error: None,
+            _aggregate: PhantomData,
+        }
+    }
+
+    /// Runs the hooks for the next event; `state` includes it.
+    pub(crate) fn collect(&mut self, reactors: &[Reactor<A>], state: &A::State, event: &A::Event) {
+        self.reactor = None;
+        A::effects(state, event, self);
+        for reactor in reactors {
+            self.reactor = Some(reactor.name);
+            (reactor.hook)(state, event, self);
+        }
+        self.event += 1;
+    }
+
+    /// All effects, or the index of the first event with a mistake, and the mistake.
+    pub(crate) fn finish(self) -> Result<Vec<StoredEffect>, (u32, EffectError)> {
+        self.error.map_or(Ok(self.list), Err)
+    }
+}
+
+/// Names the commands that this aggregate gets when a sent command has its outcome.
+#[derive(Debug)]
+pub struct Replies<'e, 'a, A> {
+    effects: &'e mut Effects<'a, A>,
+}
+
+impl<A: Aggregate> Replies<'_, '_, A>
+where
+    A::Command: Serialize,
+{
+    /// The command for when the target has accepted.
+    pub fn done(self, command: A::Command) -> Self {
+        self.reply(&command, Fill::Nothing, |delivery| &mut delivery.done)
+    }
+
+    /// The command for when the target has rejected.
+    pub fn rejected(self, command: A::Command) -> Self {
+        self.reply(&command, Fill::Nothing, |delivery| &mut delivery.rejected)
+    }
+
+    /// As [`rejected`](Self::rejected), with the rejection's code, such as `insufficient-funds`, in the
+    /// command's string field `field`.
+    pub fn rejected_with(self, command: A::Command, field: &str) -> Self {
+        let fill = Fill::Code(field.to_owned());
+        self.reply(&command, fill, |delivery| &mut delivery.rejected)
+    }
+
+    /// The command for either outcome, with all of it as JSON text in `field`.
+    #[doc(hidden)]
+    pub fn either_with(self, command: &A::Command, field: &str) {
+        let fill = Fill::Outcome(field.to_owned());
+        self.reply(command, fill.clone(), |delivery| &mut delivery.done)
+            .reply(command, fill, |delivery| &mut delivery.rejected);
+    }
+
+    fn reply(
+        self,
+        command: &A::Command,
+        fill: Fill,
+        slot: fn(&mut Delivery) -> &mut Option<Reply>,
+    ) -> Self {
+        let reply = json_command::<A>(command).and_then(|command| checked::<A>(command, fill));
+        match (
+            reply,
+            self.effects.list.last_mut().map(|last| &mut last.action),
+        ) {
+            (Err(error), _) => self.effects.fail(error),
+            (Ok(reply), Some(Action::Deliver(delivery))) => *slot(delivery) = Some(reply),
+            // The command itself had a mistake, which fails everything.
+            (Ok(_), _) => {}
+        }
+        self
+    }
+}
+
+/// The hook of a reactor.
+type Hook<A> =
+    dyn Fn(&<A as Aggregate>::State, &<A as Aggregate>::Event, &mut Effects<'_, A>) + Send + Sync;
+
+/// An effects hook that is attached to an aggregate type from outside.
+pub(crate) struct Reactor<A: Aggregate> {
+    pub(crate) name: &'static str,
+    pub(crate) hook: Arc<Hook<A>>,
+}
+
+impl<A: Aggregate> Clone for Reactor<A> {
+    fn clone(&self) -> Self {
+        Self {
+            name: self.name,
+            hook: Arc::clone(&self.hook),
+        }
+    }
+}
+
+fn delivery<T: Aggregate>(id: &str, command: &T::Command) -> Result<Delivery, EffectError>
+where
+    T::Command: Serialize,
+{
+    let target_type = T::TYPE;
+    let target = StreamName::new(target_type, id).map_err(|_| EffectError::Id { target_type })?;
+    Ok(Delivery::new(target, json_command::<T>(command)?))
+}
+
+/// The command as it is stored, which must parse again.
+pub(crate) fn json_command<T: Aggregate>(command: &T::Command) -> Result<JsonCommand, EffectError>
+where
+    T::Command: Serialize,
+{
+    let name = variant::variant_name(command).ok_or_else(|| unreadable::<T>("it is no enum"))?;
+    let body = variant::variant_fields(command, name).map_err(unreadable::<T>)?;
+    let command = JsonCommand {
+        name: name.to_owned(),
+        body: body.get().to_owned(),
+    };
+    parse::<T>(&command).map(|_| command)
+}
+
+/// The reply, if it still parses with its field filled in.
+fn checked<A: Aggregate>(command: JsonCommand, fill: Fill) -> Result<Reply, EffectError> {
+    let reply = Reply { command, fill };
+    if reply.fill != Fill::Nothing {
+        let shown = |value| parse::<A>(&reply.filled(value)).map(|parsed| format!("{parsed:?}"));
+        if shown("a")? == shown("b")? {
+            return Err(unreadable::<A>("it lacks the field that is to be filled"));
+        }
+    }
+    Ok(reply)
+}
+
+pub(crate) fn parse<T: Aggregate>(command: &JsonCommand) -> Result<T::Command, EffectError> {
+    variant::parse_variant(&command.name, command.body.as_bytes())
+        .map_err(|mismatch| unreadable::<T>(format!("`{}`: {}", command.name, mismatch.detail)))
+}
+
+fn unreadable<T: Aggregate>(reason: impl ToString) -> EffectError {
+    EffectError::Command {
+        target_type: T::TYPE,
+        reason: reason.to_string(),
+    }
+}

@@ -1,0 +1,97 @@
+//! The built-in aggregate that keeps a value unique: one instance for each namespace and value.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::api::aggregate::{Aggregate, Context};
+
+/// The id of the claim of a value. A hash fits any value into an id, and keeps it out of logs.
+pub(super) fn id(namespace: &str, value: &str) -> String {
+    let digest = Sha256::new()
+        .chain_update((namespace.len() as u64).to_le_bytes())
+        .chain_update(namespace)
+        .chain_update(value)
+        .finalize();
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The claim of one value.
+#[derive(Debug)]
+pub struct Claim;
+
+/// Who holds the value.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ClaimState {
+    owner: Option<String>,
+}
+
+/// What an aggregate asks of a claim.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub enum ClaimCommand {
+    /// Take the value.
+    Claim {
+        /// The aggregate, as `type/id`.
+        owner: String,
+    },
+    /// Give it back.
+    Release {
+        /// The aggregate, as `type/id`.
+        owner: String,
+    },
+}
+
+/// What happened to a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ClaimEvent {
+    /// The value was taken.
+    Claimed {
+        /// The aggregate, as `type/id`.
+        owner: String,
+    },
+    /// The value is free again.
+    Released {},
+}
+
+/// Why a value cannot be claimed.
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClaimRejection {
+    /// Another aggregate holds it.
+    #[error("the value is taken")]
+    ValueTaken {},
+}
+
+impl Aggregate for Claim {
+    const TYPE: &'static str = "_claim";
+    const DESCRIPTION: &'static str = "A value that only one aggregate may hold.";
+
+    type State = ClaimState;
+    type Command = ClaimCommand;
+    type Event = ClaimEvent;
+    type Rejection = ClaimRejection;
+
+    fn decide(
+        state: &ClaimState,
+        command: ClaimCommand,
+        _: &Context<'_>,
+    ) -> Result<Vec<ClaimEvent>, ClaimRejection> {
+        match (command, &state.owner) {
+            (ClaimCommand::Claim { owner }, None) => Ok(vec![ClaimEvent::Claimed { owner }]),
+            (ClaimCommand::Claim { owner }, Some(holder)) if owner != *holder => {
+                Err(ClaimRejection::ValueTaken {})
+            }
+            (ClaimCommand::Release { owner }, Some(holder)) if owner == *holder => {
+                Ok(vec![ClaimEvent::Released {}])
+            }
+            (ClaimCommand::Claim { .. } | ClaimCommand::Release { .. }, _) => Ok(Vec::new()),
+        }
+    }
+
+    fn evolve(state: &mut ClaimState, event: &ClaimEvent) {
+        state.owner = match event {
+            ClaimEvent::Claimed { owner } => Some(owner.clone()),
+            ClaimEvent::Released {} => None,
+        };
+    }
+}

@@ -1,0 +1,389 @@
+//! The effects section of a record, and the changes to a shard's pending effects that follow from it.
+//!
+//! Invariant: an effect exists exactly if its record is committed. Everything that the journal keeps
+//! about effects is derived from records by [`changes`], so every replica derives the same.
+//!
+//! These types are stored in bincode: never reorder their fields or variants.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::codec::CodecError;
+use super::lasting::{Cause, Receipt};
+use super::record::{
+    Draft, EncodedEvents, FLAG_EFFECTS, FLAG_GENERATED_KEY, Record, RecordHead, RecordTrailer,
+    RecordView,
+};
+use crate::api::names::{Position, StreamName};
+use crate::api::request::Precondition;
+
+/// The hidden type of receipts and of records that update pending effects. Such a stream is never
+/// loaded, and lies in the shard that wrote it, wherever its name hashes.
+pub const BOOKKEEPING_TYPE: &str = "_effects";
+
+/// What a record says about effects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Section {
+    /// Why the command was sent, if an effect sent it.
+    pub cause: Option<Cause>,
+    /// What the record's events set off, in order.
+    pub effects: Vec<StoredEffect>,
+    /// Of a bookkeeping record: the outcome of a command that stored no events.
+    pub receipt: Option<Receipt>,
+    /// Of a bookkeeping record: what became of effects of this shard.
+    pub updates: Vec<Update>,
+    /// Where the outcomes of the settled effects are stored.
+    pub outcomes: Vec<Position>,
+}
+
+/// One effect of one event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredEffect {
+    /// The event's index in its record.
+    pub event: u32,
+    /// What is to be done.
+    pub action: Action,
+}
+
+/// What an effect does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Delivers a command.
+    Deliver(Box<Delivery>),
+    /// Cancels the source's timer of this name, if there is one.
+    Cancel(String),
+}
+
+/// A command to deliver, at once or as a timer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    /// Who gets it.
+    pub target: StreamName,
+    /// The command.
+    pub command: JsonCommand,
+    /// `None` for a command that is delivered at once.
+    pub timer: Option<Timer>,
+    /// For the source, when the target accepts.
+    pub done: Option<Reply>,
+    /// For the source, when the target rejects.
+    pub rejected: Option<Reply>,
+    /// The condition of a scheduled command.
+    pub precondition: Precondition,
+    /// The business time of a scheduled command, in microseconds since the Unix epoch.
+    pub occurred_at_us: Option<i64>,
+}
+
+impl Delivery {
+    /// A command that is delivered at once, without replies.
+    #[must_use]
+    pub fn new(target: StreamName, command: JsonCommand) -> Self {
+        Self {
+            target,
+            command,
+            timer: None,
+            done: None,
+            rejected: None,
+            precondition: Precondition::Any,
+            occurred_at_us: None,
+        }
+    }
+}
+
+/// A command as a client would send it. JSON stays readable when the command enum is reordered.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JsonCommand {
+    /// Its name.
+    pub name: String,
+    /// Its fields: a JSON object.
+    pub body: String,
+}
+
+/// The name and time of a timer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timer {
+    /// Unique among its aggregate's timers.
+    pub name: String,
+    /// Microseconds since the Unix epoch.
+    pub due_us: i64,
+}
+
+/// The command that tells the source of an outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply {
+    /// The command, before anything is filled in.
+    pub command: JsonCommand,
+    /// What it is told of the outcome.
+    pub fill: Fill,
+}
+
+/// Which field of a reply is set on delivery, and to what.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fill {
+    /// None.
+    Nothing,
+    /// This one, to the rejection's code.
+    Code(String),
+    /// This one, to the whole [`Outcome`](super::lasting::Outcome) as JSON text.
+    Outcome(String),
+}
+
+impl Reply {
+    /// The command with `value` in the field that is to be filled.
+    #[must_use]
+    pub fn filled(&self, value: &str) -> JsonCommand {
+        let (Fill::Code(field) | Fill::Outcome(field)) = &self.fill else {
+            return self.command.clone();
+        };
+        // Raw values keep the other fields as they were written, large numbers included.
+        type Fields = std::collections::BTreeMap<String, Box<serde_json::value::RawValue>>;
+        let body = serde_json::from_str(&self.command.body).and_then(|mut fields: Fields| {
+            fields.insert(field.clone(), serde_json::value::to_raw_value(value)?);
+            serde_json::to_string(&fields)
+        });
+        JsonCommand {
+            name: self.command.name.clone(),
+            body: body.unwrap_or_else(|_| self.command.body.clone()),
+        }
+    }
+}
+
+/// Names an effect, as `type:id:sequence:number`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct EffectId {
+    /// The aggregate whose event set it off.
+    pub source: StreamName,
+    /// That event's sequence number.
+    pub sequence: u64,
+    /// Its index among the effects of the record.
+    pub number: u32,
+}
+
+impl fmt::Display for EffectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (kind, id) = (self.source.aggregate_type(), self.source.id());
+        write!(f, "{kind}:{id}:{}:{}", self.sequence, self.number)
+    }
+}
+
+/// The text does not name an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("an effect id has the form type:id:sequence:number, as in transfer:t-1:2:0")]
+pub struct InvalidEffectId;
+
+impl FromStr for EffectId {
+    type Err = InvalidEffectId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidEffectId> {
+        let parse = || {
+            let (kind, rest) = text.split_once(':').filter(|_| !text.contains('\0'))?;
+            let (rest, number) = rest.rsplit_once(':')?;
+            let (id, sequence) = rest.rsplit_once(':')?;
+            Some(Self {
+                source: StreamName::new(kind, id).ok()?,
+                sequence: sequence.parse().ok()?,
+                number: number.parse().ok()?,
+            })
+        };
+        parse().ok_or(InvalidEffectId)
+    }
+}
+
+/// What became of pending effects. An update of an effect that is gone changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Update {
+    /// It has its outcome, or was discarded.
+    Settle(EffectId),
+    /// It waits for an operator, for this reason.
+    Park(EffectId, String),
+    /// It is to be tried again, as the start of a chain.
+    Unpark(EffectId),
+    /// Whether the shard holds all of its effects back.
+    Pause(bool),
+}
+
+/// An effect that has no outcome yet, with all that its delivery needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingEffect {
+    /// Its name.
+    pub id: EffectId,
+    /// The position number of the event that set it off.
+    pub position: u64,
+    /// That event's time, in microseconds since the Unix epoch.
+    pub time_us: i64,
+    /// What to deliver.
+    pub delivery: Delivery,
+    /// Of the command that began the chain.
+    pub correlation_id: String,
+    /// Of the same; empty if there was none.
+    pub principal: String,
+    /// Of the same; empty if there was none.
+    pub traceparent: String,
+    /// Its place in the chain, from 1.
+    pub depth: u32,
+    /// Why it waits for an operator, if it does.
+    pub parked: Option<String>,
+}
+
+/// The idempotency key of an effect's command. No client can send it, because it has spaces; the time
+/// keeps it unique even if a recovery reuses the sequence number.
+#[must_use]
+pub fn delivery_key(id: &EffectId, time_us: i64) -> String {
+    format!("{}/{} {} {time_us}", id.source, id.sequence, id.number)
+}
+
+/// The idempotency key of the reply to the command with this key.
+#[must_use]
+pub fn reply_key(delivery_key: &str) -> String {
+    format!("{delivery_key} reply")
+}
+
+/// One change to a shard's pending effects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// A new effect. A timer replaces the one of its name.
+    Add(Box<PendingEffect>),
+    /// An aggregate's timer of this name is cancelled.
+    Cancel(StreamName, String),
+    /// See [`Update`].
+    Update(Update),
+}
+
+/// What a committed record changes, in order.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
+    if record.flags & FLAG_EFFECTS == 0 {
+        return Ok(Vec::new());
+    }
+    let view = RecordView::open(&record.bytes)?;
+    let section = view.effects()?;
+    let mut changes: Vec<Change> = section.updates.into_iter().map(Change::Update).collect();
+    if section.effects.is_empty() {
+        return Ok(changes);
+    }
+    let principal = view.metadata()?.principal;
+    let correlation_id = correlation_id(&view.head, section.cause.as_ref());
+    let depth = section.cause.as_ref().map_or(0, |cause| cause.depth);
+    let fired_due_us = section.cause.as_ref().and_then(|cause| cause.timer_due_us);
+    for (number, StoredEffect { event, action }) in (0..).zip(section.effects) {
+        changes.push(match action {
+            Action::Cancel(name) => Change::Cancel(record.stream.clone(), name),
+            Action::Deliver(delivery) => {
+                let restarts = (delivery.timer.as_ref())
+                    .is_some_and(|timer| starts_chain(timer.due_us, record.time_us, fired_due_us));
+                Change::Add(Box::new(PendingEffect {
+                    id: EffectId {
+                        source: record.stream.clone(),
+                        sequence: record.first_sequence + u64::from(event),
+                        number,
+                    },
+                    position: record.first_position + u64::from(event),
+                    time_us: record.time_us,
+                    delivery: *delivery,
+                    correlation_id: correlation_id.to_owned(),
+                    principal: principal.to_owned(),
+                    traceparent: view.head.traceparent.to_owned(),
+                    depth: if restarts { 1 } else { depth.saturating_add(1) },
+                    parked: None,
+                }))
+            }
+        });
+    }
+    Ok(changes)
+}
+
+/// Whether a timer that is set at `now_us` starts a new chain, so that a periodic one never reaches the
+/// depth limit: it waits, or it is a later one of a series that is catching up after an outage.
+fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
+    due_us > now_us || fired_due_us.is_some_and(|fired_us| fired_us < due_us && due_us < now_us)
+}
+
+/// The business transaction of a record: that of its cause, else its trace, else the command itself.
+pub(crate) fn correlation_id<'a>(head: &RecordHead<'a>, cause: Option<&'a Cause>) -> &'a str {
+    match cause {
+        Some(cause) => &cause.correlation_id,
+        None => head.traceparent.split('-').nth(1).unwrap_or(head.key),
+    }
+}
+
+/// The effects section of a record; empty if it has none.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn section(record: &Record) -> Result<Section, CodecError> {
+    if record.flags & FLAG_EFFECTS == 0 {
+        return Ok(Section::default());
+    }
+    RecordView::open(&record.bytes)?.effects()
+}
+
+/// The positions that a history must include if it includes this record.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
+    let section = section(record)?;
+    let cause = section.cause.map(|cause| cause.position);
+    Ok(cause.into_iter().chain(section.outcomes).collect())
+}
+
+/// The stream that a record's idempotency key, and its shard, belong to: its own, but the target's for a
+/// receipt.
+///
+/// # Errors
+/// When the record is damaged.
+pub fn home_stream(record: &Record) -> Result<StreamName, CodecError> {
+    if record.flags & FLAG_EFFECTS == 0 || record.stream.aggregate_type() != BOOKKEEPING_TYPE {
+        return Ok(record.stream.clone());
+    }
+    let receipt = section(record)?.receipt;
+    Ok(receipt.map_or_else(|| record.stream.clone(), |receipt| receipt.target))
+}
+
+/// The one event of every bookkeeping record; its content is in the effects section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum BookkeepingEvent {
+    /// Something was recorded.
+    Recorded {},
+}
+
+/// A record that updates pending effects, as event `sequence` of a stream of [`BOOKKEEPING_TYPE`].
+///
+/// # Errors
+/// When it is larger than a record can be.
+pub fn update_record(
+    stream: &StreamName,
+    sequence: u64,
+    time_us: i64,
+    updates: Vec<Update>,
+    outcomes: Vec<Position>,
+) -> Result<Draft, CodecError> {
+    let head = RecordHead {
+        stream: stream.as_str(),
+        first_sequence: sequence,
+        event_count: 1,
+        time_us,
+        command: "Record",
+        key: "",
+        fingerprint: [0; 16],
+        flags: UPDATE_FLAGS,
+        traceparent: "",
+    };
+    let section = Section {
+        updates,
+        outcomes,
+        ..Section::default()
+    };
+    let trailer = RecordTrailer::default();
+    Draft::build(&head, &bookkeeping_events()?, trailer, None, Some(&section))
+}
+
+/// The flags of an [`update_record`].
+pub(crate) const UPDATE_FLAGS: u8 = FLAG_EFFECTS | FLAG_GENERATED_KEY;
+
+pub(crate) fn bookkeeping_events() -> Result<EncodedEvents, CodecError> {
+    EncodedEvents::unchecked(1, &[BookkeepingEvent::Recorded {}])
+}

@@ -1,0 +1,237 @@
+//! Lasting idempotency keys: they never expire, and every outcome under them is stored.
+//!
+//! An ordinary key remembers only commands that stored events, so a rejected command is decided
+//! again on a retry. Under a lasting key a late duplicate must not do that, so an outcome without
+//! events is stored as a *receipt*.
+//!
+//! The released request and answer types cannot gain fields or variants. A lasting key therefore
+//! travels inside `CommandRequest::idempotency_key`, and a receipt inside an `Accepted`; this file
+//! alone knows how.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::effects::{BOOKKEEPING_TYPE, EffectId};
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind};
+
+/// Starts an encoded [`LastingKey`]. No transport lets it into a client's key.
+const MARKER: char = '\0';
+
+/// Why an effect sent a command. Stored in bincode: never reorder its fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cause {
+    /// The id of the causing event: `type/id/sequence`.
+    pub event_id: String,
+    /// Of the command that began the chain.
+    pub correlation_id: String,
+    /// The effect's place in the chain, from 1.
+    pub depth: u32,
+    /// When the effect was due, if it was a timer: microseconds since the Unix epoch.
+    pub timer_due_us: Option<i64>,
+    /// The record that the command follows from.
+    pub position: Position,
+}
+
+/// A lasting key, with what its command needs besides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastingKey {
+    /// The key as it is stored.
+    pub key: String,
+    /// `None` for a client's command.
+    pub cause: Option<Cause>,
+    /// The command is dropped unless this effect still is the aggregate's timer of this name.
+    pub timer: Option<(String, EffectId)>,
+}
+
+impl LastingKey {
+    /// The value for `CommandRequest::idempotency_key`.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        // Strings and numbers always have a JSON form.
+        let json = serde_json::to_string(self).unwrap_or_default();
+        format!("{MARKER}{json}")
+    }
+
+    /// Whether the key of a request is a lasting one.
+    #[must_use]
+    pub fn is_encoded(key: &str) -> bool {
+        key.starts_with(MARKER)
+    }
+
+    pub(crate) fn decode(key: &str) -> Option<Self> {
+        serde_json::from_str(key.strip_prefix(MARKER)?).ok()
+    }
+}
+
+/// The stored outcome of a command without events. Stored in bincode: never reorder its fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The aggregate that decided the command.
+    pub target: StreamName,
+    /// Its sequence number then.
+    pub sequence_number: u64,
+    /// `None` for a command that was accepted and needed no event.
+    pub refusal: Option<Refusal>,
+}
+
+/// Why a command was not accepted. Stored in bincode: never reorder its variants.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The domain rejected it.
+    Rejected {
+        /// The rejection's code.
+        code: String,
+        /// What the domain says of it.
+        detail: String,
+        /// Its fields: a JSON object.
+        fields: String,
+    },
+    /// Its precondition did not hold.
+    SequenceMismatch,
+}
+
+impl Receipt {
+    /// The receipt of an answer; `None` for an answer that is no outcome.
+    pub(crate) fn of(target: &StreamName, sequence_number: u64, answer: &Answer) -> Option<Self> {
+        let refusal = match answer {
+            Answer::Accepted(_) => None,
+            Answer::Rejected {
+                code,
+                detail,
+                fields,
+            } => Some(Refusal::Rejected {
+                code: code.clone(),
+                detail: detail.clone(),
+                fields: serde_json::to_string(fields).ok()?,
+            }),
+            Answer::SequenceMismatch { .. } => Some(Refusal::SequenceMismatch),
+            Answer::State(_) | Answer::NotFound | Answer::KeyReused | Answer::Failed(_) => {
+                return None;
+            }
+        };
+        Some(Self {
+            target: target.clone(),
+            sequence_number,
+            refusal,
+        })
+    }
+
+    /// The reply that carries the receipt stored at `position`; [`Outcome::of`] reads it.
+    pub(crate) fn reply(&self, position: Position) -> Accepted {
+        let refusal = serde_json::value::to_raw_value(&self.refusal).ok();
+        Accepted {
+            stream: self.target.clone(),
+            sequence_number: self.sequence_number,
+            position,
+            created: false,
+            replayed: false,
+            events: [EventView {
+                event_type: BOOKKEEPING_TYPE.into(),
+                sequence_number: 0,
+                data: refusal,
+            }]
+            .into(),
+        }
+    }
+}
+
+/// What became of a command under a lasting key, for ever.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The aggregate that decided it.
+    pub target: StreamName,
+    /// Its sequence number afterwards.
+    pub sequence_number: u64,
+    /// Where the outcome is stored.
+    pub position: Position,
+    /// Whether the command created the aggregate.
+    pub created: bool,
+    /// The types of its events, in order.
+    pub events: Vec<String>,
+    /// `None` if it was accepted.
+    pub refusal: Option<Refusal>,
+}
+
+impl Outcome {
+    /// Reads the reply to a command under a lasting key.
+    ///
+    /// # Errors
+    /// When a receipt was too large to be sent from its shard's leader.
+    pub fn of(reply: &Accepted) -> Result<Self, Failure> {
+        let (events, refusal) = match &*reply.events {
+            [receipt] if is_receipt(reply) => {
+                let json = receipt.data.as_deref().map_or("", RawValue::get);
+                let refusal = serde_json::from_str(json).map_err(|error| {
+                    let detail = format!("failed to read the stored outcome: {error}");
+                    Failure::new(FailureKind::Internal, detail)
+                })?;
+                (Vec::new(), refusal)
+            }
+            events => {
+                let names = events.iter().map(|event| event.event_type.to_string());
+                (names.collect(), None)
+            }
+        };
+        Ok(Self {
+            target: reply.stream.clone(),
+            sequence_number: reply.sequence_number,
+            position: reply.position,
+            created: reply.created,
+            events,
+            refusal,
+        })
+    }
+
+    /// The answer that a command with an ordinary key would have got.
+    #[must_use]
+    pub fn into_answer(self, replayed: bool) -> Answer {
+        match self.refusal {
+            Some(Refusal::Rejected {
+                code,
+                detail,
+                fields,
+            }) => Answer::Rejected {
+                code,
+                detail,
+                fields: serde_json::from_str(&fields).unwrap_or_default(),
+            },
+            Some(Refusal::SequenceMismatch) => Answer::SequenceMismatch {
+                current_sequence_number: self.sequence_number,
+            },
+            None => {
+                let first = (self.sequence_number + 1).saturating_sub(self.events.len() as u64);
+                let events = (first..).zip(self.events).map(|(number, name)| EventView {
+                    event_type: name.into(),
+                    sequence_number: number,
+                    data: None,
+                });
+                Answer::Accepted(Accepted {
+                    stream: self.target,
+                    sequence_number: self.sequence_number,
+                    position: self.position,
+                    created: self.created,
+                    replayed,
+                    events: events.collect(),
+                })
+            }
+        }
+    }
+}
+
+/// No event has sequence number 0.
+fn is_receipt(reply: &Accepted) -> bool {
+    matches!(&*reply.events, [only] if only.sequence_number == 0)
+}
+
+/// Turns a receipt into the answer that it stands for, and leaves any other reply alone.
+#[must_use]
+pub fn open_receipt(reply: Accepted) -> Answer {
+    if !is_receipt(&reply) {
+        return Answer::Accepted(reply);
+    }
+    match Outcome::of(&reply) {
+        Ok(outcome) => outcome.into_answer(reply.replayed),
+        Err(failure) => Answer::Failed(failure),
+    }
+}

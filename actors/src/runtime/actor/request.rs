@@ -1,0 +1,99 @@
+//! Builds the records of a decided command: that of its events, or its receipt.
+
+use super::message::Key;
+use crate::api::names::StreamName;
+use crate::format::codec::CodecError;
+use crate::format::effects::{self, BOOKKEEPING_TYPE, Section};
+use crate::format::idempotency::Fingerprint;
+use crate::format::lasting::{Cause, Receipt};
+use crate::format::record::{
+    CommandMetadata, Draft, EncodedEvents, FLAG_CREATED, FLAG_EFFECTS, FLAG_GENERATED_KEY,
+    FLAG_LASTING_KEY, FLAG_METADATA, FLAG_REPRESENTATION, RecordHead, RecordTrailer, flag_if,
+    hash_key,
+};
+use crate::format::state_hash::StateHash;
+use crate::runtime::sequencer::NewRecord;
+
+/// A command but for its content.
+pub(super) struct Request<'a> {
+    pub(super) name: &'a str,
+    pub(super) key: &'a Key,
+    pub(super) fingerprint: Fingerprint,
+    pub(super) representation: bool,
+    pub(super) dry_run: bool,
+    pub(super) traceparent: &'a str,
+    pub(super) circumstances: CommandMetadata<'a>,
+}
+
+/// What a record holds besides its request.
+pub(super) struct Content<'a> {
+    pub(super) stream: &'a StreamName,
+    pub(super) first_sequence: u64,
+    pub(super) event_count: u32,
+    pub(super) time_us: i64,
+    pub(super) events: &'a EncodedEvents,
+    pub(super) state: Option<StateHash>,
+    pub(super) section: Option<&'a Section>,
+}
+
+impl Request<'_> {
+    /// Why the command was sent, if an effect sent it.
+    pub(super) fn cause(&self) -> Option<&Cause> {
+        self.key.lasting.as_ref()?.cause.as_ref()
+    }
+
+    pub(super) fn record(&self, content: &Content<'_>) -> Result<NewRecord, CodecError> {
+        let trailer = RecordTrailer {
+            circumstances: self.circumstances,
+            request_id: self.key.request_id,
+            state: content.state,
+        };
+        let Fingerprint { exact, canonical } = self.fingerprint;
+        let head = RecordHead {
+            stream: content.stream.as_str(),
+            first_sequence: content.first_sequence,
+            event_count: content.event_count,
+            time_us: content.time_us,
+            command: self.name,
+            key: &self.key.text,
+            fingerprint: exact,
+            flags: flag_if(content.first_sequence == 1, FLAG_CREATED)
+                | flag_if(self.representation, FLAG_REPRESENTATION)
+                | flag_if(!self.key.remembered, FLAG_GENERATED_KEY)
+                | flag_if(canonical.is_some(), FLAG_METADATA)
+                | flag_if(content.section.is_some(), FLAG_EFFECTS)
+                | flag_if(self.key.lasting.is_some(), FLAG_LASTING_KEY)
+                | trailer.flags(),
+            traceparent: self.traceparent,
+        };
+        Ok(NewRecord {
+            draft: Draft::build(&head, content.events, trailer, canonical, content.section)?,
+            stream: content.stream.clone(),
+            first_sequence: head.first_sequence,
+            time_us: head.time_us,
+            key_hash: self.key.hash,
+            flags: head.flags,
+        })
+    }
+
+    /// A key has at most one receipt, so each is the only event of a stream named after target and key.
+    /// The journal indexes it under the target's key.
+    pub(super) fn receipt(&self, receipt: Receipt, time_us: i64) -> Result<NewRecord, CodecError> {
+        let id = hash_key(&format!("{} {}", receipt.target, self.key.text));
+        let stream = StreamName::new(BOOKKEEPING_TYPE, &format!("{id:032x}"));
+        let section = Section {
+            cause: self.cause().cloned(),
+            receipt: Some(receipt),
+            ..Section::default()
+        };
+        self.record(&Content {
+            stream: &stream.map_err(CodecError::encoding)?,
+            first_sequence: 1,
+            event_count: 1,
+            time_us,
+            events: &effects::bookkeeping_events()?,
+            state: None,
+            section: Some(&section),
+        })
+    }
+}

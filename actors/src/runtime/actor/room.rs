@@ -1,0 +1,45 @@
+//! Checks that a record may be stored now: there is disk space, the disk keeps up, and every member
+//! can read it.
+
+use crate::api::names::StreamName;
+use crate::api::request::{Failure, FailureKind};
+use crate::runtime::shard_term::ShardTerm;
+
+/// The one hidden type that format 1 has.
+const MEMBERS_TYPE: &str = "_members";
+
+/// `needs_format_2` says that the record has effects or a lasting key.
+pub(crate) fn check_room(
+    term: &ShardTerm,
+    stream: &StreamName,
+    needs_format_2: bool,
+) -> Result<(), Failure> {
+    let journal = &term.services().journal;
+    if journal.is_full() {
+        let reason = "the disk has less free space than the reserve; nothing was stored";
+        return Err(Failure::new(FailureKind::StorageFull, reason));
+    }
+    let kind = stream.aggregate_type();
+    // The members can always be changed, to bring space.
+    let is_members = kind == MEMBERS_TYPE;
+    if !is_members && journal.is_short(term.shard()) {
+        let reason = "the disks of most nodes that keep this shard have less free space than the reserve; \
+                      nothing was stored";
+        return Err(Failure::new(FailureKind::StorageFull, reason));
+    }
+    if journal.is_behind(term.shard()) {
+        let reason = "the disk does not keep up with what is stored; nothing was stored";
+        return Err(Failure::new(FailureKind::Overloaded, reason));
+    }
+    if needs_format_2 || (kind.starts_with('_') && !is_members) {
+        check_format_gate(term)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn check_format_gate(term: &ShardTerm) -> Result<(), Failure> {
+    if term.services().journal.accepts_format_2() {
+        return Ok(());
+    }
+    Err(Failure::format_gate())
+}

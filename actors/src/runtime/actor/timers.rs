@@ -1,0 +1,69 @@
+//! Tells whether a timer that is about to fire has been replaced or cancelled.
+//!
+//! The journal knows each aggregate's current timers. This holds the changes that it has not indexed yet.
+
+use std::collections::VecDeque;
+
+use crate::api::names::StreamName;
+use crate::format::effects::{Action, EffectId, StoredEffect};
+use crate::replay::ports::JournalError;
+use crate::runtime::shard_term::ShardTerm;
+
+/// One aggregate's newest timer changes, oldest first.
+#[derive(Default)]
+pub(super) struct RecentTimers(VecDeque<TimerChange>);
+
+struct TimerChange {
+    /// The position number of its record's last event.
+    position: u64,
+    name: String,
+    /// The sequence number and effect number of the new timer; `None` if it was cancelled.
+    current: Option<(u64, u32)>,
+}
+
+impl RecentTimers {
+    /// Notes the effects of a record that was appended.
+    pub(super) fn note(
+        &mut self,
+        term: &ShardTerm,
+        effects: Vec<StoredEffect>,
+        first_sequence: u64,
+        position: u64,
+    ) {
+        if !self.0.is_empty() {
+            let indexed = term.services().journal.indexed_position(term.shard());
+            self.0.retain(|change| change.position > indexed);
+        }
+        for (number, StoredEffect { event, action }) in (0..).zip(effects) {
+            let (name, current) = match action {
+                Action::Cancel(name) => (name, None),
+                Action::Deliver(delivery) => match delivery.timer {
+                    Some(timer) => (
+                        timer.name,
+                        Some((first_sequence + u64::from(event), number)),
+                    ),
+                    None => continue,
+                },
+            };
+            self.0.push_back(TimerChange {
+                position,
+                name,
+                current,
+            });
+        }
+    }
+
+    /// Whether the effect `id` is the aggregate's timer of this name.
+    pub(super) fn is_current(
+        &self,
+        term: &ShardTerm,
+        stream: &StreamName,
+        (name, id): &(String, EffectId),
+    ) -> Result<bool, JournalError> {
+        let current = match self.0.iter().rfind(|change| change.name == *name) {
+            Some(change) => change.current,
+            None => (term.services().journal).current_timer(term.shard(), stream, name)?,
+        };
+        Ok(current == Some((id.sequence, id.number)))
+    }
+}

@@ -1,0 +1,167 @@
+//! What background work on a shard's leader needs: the term, its end, a read barrier, and a way to
+//! record what became of effects.
+
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::actor::room::check_room;
+use super::admission::Gauge;
+use super::sequencer::{NewRecord, Reply, closed};
+use super::shard_term::{ShardTerm, overloaded};
+use super::types::AnswerReceiver;
+use crate::api::aggregate::{Aggregate, Context};
+use crate::api::names::{Position, ShardId, StreamName};
+use crate::api::request::{Accepted, Answer, Failure, FailureKind};
+use crate::format::effects::{self, BOOKKEEPING_TYPE, BookkeepingEvent, UPDATE_FLAGS, Update};
+use crate::format::record::hash_key;
+
+/// One term in which this node serves a shard. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Leadership {
+    term: Arc<ShardTerm>,
+    load: Arc<Gauge>,
+}
+
+impl Leadership {
+    pub(crate) fn new(term: Arc<ShardTerm>, load: Arc<Gauge>) -> Self {
+        Self { term, load }
+    }
+
+    /// The shard.
+    #[must_use]
+    pub fn shard(&self) -> ShardId {
+        self.term.shard()
+    }
+
+    /// The leader's term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.term.term()
+    }
+
+    /// Waits until this node stops serving in this term.
+    pub async fn ended(&self) {
+        self.term.sequencer().closed().await;
+    }
+
+    /// Waits until everything appended so far is committed and indexed, and this node is known to have led
+    /// after the call began.
+    ///
+    /// # Errors
+    /// When the term has ended or the node is overloaded.
+    pub async fn barrier(&self) -> Result<(), Failure> {
+        let (reply, receiver) = self.reply(0)?;
+        self.term.sequencer().answer_after_all(reply);
+        self.indexed_after(receiver).await
+    }
+
+    /// Stores updates of this shard's pending effects, and waits until the index shows them.
+    /// `outcomes` are the positions at which the settled effects had their outcomes.
+    ///
+    /// # Errors
+    /// When the term has ended, the node is overloaded or the disk is full.
+    pub async fn update_effects(
+        &self,
+        updates: Vec<Update>,
+        outcomes: Vec<Position>,
+    ) -> Result<(), Failure> {
+        let services = self.term.services();
+        let (reply, receiver) = self.reply(128 * updates.len())?;
+        let time_us = services.clock.now().as_microsecond();
+        let internal = |error: String| Failure::new(FailureKind::Internal, error);
+        {
+            // Held until the record is in line, so that sequence numbers are in log order.
+            let mut last = self.term.bookkeeping.lock();
+            let (stream, sequence) = match &*last {
+                Some((stream, sequence)) => (stream.clone(), sequence + 1),
+                // Each term has a stream of its own, so a new leader has nothing to load.
+                None => {
+                    let id = format!("{}.{time_us}", self.term.sequencer().released_position());
+                    let stream = StreamName::new(BOOKKEEPING_TYPE, &id);
+                    (stream.map_err(|error| internal(error.to_string()))?, 1)
+                }
+            };
+            check_room(&self.term, &stream, true)?;
+            let draft = effects::update_record(&stream, sequence, time_us, updates, outcomes);
+            let record = NewRecord {
+                draft: draft.map_err(|error| internal(error.to_string()))?,
+                stream: stream.clone(),
+                first_sequence: sequence,
+                time_us,
+                key_hash: hash_key(""),
+                flags: UPDATE_FLAGS,
+            };
+            let accepted = Accepted {
+                stream: stream.clone(),
+                sequence_number: sequence,
+                position: Position {
+                    shard: self.shard(),
+                    number: 0,
+                },
+                created: false,
+                replayed: false,
+                events: Arc::new([]),
+            };
+            self.term.sequencer().append(record, accepted, reply);
+            *last = Some((stream, sequence));
+        }
+        self.indexed_after(receiver).await
+    }
+
+    fn reply(&self, bytes: usize) -> Result<(Reply, AnswerReceiver), Failure> {
+        let services = self.term.services();
+        let permit = services.admission.admit(&self.load, bytes);
+        Ok(Reply::new(permit.map_err(|e| overloaded(services, e))?))
+    }
+
+    async fn indexed_after(&self, answer: AnswerReceiver) -> Result<(), Failure> {
+        if let Answer::Failed(failure) = answer.await.map_err(|_| closed())? {
+            return Err(failure);
+        }
+        let released = self.term.sequencer().released_position();
+        let journal = &self.term.services().journal;
+        let indexed = journal.wait_indexed(self.shard(), released).await;
+        indexed.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))
+    }
+}
+
+/// The type of bookkeeping records, registered so that readers of the log know it.
+#[derive(Debug)]
+pub struct Bookkeeping;
+
+/// Bookkeeping records are written without an actor, so this is never sent.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub enum BookkeepingCommand {
+    /// The command name in such records.
+    Record {},
+}
+
+/// The answer to any command.
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+pub enum BookkeepingRejection {
+    /// The type takes no commands.
+    #[error("bookkeeping records are written by the shard's leader alone")]
+    TakesNoCommands {},
+}
+
+impl Aggregate for Bookkeeping {
+    const TYPE: &'static str = BOOKKEEPING_TYPE;
+    const DESCRIPTION: &'static str = "Receipts, and what became of effects.";
+
+    type State = ();
+    type Command = BookkeepingCommand;
+    type Event = BookkeepingEvent;
+    type Rejection = BookkeepingRejection;
+
+    fn decide(
+        (): &(),
+        _: BookkeepingCommand,
+        _: &Context<'_>,
+    ) -> Result<Vec<BookkeepingEvent>, BookkeepingRejection> {
+        Err(BookkeepingRejection::TakesNoCommands {})
+    }
+
+    fn evolve((): &mut (), _: &BookkeepingEvent) {}
+}

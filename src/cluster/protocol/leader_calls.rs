@@ -1,0 +1,107 @@
+//! The wire format of calls to services on a shard's leader, from protocol 7 on.
+//!
+//! They share `CallKind::Query` with forwarded view queries, whose first byte is the envelope's.
+//!
+//! ```text
+//! call    'L' | shard, service (bincode) | request
+//! answer  0 | response        or        1 + the failure's index in KINDS | detail
+//! ```
+
+use bytes::Bytes;
+use phalanx_actors::format::codec::{self, CodecError};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::request::{Failure, FailureKind};
+
+const MARKER: u8 = b'L';
+
+/// Append only.
+const KINDS: [FailureKind; 12] = [
+    FailureKind::Internal,
+    FailureKind::MalformedBody,
+    FailureKind::UnknownAggregateType,
+    FailureKind::UnknownCommand,
+    FailureKind::Overloaded,
+    FailureKind::NoLeader,
+    FailureKind::ShuttingDown,
+    FailureKind::NotReady,
+    FailureKind::OutcomeUnknown,
+    FailureKind::StorageFull,
+    FailureKind::Quarantined,
+    FailureKind::Hypothesis,
+];
+
+/// A call to a service on a shard's leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LeaderCall {
+    pub(crate) shard: ShardId,
+    pub(crate) service: String,
+    pub(crate) request: Bytes,
+}
+
+pub(crate) fn is_call(message: &[u8]) -> bool {
+    message.first() == Some(&MARKER)
+}
+
+pub(crate) fn call(call: &LeaderCall) -> Result<Bytes, CodecError> {
+    let mut message = vec![MARKER];
+    codec::append(&mut message, &(call.shard, &call.service))?;
+    message.extend_from_slice(&call.request);
+    Ok(message.into())
+}
+
+pub(crate) fn read_call(message: &Bytes) -> Result<LeaderCall, CodecError> {
+    let head = message.get(1..).unwrap_or_default();
+    let ((shard, service), request) = codec::take_borrowed::<(ShardId, &str)>(head)?;
+    Ok(LeaderCall {
+        shard,
+        service: service.to_owned(),
+        request: message.slice(message.len() - request.len()..),
+    })
+}
+
+pub(crate) fn answer(answer: &Result<Bytes, Failure>) -> Bytes {
+    let (tag, rest) = match answer {
+        Ok(response) => (0, &response[..]),
+        Err(failure) => {
+            let known = (1..).zip(KINDS).find(|(_, kind)| *kind == failure.kind);
+            (known.map_or(1, |(tag, _)| tag), failure.detail.as_bytes())
+        }
+    };
+    [&[tag][..], rest].concat().into()
+}
+
+pub(crate) fn read_answer(message: &Bytes) -> Result<Bytes, Failure> {
+    match message.split_first() {
+        Some((0, _)) => Ok(message.slice(1..)),
+        Some((tag, detail)) => {
+            let kind = KINDS.get(usize::from(*tag) - 1).copied();
+            let detail = String::from_utf8_lossy(detail);
+            Err(Failure::new(kind.unwrap_or(FailureKind::Internal), detail))
+        }
+        None => Err(Failure::new(FailureKind::Internal, "an empty response")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_and_answers_keep_their_bytes() {
+        let sent = LeaderCall {
+            shard: 3,
+            service: "effects".to_owned(),
+            request: Bytes::from_static(b"xy"),
+        };
+        let message = call(&sent).unwrap();
+        assert_eq!(&message[..], b"L\x03\x07effectsxy");
+        assert_eq!(read_call(&message).unwrap(), sent);
+        assert_eq!(read_answer(&answer(&Ok(sent.request))).unwrap(), "xy");
+        let failed = answer(&Err(Failure::new(FailureKind::NoLeader, "no")));
+        assert_eq!(&failed[..], b"\x06no");
+        assert_eq!(
+            read_answer(&failed).unwrap_err().kind,
+            FailureKind::NoLeader
+        );
+    }
+}

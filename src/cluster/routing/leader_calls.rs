@@ -1,0 +1,195 @@
+//! Runs background work on a shard's leader, and reaches that work from any node.
+//!
+//! Requests and responses are opaque here. A call may run more than once, so it must be safe to repeat.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::model::shutting_down;
+use tokio::time::Instant;
+
+use super::forwarding::superseded;
+use super::{Cluster, Router};
+use crate::cluster::protocol::leader_calls::{self, LeaderCall};
+use crate::net::handshake::PROTOCOL_WITH_FORMAT_2;
+use crate::net::rpc::transport::{CallError, CallKind, Lane};
+
+/// The pause between two attempts at a call.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+/// Answers calls on a shard's leader.
+pub(crate) trait LeaderService: Debug + Send + Sync + 'static {
+    /// Answers one call. It is dropped if the term ends, and [`FailureKind::NoLeader`] makes the caller
+    /// try again.
+    fn call(
+        self: Arc<Self>,
+        leadership: Leadership,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>>;
+}
+
+/// The services of a node, by name. They are weak because a service holds the router.
+pub(super) type LeaderServices = RwLock<BTreeMap<&'static str, Weak<dyn LeaderService>>>;
+
+impl Router {
+    /// Runs `work` whenever this node serves the shard, and drops it when the term ends. Never returns.
+    pub(crate) async fn while_leading<F: Future<Output = ()>>(
+        &self,
+        shard: ShardId,
+        mut work: impl FnMut(Leadership) -> F,
+    ) {
+        loop {
+            let leadership = self.0.model.wait_for_leadership(shard).await;
+            tokio::select! {
+                biased;
+                () = leadership.ended() => {}
+                () = work(leadership.clone()) => leadership.ended().await,
+            }
+        }
+    }
+
+    /// Lets `service` answer the calls for `name`, as long as somebody holds it.
+    pub(crate) fn serve_leader_calls(&self, name: &'static str, service: Weak<dyn LeaderService>) {
+        self.0.leader_services.write().insert(name, service);
+    }
+
+    /// Calls a service on the shard's leader.
+    ///
+    /// # Errors
+    /// The service's own failure, or [`FailureKind::NoLeader`] when no leader answered in time.
+    pub(crate) async fn call_leader(
+        &self,
+        shard: ShardId,
+        service: &str,
+        request: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, Failure> {
+        let call = LeaderCall {
+            shard,
+            service: service.to_owned(),
+            request,
+        };
+        let deadline = Instant::now() + within;
+        let leader_wait = self
+            .0
+            .cluster
+            .as_ref()
+            .map_or(within, |c| c.limits.leader_wait);
+        let attempts = async {
+            let mut leaderless_since = None;
+            loop {
+                let began = Instant::now();
+                let failure = match self.attempt_call(&call, deadline).await {
+                    Err(failure) if failure.kind == FailureKind::NoLeader => failure,
+                    answer => return answer,
+                };
+                // An attempt that lasted had a leader for a while.
+                if began.elapsed() > leader_wait {
+                    leaderless_since = None;
+                }
+                if leaderless_since.get_or_insert_with(Instant::now).elapsed() >= leader_wait {
+                    return Err(failure);
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        let mut ended = self.0.ended.subscribe();
+        tokio::select! {
+            biased;
+            answer = Box::pin(attempts) => answer,
+            _ = ended.wait_for(|ended| *ended) => Err(shutting_down()),
+            () = tokio::time::sleep_until(deadline) => {
+                Err(no_leader(format!("the leader of shard {shard} did not answer in time")))
+            }
+        }
+    }
+
+    /// Answers another member's call.
+    pub(crate) async fn receive_leader_call(&self, message: &Bytes) -> Bytes {
+        let answer = match leader_calls::read_call(message) {
+            Ok(call) => self.call_here(&call).await,
+            Err(error) => Err(Failure::new(FailureKind::Internal, error.to_string())),
+        };
+        let limit = self.0.cluster.as_ref().map(|c| c.limits.answer_bytes);
+        let answer = answer.and_then(|bytes| match limit {
+            // It would end the connection, and every other call on it.
+            Some(limit) if bytes.len() > limit => Err(Failure::new(
+                FailureKind::Internal,
+                "the response is larger than transport.max_message_bytes allows between nodes",
+            )),
+            _ => Ok(bytes),
+        });
+        leader_calls::answer(&answer)
+    }
+
+    async fn attempt_call(&self, call: &LeaderCall, deadline: Instant) -> Result<Bytes, Failure> {
+        match &self.0.cluster {
+            Some(cluster) if self.0.model.leadership(call.shard).is_none() => {
+                cluster.call_elsewhere(call, deadline).await
+            }
+            _ => self.call_here(call).await,
+        }
+    }
+
+    async fn call_here(&self, call: &LeaderCall) -> Result<Bytes, Failure> {
+        let not_led = || no_leader(format!("shard {} has no leader now", call.shard));
+        let leadership = self.0.model.leadership(call.shard).ok_or_else(not_led)?;
+        let service = {
+            let services = self.0.leader_services.read();
+            services.get(call.service.as_str()).and_then(Weak::upgrade)
+        };
+        let service = service.ok_or_else(|| {
+            let detail = format!("node {} does not run `{}`", self.node_id(), call.service);
+            Failure::new(FailureKind::NotReady, detail)
+        })?;
+        tokio::select! {
+            biased;
+            answer = service.call(leadership.clone(), call.request.clone()) => answer,
+            () = leadership.ended() => Err(not_led()),
+        }
+    }
+}
+
+impl Cluster {
+    async fn call_elsewhere(&self, call: &LeaderCall, deadline: Instant) -> Result<Bytes, Failure> {
+        let shard = call.shard;
+        let unreachable = || no_leader(format!("no leader of shard {shard} can be reached"));
+        let mut news = self.leaders.watch(shard).ok_or_else(unreachable)?;
+        let leader = news.borrow_and_update().led();
+        let leader = leader.filter(|leader| self.reaches(leader.node));
+        let leader = leader.ok_or_else(unreachable)?;
+        if self.peers.protocol(leader.node) < PROTOCOL_WITH_FORMAT_2 {
+            return Err(Failure::format_gate());
+        }
+        let internal = |error: String| Failure::new(FailureKind::Internal, error);
+        let message = leader_calls::call(call).map_err(|error| internal(error.to_string()))?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        // Calls may wait for long, and must not take the slots of forwarded commands.
+        let sent = (self.peers).call(leader.node, Lane::Bulk, CallKind::Query, message, left);
+        let answered = tokio::select! {
+            biased;
+            answered = sent => answered,
+            () = superseded(leader.term, &mut news) => return Err(unreachable()),
+        };
+        match answered {
+            Ok(bytes) => leader_calls::read_answer(&bytes),
+            Err(error @ CallError::Busy { .. }) => {
+                Err(Failure::new(FailureKind::Overloaded, error.to_string()))
+            }
+            Err(CallError::Refused(reason)) => Err(internal(reason)),
+            Err(error) => Err(no_leader(error.to_string())),
+        }
+    }
+}
+
+fn no_leader(detail: String) -> Failure {
+    Failure::new(FailureKind::NoLeader, detail)
+}

@@ -1,0 +1,239 @@
+//! A standing order: a timer that starts a transfer at a fixed interval.
+//!
+//! Payment n is the transfer `<id>.<n>`, due n intervals after the start. Payments that an outage has delayed
+//! are all made, one after the other.
+
+use jiff::{SignedDuration, Timestamp};
+use phalanx_actors::effects::Effects;
+use phalanx_actors::names::is_valid_id;
+use phalanx_actors::{Aggregate, Context, Justification};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Transfer, TransferCommand};
+
+/// Ten years.
+const MAX_EVERY_S: i64 = 315_360_000;
+/// Leaves room in an id for a dot and the payment's number.
+const MAX_ID_BYTES: usize = 180;
+const TIMER: &str = "payment";
+
+/// A standing order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StandingOrder;
+
+/// What a standing order remembers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StandingOrderState {
+    /// The account that pays.
+    pub from: String,
+    /// The account that receives.
+    pub to: String,
+    /// How much each payment is, in cents.
+    pub amount_cents: i64,
+    /// Seconds between two payments.
+    pub every_s: i64,
+    /// How many payments have been started.
+    pub payments: i64,
+    /// Whether it still pays.
+    pub status: StandingOrderStatus,
+}
+
+/// Whether a standing order still pays.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum StandingOrderStatus {
+    /// It pays.
+    Active,
+    /// It does not; also the state of one that nobody has started.
+    #[default]
+    Stopped,
+}
+
+/// What can be asked of a standing order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub enum StandingOrderCommand {
+    /// Pays an amount at a fixed interval, the first time one interval from now.
+    StartStandingOrder {
+        /// The id of the account that pays.
+        from: String,
+        /// The id of the account that receives.
+        to: String,
+        /// How much each payment is, in cents, above 0.
+        amount_cents: i64,
+        /// Seconds between two payments, from 1 to ten years.
+        every_s: i64,
+    },
+    /// Makes no further payment.
+    StopStandingOrder {},
+    /// Its timer has fired.
+    #[schemars(skip)]
+    Pay {
+        /// When this payment was due.
+        due: Timestamp,
+    },
+}
+
+/// What happened to a standing order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum StandingOrderEvent {
+    /// The standing order was set up.
+    StandingOrderStarted {
+        /// The account that pays.
+        from: String,
+        /// The account that receives.
+        to: String,
+        /// How much each payment is, in cents.
+        amount_cents: i64,
+        /// Seconds between two payments.
+        every_s: i64,
+    },
+    /// A payment fell due, and its transfer was asked for.
+    PaymentStarted {
+        /// Which payment, from 1.
+        number: i64,
+        /// When it was due.
+        #[schemars(with = "String", extend("format" = "date-time"))]
+        due: Timestamp,
+    },
+    /// The standing order was ended.
+    StandingOrderStopped {},
+}
+
+/// Why a standing order refuses a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum StandingOrderRejection {
+    /// An id names one standing order.
+    #[error("the standing order has been started before")]
+    StandingOrderAlreadyStarted,
+    /// It was never started, or it is stopped.
+    #[error("the standing order is not active")]
+    StandingOrderNotActive,
+    /// The amount is zero or negative.
+    #[error("the amount must be above zero")]
+    AmountNotPositive,
+    /// The interval is under a second or over ten years.
+    #[error("every_s must be 1 to {MAX_EVERY_S}")]
+    IntervalOutOfRange,
+    /// `from` or `to` cannot be the id of an account.
+    #[error(
+        "`from` and `to` must be ids: 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = -"
+    )]
+    InvalidAccountId,
+    /// The ids of its transfers would be too long.
+    #[error("the id of a standing order has at most {MAX_ID_BYTES} characters")]
+    IdTooLong,
+}
+
+impl Aggregate for StandingOrder {
+    const TYPE: &'static str = "standing_order";
+    const DESCRIPTION: &'static str = "A standing order: the same transfer at a fixed interval.";
+
+    type State = StandingOrderState;
+    type Command = StandingOrderCommand;
+    type Event = StandingOrderEvent;
+    type Rejection = StandingOrderRejection;
+
+    fn decide(
+        state: &StandingOrderState,
+        command: StandingOrderCommand,
+        context: &Context<'_>,
+    ) -> Result<Vec<StandingOrderEvent>, StandingOrderRejection> {
+        Ok(vec![match command {
+            StandingOrderCommand::StartStandingOrder {
+                from,
+                to,
+                amount_cents,
+                every_s,
+            } => {
+                if context.sequence_number > 0 {
+                    return Err(StandingOrderRejection::StandingOrderAlreadyStarted);
+                } else if amount_cents <= 0 {
+                    return Err(StandingOrderRejection::AmountNotPositive);
+                } else if !(1..=MAX_EVERY_S).contains(&every_s) {
+                    return Err(StandingOrderRejection::IntervalOutOfRange);
+                } else if !is_valid_id(&from) || !is_valid_id(&to) {
+                    return Err(StandingOrderRejection::InvalidAccountId);
+                } else if context.aggregate_id.len() > MAX_ID_BYTES {
+                    return Err(StandingOrderRejection::IdTooLong);
+                }
+                StandingOrderEvent::StandingOrderStarted {
+                    from,
+                    to,
+                    amount_cents,
+                    every_s,
+                }
+            }
+            _ if state.status != StandingOrderStatus::Active => {
+                return Err(StandingOrderRejection::StandingOrderNotActive);
+            }
+            StandingOrderCommand::StopStandingOrder {} => {
+                StandingOrderEvent::StandingOrderStopped {}
+            }
+            StandingOrderCommand::Pay { due } => StandingOrderEvent::PaymentStarted {
+                number: state.payments + 1,
+                due,
+            },
+        }])
+    }
+
+    fn evolve(state: &mut StandingOrderState, event: &StandingOrderEvent) {
+        match event {
+            StandingOrderEvent::StandingOrderStarted {
+                from,
+                to,
+                amount_cents,
+                every_s,
+            } => {
+                state.from.clone_from(from);
+                state.to.clone_from(to);
+                (state.amount_cents, state.every_s) = (*amount_cents, *every_s);
+                state.status = StandingOrderStatus::Active;
+            }
+            StandingOrderEvent::PaymentStarted { number, .. } => state.payments = *number,
+            StandingOrderEvent::StandingOrderStopped {} => {
+                state.status = StandingOrderStatus::Stopped
+            }
+        }
+    }
+
+    fn effects(
+        state: &StandingOrderState,
+        event: &StandingOrderEvent,
+        effects: &mut Effects<'_, Self>,
+    ) {
+        let since = match event {
+            StandingOrderEvent::StandingOrderStarted { .. } => effects.now(),
+            StandingOrderEvent::PaymentStarted { number, due } => {
+                let transfer = TransferCommand::StartTransfer {
+                    from: state.from.clone(),
+                    to: state.to.clone(),
+                    amount_cents: state.amount_cents,
+                };
+                let id = format!("{}.{number}", effects.aggregate_id());
+                effects.send::<Transfer>(&id, transfer);
+                // From when it was due, not from now, so that lateness does not add up.
+                *due
+            }
+            StandingOrderEvent::StandingOrderStopped {} => return effects.cancel(TIMER),
+        };
+        if let Ok(due) = since.checked_add(SignedDuration::from_secs(state.every_s)) {
+            effects.timer(TIMER, due, StandingOrderCommand::Pay { due });
+        }
+    }
+
+    fn justifications() -> Vec<Justification> {
+        vec![super::OPERATOR]
+    }
+
+    fn views() -> Vec<&'static str> {
+        vec!["standing_orders"]
+    }
+}

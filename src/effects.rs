@@ -1,0 +1,20 @@
+//! Delivers the effects that aggregates store with their events: commands, timers and claims.
+//!
+//! The leader of each shard runs a dispatcher over that shard's pending effects. Every command goes out
+//! under a lasting key, so a repeat, by this leader or a deposed one, finds the stored outcome.
+//!
+//! ```text
+//! record with effects --index--> dispatcher --> target --> reply to the source --> settlement record
+//! ```
+//!
+//! Invariants: an effect leaves the index only after its outcome and its reply are stored, or an operator
+//! has discarded it; effects from one source to one target are delivered one after the other.
+
+pub(crate) mod client;
+mod delivery;
+mod dispatcher;
+pub(crate) mod metrics;
+pub(crate) mod schedule;
+mod service;
+
+pub(crate) use self::service::{EffectsDeps, start};

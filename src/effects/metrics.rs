@@ -1,0 +1,83 @@
+//! The metrics of effects.
+
+use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
+use metrics::{describe_counter, describe_gauge, describe_histogram};
+use phalanx_actors::names::ShardId;
+
+use crate::journal::EffectCounts;
+
+const PENDING: &str = "phalanx_effects_pending";
+const PARKED: &str = "phalanx_effects_parked";
+const PAUSED: &str = "phalanx_effects_paused";
+const TIMERS: &str = "phalanx_timers_pending";
+const DELIVERED: &str = "phalanx_effects_delivered_total";
+const LATENESS: &str = "phalanx_timer_lateness_seconds";
+
+/// The handles that all shards share.
+#[derive(Debug)]
+pub(super) struct EffectMetrics {
+    pub(super) done: Counter,
+    pub(super) rejected: Counter,
+    pub(super) lateness: Histogram,
+}
+
+impl EffectMetrics {
+    pub(super) fn new() -> Self {
+        describe_gauge!(
+            PENDING,
+            "Commands to deliver, in the shards that this node leads."
+        );
+        describe_gauge!(PARKED, "Effects that wait for an operator, in the same.");
+        describe_gauge!(
+            PAUSED,
+            "1 for a shard that this node leads and whose effects are paused."
+        );
+        describe_gauge!(
+            TIMERS,
+            "Timers that have not fired, in the shards that this node leads."
+        );
+        describe_counter!(
+            DELIVERED,
+            "Effects that this node has delivered, by outcome."
+        );
+        describe_histogram!(
+            LATENESS,
+            Unit::Seconds,
+            "From a timer's time to its outcome."
+        );
+        Self {
+            done: counter!(DELIVERED, "outcome" => "done"),
+            rejected: counter!(DELIVERED, "outcome" => "rejected"),
+            lateness: histogram!(LATENESS),
+        }
+    }
+}
+
+/// One shard's gauges. They return to zero when this is dropped, so that sums over nodes are right.
+#[derive(Debug)]
+pub(super) struct ShardGauges([Gauge; 4]);
+
+impl ShardGauges {
+    pub(super) fn new(shard: ShardId) -> Self {
+        let gauge = |name: &'static str| gauge!(name, "shard" => shard.to_string());
+        Self([PENDING, TIMERS, PARKED, PAUSED].map(gauge))
+    }
+
+    pub(super) fn set(&self, counts: EffectCounts) {
+        let values = [
+            counts.ready,
+            counts.timers,
+            counts.parked,
+            counts.paused.into(),
+        ];
+        for (gauge, value) in self.0.iter().zip(values) {
+            gauge.set(value as f64);
+        }
+    }
+}
+
+impl Drop for ShardGauges {
+    fn drop(&mut self) {
+        self.set(EffectCounts::default());
+    }
+}

@@ -1,0 +1,180 @@
+//! A client's command that is held until its time: a hidden aggregate with one timer and one effect.
+//!
+//! ```text
+//! Schedule -> pending --timer--> sent --reply--> done or rejected
+//!                '--Cancel--> cancelled
+//! ```
+
+use jiff::Timestamp;
+use phalanx_actors::effects::Effects;
+use phalanx_actors::format::effects::{Delivery, JsonCommand};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::Precondition;
+use phalanx_actors::{Aggregate, Context};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+const TIMER: &str = "due";
+
+/// One scheduled command.
+#[derive(Debug)]
+pub(crate) struct Schedule;
+
+/// What a client has asked for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ScheduledCommand {
+    #[schemars(with = "String")]
+    pub(crate) target: StreamName,
+    pub(crate) command: String,
+    /// The command's fields, as JSON text.
+    pub(crate) body: String,
+    #[schemars(with = "String")]
+    pub(crate) precondition: Precondition,
+    pub(crate) occurred_at_us: Option<i64>,
+    pub(crate) when: When,
+    pub(crate) principal: Option<String>,
+}
+
+impl ScheduledCommand {
+    /// Whether this is a retry of `earlier`. As for other commands, the fields count by their value, and the
+    /// headers do not.
+    fn repeats(&self, earlier: &Self) -> bool {
+        let value = |body: &str| serde_json::from_str::<serde_json::Value>(body).ok();
+        let is_same_body = self.body == earlier.body
+            || value(&self.body).is_some_and(|body| Some(body) == value(&earlier.body));
+        (&self.target, &self.command, self.when, &self.principal)
+            == (
+                &earlier.target,
+                &earlier.command,
+                earlier.when,
+                &earlier.principal,
+            )
+            && is_same_body
+    }
+}
+
+/// When a command is due, in microseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum When {
+    /// Since the Unix epoch.
+    At(i64),
+    /// After it is scheduled.
+    After(i64),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ScheduleState {
+    pub(crate) command: Option<ScheduledCommand>,
+    pub(crate) due_us: i64,
+    pub(crate) is_sent: bool,
+    pub(crate) is_cancelled: bool,
+    /// The command's `Outcome` as JSON text, once it has one.
+    pub(crate) outcome: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum ScheduleCommand {
+    Schedule { command: ScheduledCommand },
+    Cancel {},
+    Send {},
+    Finish { outcome: String },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum ScheduleEvent {
+    Scheduled {
+        command: ScheduledCommand,
+        due_us: i64,
+    },
+    Cancelled {},
+    Sent {},
+    Finished {
+        outcome: String,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ScheduleRejection {
+    #[error("the Idempotency-Key was used for another command, body or time")]
+    KeyReused {},
+    #[error("the command has been sent or cancelled")]
+    NotPending {},
+}
+
+impl Aggregate for Schedule {
+    const TYPE: &'static str = "_schedule";
+    const DESCRIPTION: &'static str = "A command that is held until its time.";
+
+    type State = ScheduleState;
+    type Command = ScheduleCommand;
+    type Event = ScheduleEvent;
+    type Rejection = ScheduleRejection;
+
+    fn decide(
+        state: &ScheduleState,
+        command: ScheduleCommand,
+        context: &Context<'_>,
+    ) -> Result<Vec<ScheduleEvent>, ScheduleRejection> {
+        let is_pending = state.command.is_some() && !state.is_sent && !state.is_cancelled;
+        let event = match (command, &state.command) {
+            (ScheduleCommand::Schedule { command }, None) => {
+                let due_us = match command.when {
+                    When::At(time_us) => time_us,
+                    When::After(delay_us) => context.now.as_microsecond().saturating_add(delay_us),
+                };
+                ScheduleEvent::Scheduled { command, due_us }
+            }
+            (ScheduleCommand::Schedule { command }, Some(earlier)) if command.repeats(earlier) => {
+                return Ok(Vec::new());
+            }
+            (ScheduleCommand::Schedule { .. }, Some(_)) => {
+                return Err(ScheduleRejection::KeyReused {});
+            }
+            (ScheduleCommand::Cancel {}, _) if is_pending => ScheduleEvent::Cancelled {},
+            (ScheduleCommand::Send {}, _) if is_pending => ScheduleEvent::Sent {},
+            (ScheduleCommand::Cancel {} | ScheduleCommand::Send {}, _) => {
+                return Err(ScheduleRejection::NotPending {});
+            }
+            (ScheduleCommand::Finish { outcome }, _) => ScheduleEvent::Finished { outcome },
+        };
+        Ok(vec![event])
+    }
+
+    fn evolve(state: &mut ScheduleState, event: &ScheduleEvent) {
+        match event {
+            ScheduleEvent::Scheduled { command, due_us } => {
+                state.command = Some(command.clone());
+                state.due_us = *due_us;
+            }
+            ScheduleEvent::Cancelled {} => state.is_cancelled = true,
+            ScheduleEvent::Sent {} => state.is_sent = true,
+            ScheduleEvent::Finished { outcome } => state.outcome = Some(outcome.clone()),
+        }
+    }
+
+    fn effects(state: &ScheduleState, event: &ScheduleEvent, effects: &mut Effects<'_, Self>) {
+        match (event, &state.command) {
+            (ScheduleEvent::Scheduled { due_us, .. }, _) => {
+                let due = Timestamp::from_microsecond(*due_us).unwrap_or(Timestamp::MAX);
+                effects.timer(TIMER, due, ScheduleCommand::Send {});
+            }
+            (ScheduleEvent::Cancelled {}, _) => effects.cancel(TIMER),
+            (ScheduleEvent::Sent {}, Some(scheduled)) => {
+                let command = JsonCommand {
+                    name: scheduled.command.clone(),
+                    body: scheduled.body.clone(),
+                };
+                let delivery = Delivery {
+                    precondition: scheduled.precondition,
+                    occurred_at_us: scheduled.occurred_at_us,
+                    ..Delivery::new(scheduled.target.clone(), command)
+                };
+                let outcome = String::new();
+                let finish = ScheduleCommand::Finish { outcome };
+                effects.send_raw(delivery).either_with(&finish, "outcome");
+            }
+            (ScheduleEvent::Sent {} | ScheduleEvent::Finished { .. }, _) => {}
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The index rows of pending effects. They are derived from records, like all rows of that table.
+//!
+//! ```text
+//! key (numbers BE)                                              value
+//! shard, type 0 id 0, 3, sequence u64, number u32               the effect
+//! shard, type 0 id 0, 4, timer name                             its id
+//! shard, 1, position u64, number u32                            id: to deliver at once, in log order
+//! shard, 2, due time u64, position u64, number u32              id: timers, by time
+//! shard, 3, type 0 id 0, target hash u64, sequence u64, number  id: parked, by source and target
+//! shard, 4                                                      the counts of these three queues
+//! ```
+//!
+//! Invariant: every effect is in exactly one queue.
+
+use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_actors::format::effects::{EffectId, PendingEffect};
+use phalanx_actors::names::{ShardId, StreamName};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::rows::index_prefix;
+
+/// Tells these values from the notes of Raft groups, which have the same envelope type.
+const SCHEMA: u16 = 0x100;
+
+const KIND_EFFECT: u8 = 3;
+const KIND_TIMER_NAME: u8 = 4;
+
+const READY: u8 = 1;
+const TIMERS: u8 = 2;
+const PARKED: u8 = 3;
+const COUNTS: u8 = 4;
+
+/// How many effects a shard has in each queue.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EffectCounts {
+    /// To be delivered at once.
+    pub(crate) ready: u64,
+    pub(crate) timers: u64,
+    pub(crate) parked: u64,
+    /// Whether an operator holds them all back.
+    pub(crate) paused: bool,
+}
+
+impl EffectCounts {
+    /// The count of the effect's queue.
+    pub(crate) fn of(&mut self, effect: &PendingEffect) -> &mut u64 {
+        match (&effect.parked, &effect.delivery.timer) {
+            (Some(_), _) => &mut self.parked,
+            (None, Some(_)) => &mut self.timers,
+            (None, None) => &mut self.ready,
+        }
+    }
+}
+
+/// The rows `from <= key < to` of one shard that hold effects, or point to them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct EffectRange {
+    pub(crate) shard: ShardId,
+    pub(crate) from: Vec<u8>,
+    pub(crate) to: Vec<u8>,
+    /// Whether the rows are those of one stream, which are the effects themselves.
+    pub(crate) is_of_stream: bool,
+}
+
+impl EffectRange {
+    fn queues(shard: ShardId, first: u8, last: u8) -> Self {
+        Self {
+            shard,
+            from: queue_start(shard, first),
+            to: queue_start(shard, last + 1),
+            is_of_stream: false,
+        }
+    }
+
+    /// Effects to deliver at once, in log order.
+    pub(crate) fn ready(shard: ShardId) -> Self {
+        Self::queues(shard, READY, READY)
+    }
+
+    /// Timers that are due from `from_us` to before `to_us`, by time.
+    pub(crate) fn timers(shard: ShardId, from_us: i64, to_us: i64) -> Self {
+        Self {
+            from: timer_start(shard, from_us),
+            to: timer_start(shard, to_us),
+            ..Self::queues(shard, TIMERS, TIMERS)
+        }
+    }
+
+    /// All effects that are not parked.
+    pub(crate) fn pending(shard: ShardId) -> Self {
+        Self::queues(shard, READY, TIMERS)
+    }
+
+    pub(crate) fn parked(shard: ShardId) -> Self {
+        Self::queues(shard, PARKED, PARKED)
+    }
+
+    /// The parked effects of one source for one target, in order.
+    pub(crate) fn parked_between(shard: ShardId, source: &StreamName, target: &StreamName) -> Self {
+        let from = lane_start(shard, source, target);
+        Self {
+            to: [&from[..], &[u8::MAX]].concat(),
+            from,
+            ..Self::parked(shard)
+        }
+    }
+
+    /// All effects of one aggregate, in order.
+    pub(crate) fn of_stream(shard: ShardId, source: &StreamName) -> Self {
+        let (mut from, mut to) = (Vec::new(), Vec::new());
+        index_prefix(&mut from, shard, KIND_EFFECT, source);
+        index_prefix(&mut to, shard, KIND_EFFECT + 1, source);
+        Self {
+            shard,
+            from,
+            to,
+            is_of_stream: true,
+        }
+    }
+
+    /// The part from `key` on.
+    pub(crate) fn starting_at(mut self, key: &[u8]) -> Self {
+        if key > &self.from[..] {
+            self.from = key.min(&self.to[..]).to_vec();
+        }
+        self
+    }
+}
+
+fn queue_start(shard: ShardId, queue: u8) -> Vec<u8> {
+    let mut key = shard.to_be_bytes().to_vec();
+    key.push(queue);
+    key
+}
+
+fn timer_start(shard: ShardId, time_us: i64) -> Vec<u8> {
+    let mut key = queue_start(shard, TIMERS);
+    key.extend_from_slice(&u64::try_from(time_us).unwrap_or(0).to_be_bytes());
+    key
+}
+
+fn lane_start(shard: ShardId, source: &StreamName, target: &StreamName) -> Vec<u8> {
+    let mut key = queue_start(shard, PARKED);
+    key.extend_from_slice(source.as_str().as_bytes());
+    key.push(0);
+    key.extend_from_slice(&xxhash_rust::xxh3::xxh3_64(target.as_str().as_bytes()).to_be_bytes());
+    key
+}
+
+/// When a timer enters the queue of those that are due: not before it was set, so that a reader which
+/// has passed some time need not look further back than the oldest record that it has not seen.
+pub(crate) fn queued_at_us(effect: &PendingEffect) -> Option<i64> {
+    let timer = effect.delivery.timer.as_ref()?;
+    Some(timer.due_us.max(effect.time_us))
+}
+
+pub(crate) fn queue_key(shard: ShardId, effect: &PendingEffect) -> Vec<u8> {
+    let id = &effect.id;
+    let (mut key, order) = match (&effect.parked, queued_at_us(effect)) {
+        (Some(_), _) => {
+            let lane = lane_start(shard, &id.source, &effect.delivery.target);
+            (lane, id.sequence)
+        }
+        (None, Some(time_us)) => (timer_start(shard, time_us), effect.position),
+        (None, None) => (queue_start(shard, READY), effect.position),
+    };
+    key.extend_from_slice(&order.to_be_bytes());
+    key.extend_from_slice(&id.number.to_be_bytes());
+    key
+}
+
+pub(crate) fn effect_key(shard: ShardId, id: &EffectId) -> Vec<u8> {
+    let mut key = Vec::new();
+    index_prefix(&mut key, shard, KIND_EFFECT, &id.source);
+    key.extend_from_slice(&id.sequence.to_be_bytes());
+    key.extend_from_slice(&id.number.to_be_bytes());
+    key
+}
+
+pub(crate) fn timer_name_key(shard: ShardId, source: &StreamName, name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    index_prefix(&mut key, shard, KIND_TIMER_NAME, source);
+    key.extend_from_slice(name.as_bytes());
+    key
+}
+
+pub(crate) fn counts_key(shard: ShardId) -> Vec<u8> {
+    queue_start(shard, COUNTS)
+}
+
+pub(crate) fn seal<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
+    codec::seal(ValueType::Entry, SCHEMA, value)
+}
+
+pub(crate) fn open<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    codec::from_bytes(codec::open(ValueType::Entry, bytes)?.1)
+}

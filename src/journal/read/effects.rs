@@ -1,0 +1,170 @@
+//! Reads a shard's pending effects from the index, and tells when records with effects are committed.
+
+use std::ops::ControlFlow;
+
+use phalanx_actors::format::effects::{EffectId, PendingEffect};
+use phalanx_actors::format::record::FLAG_EFFECTS;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::JournalError;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+
+use crate::journal::Journal;
+use crate::journal::format::disk::{Scan, Table};
+use crate::journal::format::effect_rows::{self, EffectCounts, EffectRange};
+use crate::journal::format::types::AppliedRecord;
+use crate::journal::write::shard::{EffectNews, Shard};
+
+const WHAT: &str = "the index of effects";
+
+/// Bytes of commands after which a page ends.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Some effects of a range, in its order.
+#[derive(Debug, Default)]
+pub(crate) struct EffectPage {
+    pub(crate) effects: Vec<PendingEffect>,
+    /// The key behind the last row that was read; `None` if none was.
+    pub(crate) next: Option<Vec<u8>>,
+    /// Whether the range has more rows.
+    pub(crate) has_more: bool,
+}
+
+impl Shard {
+    /// Notes that these records are committed.
+    pub(crate) fn announce_effects(&self, records: &[AppliedRecord]) {
+        let records = records.iter().map(|applied| &applied.record);
+        let mut with_effects = records.filter(|r| r.flags & FLAG_EFFECTS != 0).peekable();
+        if with_effects.peek().is_none() {
+            return;
+        }
+        self.effect_news.send_modify(|news| {
+            for record in with_effects {
+                news.position = record.last_position();
+                news.oldest_time_us = news.oldest_time_us.min(record.time_us);
+            }
+        });
+    }
+}
+
+impl Journal {
+    /// Changes whenever a record that concerns effects is committed.
+    pub(crate) fn watch_effects(&self, shard: ShardId) -> Option<watch::Receiver<EffectNews>> {
+        Some(self.0.shared.shard(shard)?.effect_news.subscribe())
+    }
+
+    /// What was committed since the last call. Only the shard's dispatcher may call it.
+    pub(crate) fn take_effect_news(&self, shard: ShardId) -> EffectNews {
+        let mut taken = EffectNews::NONE;
+        if let Some(shard) = self.0.shared.shard(shard) {
+            shard.effect_news.send_if_modified(|news| {
+                taken = std::mem::replace(news, EffectNews::NONE);
+                false
+            });
+        }
+        taken
+    }
+
+    pub(crate) fn effect_counts(&self, shard: ShardId) -> Result<EffectCounts, JournalError> {
+        let counts = self.effect_row(shard, &effect_rows::counts_key(shard))?;
+        Ok(counts.unwrap_or_default())
+    }
+
+    /// The effect, unless it has been settled.
+    pub(crate) fn effect(
+        &self,
+        shard: ShardId,
+        id: &EffectId,
+    ) -> Result<Option<PendingEffect>, JournalError> {
+        self.effect_row(shard, &effect_rows::effect_key(shard, id))
+    }
+
+    pub(super) fn timer_id(
+        &self,
+        shard: ShardId,
+        source: &StreamName,
+        name: &str,
+    ) -> Result<Option<EffectId>, JournalError> {
+        self.effect_row(shard, &effect_rows::timer_name_key(shard, source, name))
+    }
+
+    /// The first effects of a range: at most `limit`, and about a megabyte. Those that `skip` names do not
+    /// count and are left out.
+    pub(crate) fn effects(
+        &self,
+        range: &EffectRange,
+        limit: usize,
+        skip: impl Fn(&EffectId) -> bool,
+    ) -> Result<EffectPage, JournalError> {
+        let shared = &self.0.shared;
+        let shard = shared.readable(range.shard)?;
+        let mut page = EffectPage::default();
+        if range.from >= range.to {
+            return Ok(page);
+        }
+        let scan = Scan {
+            table: Table::Index,
+            from: &range.from,
+            to: &range.to,
+            within_stream: range.is_of_stream,
+        };
+        // The effects are read afterwards: a disk may hold a lock while it scans.
+        let mut rows: Vec<(Vec<u8>, EffectId)> = Vec::new();
+        let (mut count, mut damage) = (0, None);
+        let scanned = shared.disk.scan(scan, &mut |key, value| {
+            if count >= limit {
+                page.has_more = true;
+                return ControlFlow::Break(());
+            }
+            let id = match range.is_of_stream {
+                true => effect_rows::open(value).map(|effect: PendingEffect| effect.id),
+                false => effect_rows::open(value),
+            };
+            match id {
+                Ok(id) => {
+                    count += usize::from(!skip(&id));
+                    rows.push((key.to_vec(), id));
+                    ControlFlow::Continue(())
+                }
+                Err(error) => {
+                    damage = Some(error);
+                    ControlFlow::Break(())
+                }
+            }
+        });
+        scanned.map_err(|error| shard.read_failed(WHAT, error))?;
+        if let Some(error) = damage {
+            return Err(shard.corrupt(WHAT, error));
+        }
+        let mut bytes = 0;
+        for (mut key, id) in rows {
+            if bytes >= PAGE_BYTES {
+                page.has_more = true;
+                break;
+            }
+            // It may have been settled since the scan.
+            if !skip(&id)
+                && let Some(effect) = self.effect(range.shard, &id)?
+            {
+                bytes += effect.delivery.command.body.len();
+                page.effects.push(effect);
+            }
+            key.push(0);
+            page.next = Some(key);
+        }
+        Ok(page)
+    }
+
+    fn effect_row<T: DeserializeOwned>(
+        &self,
+        shard: ShardId,
+        key: &[u8],
+    ) -> Result<Option<T>, JournalError> {
+        let shared = &self.0.shared;
+        let shard = shared.readable(shard)?;
+        let value = shared.disk.get(Table::Index, key);
+        let value = value.map_err(|error| shard.read_failed(WHAT, error))?;
+        let row = value.as_deref().map(effect_rows::open).transpose();
+        row.map_err(|error| shard.corrupt(WHAT, error))
+    }
+}

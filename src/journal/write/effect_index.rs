@@ -1,0 +1,146 @@
+//! Keeps the index rows of pending effects in step with committed records.
+//!
+//! Unlike other index rows, these are read before they are changed. That is repeatable because the
+//! table comes back from a crash as of one applied mark.
+
+use std::collections::BTreeMap;
+
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::effects::{self, Change, EffectId, PendingEffect, Update};
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{ShardId, StreamName};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::journal::format::disk::{Batch, Disk, DiskError, Table};
+use crate::journal::format::effect_rows::{self, EffectCounts};
+
+/// Why a shard's effect rows cannot be derived.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EffectIndexError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+}
+
+type Result<T> = std::result::Result<T, EffectIndexError>;
+
+/// The changes to one shard's effect rows that go into one batch.
+pub(super) struct EffectIndex<'a> {
+    disk: &'a dyn Disk,
+    shard: ShardId,
+    counts: EffectCounts,
+    /// `None` deletes the row.
+    changed: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+impl<'a> EffectIndex<'a> {
+    pub(super) fn new(disk: &'a dyn Disk, shard: ShardId) -> Result<Self> {
+        let mut index = Self {
+            disk,
+            shard,
+            counts: EffectCounts::default(),
+            changed: BTreeMap::new(),
+        };
+        let counts = index.get(&effect_rows::counts_key(shard))?;
+        index.counts = counts.unwrap_or_default();
+        Ok(index)
+    }
+
+    pub(super) fn apply(&mut self, record: &Record) -> Result<()> {
+        for change in effects::changes(record)? {
+            match change {
+                Change::Add(effect) => {
+                    if let Some(timer) = &effect.delivery.timer {
+                        self.cancel(&effect.id.source, &timer.name)?;
+                    }
+                    self.add(&effect)?;
+                }
+                Change::Cancel(source, name) => self.cancel(&source, &name)?,
+                Change::Update(Update::Settle(id)) => drop(self.remove(&id)?),
+                Change::Update(Update::Park(id, reason)) => self.park(&id, Some(reason))?,
+                Change::Update(Update::Unpark(id)) => self.park(&id, None)?,
+                Change::Update(Update::Pause(paused)) => self.counts.paused = paused,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(self, batch: &mut Batch) -> std::result::Result<(), CodecError> {
+        for (key, value) in &self.changed {
+            match value {
+                Some(value) => batch.put(Table::Index, key, [&value[..]]),
+                None => batch.delete(Table::Index, key),
+            }
+        }
+        let counts = effect_rows::seal(&self.counts)?;
+        let key = effect_rows::counts_key(self.shard);
+        batch.put(Table::Index, &key, [&counts[..]]);
+        Ok(())
+    }
+
+    fn add(&mut self, effect: &PendingEffect) -> Result<()> {
+        for key in self.pointers(effect) {
+            self.put(key, &effect.id)?;
+        }
+        *self.counts.of(effect) += 1;
+        self.put(effect_rows::effect_key(self.shard, &effect.id), effect)
+    }
+
+    fn remove(&mut self, id: &EffectId) -> Result<Option<PendingEffect>> {
+        let key = effect_rows::effect_key(self.shard, id);
+        let Some(effect) = self.get::<PendingEffect>(&key)? else {
+            return Ok(None);
+        };
+        for key in self.pointers(&effect).into_iter().chain([key]) {
+            self.changed.insert(key, None);
+        }
+        let count = self.counts.of(&effect);
+        *count = count.saturating_sub(1);
+        Ok(Some(effect))
+    }
+
+    fn cancel(&mut self, source: &StreamName, name: &str) -> Result<()> {
+        match self.get(&effect_rows::timer_name_key(self.shard, source, name))? {
+            Some(id) => self.remove(&id).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    fn park(&mut self, id: &EffectId, reason: Option<String>) -> Result<()> {
+        let Some(mut effect) = self.remove(id)? else {
+            return Ok(());
+        };
+        if reason.is_none() {
+            effect.depth = 1;
+        }
+        effect.parked = reason;
+        self.add(&effect)
+    }
+
+    /// The keys of the rows that hold an effect's id.
+    fn pointers(&self, effect: &PendingEffect) -> Vec<Vec<u8>> {
+        let timer = effect.delivery.timer.as_ref();
+        let name =
+            timer.map(|t| effect_rows::timer_name_key(self.shard, &effect.id.source, &t.name));
+        let queue = effect_rows::queue_key(self.shard, effect);
+        [queue].into_iter().chain(name).collect()
+    }
+
+    fn put<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<()> {
+        self.changed.insert(key, Some(effect_rows::seal(value)?));
+        Ok(())
+    }
+
+    fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
+        let value = match self.changed.get(key) {
+            Some(changed) => changed.as_deref().map(effect_rows::open),
+            None => {
+                let stored = self.disk.get(Table::Index, key)?;
+                stored.as_deref().map(effect_rows::open)
+            }
+        };
+        Ok(value.transpose()?)
+    }
+}

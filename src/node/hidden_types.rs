@@ -1,0 +1,16 @@
+//! The aggregate types that a node has for its own use.
+
+use phalanx_actors::effects::claims::Claim;
+use phalanx_actors::runtime::leadership::Bookkeeping;
+use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
+
+use crate::cluster::membership::members::Members;
+use crate::effects::schedule::Schedule;
+
+pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError> {
+    types.register_hidden::<Members>()?;
+    types.register_hidden::<Bookkeeping>()?;
+    types.register_hidden::<Claim>()?;
+    types.register_hidden::<Schedule>()?;
+    Ok(())
+}
