@@ -22,6 +22,7 @@ mod refusal;
 mod serve;
 mod settings;
 mod table;
+mod token;
 mod verify;
 
 use std::ffi::OsString;
@@ -29,6 +30,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use crate::client::ClientOptions;
 use crate::node::NodeBuilder;
 use crate::settings::Settings;
 
@@ -58,6 +60,8 @@ const LONG_VERSION: &str = match (cfg!(debug_assertions), cfg!(feature = "failpo
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    client: ClientOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -76,6 +80,8 @@ enum Command {
     Projections(projections::Arguments),
     /// Ask a running node about one aggregate: its state, its history, what would have been
     Entity(entity::Arguments),
+    /// Make API tokens for the policy file
+    Token(token::Arguments),
     /// Drive a server with commands and fresh reads, and measure it
     Bench(Box<bench::Args>),
     /// Print a completion script for a shell
@@ -108,14 +114,16 @@ where
         Ok(cli) => cli,
         Err(answer) => return output::answer(&answer),
     };
+    cli.client.install();
     match cli.command {
         Command::New(arguments) => arguments.run(),
         Command::Serve(arguments) => arguments.run(|settings| serve(node(), settings)),
-        Command::CheckConfig(arguments) => arguments.run(),
+        Command::CheckConfig(arguments) => arguments.run(&node()),
         Command::Verify(arguments) => arguments.run(node()),
         Command::Cluster(arguments) => arguments.run(),
         Command::Projections(arguments) => arguments.run(),
         Command::Entity(arguments) => arguments.run(),
+        Command::Token(arguments) => arguments.run(),
         Command::Bench(arguments) => bench::run(*arguments),
         Command::Completions(arguments) => arguments.run::<Cli>(),
     }

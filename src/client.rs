@@ -1,23 +1,50 @@
-//! A one-shot HTTP/1.1 client with which CLI commands query a node.
+//! The blocking HTTP client with which CLI commands query a node.
 //!
-//! Each request uses its own plain connection. Redirects, TLS and responses over 64 MiB are not
-//! supported.
+//! Each request uses its own connection, with the token and the CA of [`ClientOptions`]. Redirects
+//! and responses over 64 MiB are not supported.
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
+mod options;
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::Request;
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LINK};
+use http_body_util::{BodyExt as _, Full};
+use tokio::time::timeout;
+use tokio_rustls::rustls;
+
+pub(crate) use self::options::{ClientOptions, OptionsError, authorization, ca_file};
+use crate::net::http_client;
+
 /// The largest answer.
-const MAX_BYTES: u64 = 64 * 1024 * 1024;
+const MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
     /// Not an address of a node.
-    #[error("`{url}` is not a node's address: expected http://host:port")]
+    #[error("`{url}` is not a node's address: expected http://host:port or https://host:port")]
     Url {
         /// What was given.
         url: String,
+    },
+    /// The token or the CA cannot be used.
+    #[error(transparent)]
+    Options(#[from] OptionsError),
+    /// The TLS handshake failed.
+    #[error(
+        "failed to ask {url}: {source}; https:// needs a node with [http.tls] whose certificate has \
+         this host name, and --ca names its CA"
+    )]
+    Tls {
+        /// Whom.
+        url: String,
+        /// What rustls said.
+        #[source]
+        source: Box<rustls::Error>,
     },
     /// Nobody is there.
     #[error(
@@ -115,146 +142,132 @@ fn ask(
     json: Option<&str>,
     patience: Duration,
 ) -> Result<Page, AskError> {
-    let authority = authority(url).ok_or_else(|| AskError::Url {
+    let origin = origin(url).ok_or_else(|| AskError::Url {
         url: url.to_owned(),
     })?;
-    let failed = |source| AskError::Io {
-        url: url.to_owned(),
-        source,
-    };
-    let mut request = format!("{line} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n");
+    let (method, path) = line.split_once(' ').unwrap_or((line, "/"));
+    let mut request = Request::builder()
+        .method(method)
+        .uri(format!("{origin}{path}"))
+        .header(CONNECTION, "close");
     for (name, value) in headers {
         if value.contains(['\r', '\n']) {
             let text = format!("{name} has a line break");
-            return Err(failed(std::io::Error::new(
-                std::io::ErrorKind::InvalidInput,
-                text,
-            )));
+            return Err(failed(url, ErrorKind::InvalidInput, text));
         }
-        request += &format!("{name}: {value}\r\n");
+        request = request.header(*name, *value);
+    }
+    if let Some(value) = authorization()? {
+        request = request.header(AUTHORIZATION, value);
     }
     if let Some(json) = json {
-        let length = json.len();
-        request +=
-            &format!("Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{json}");
-    } else {
-        request += "\r\n";
+        request = request
+            .header(CONTENT_TYPE, "application/json")
+            .header(CONTENT_LENGTH, json.len());
     }
-    let socket = connect(&authority, patience).map_err(|source| AskError::Connect {
-        url: url.to_owned(),
-        source,
-    })?;
-    let mut answer = Vec::new();
-    let exchanged = exchange(socket, &request, patience, &mut answer);
-    if let Some(source) = no_http(&exchanged, &answer) {
-        let url = url.to_owned();
-        return Err(AskError::NoHttp { url, source });
-    }
-    exchanged.map_err(failed)?;
-    let cut = || {
-        let text = "the answer is cut short";
-        failed(std::io::Error::new(std::io::ErrorKind::UnexpectedEof, text))
+    let request = request.body(Full::from(json.unwrap_or_default().to_owned()));
+    let request = request.map_err(|error| failed(url, ErrorKind::InvalidInput, error))?;
+    let run = || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build();
+        let runtime = runtime.map_err(|error| failed(url, error.kind(), error))?;
+        let page = runtime.block_on(exchange(url, request, patience));
+        // Dropping it would wait for a name lookup that has timed out.
+        runtime.shutdown_background();
+        page
     };
-    let end = answer
-        .windows(4)
-        .position(|window| window == b"\r\n\r\n")
-        .ok_or_else(cut)?;
-    let (head, body) = answer.split_at_checked(end + 4).ok_or_else(cut)?;
-    let head = String::from_utf8_lossy(head);
-    let status = head.lines().next().unwrap_or_default();
-    let field = |wanted: &str| {
-        head.lines().find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case(wanted).then(|| value.trim())
-        })
-    };
-    let length = field("content-length").and_then(|length| length.parse::<usize>().ok());
-    if length.is_some_and(|length| body.len() < length) {
-        return Err(cut());
-    }
-    if matches!(status.split(' ').nth(1), Some("200" | "201" | "202")) {
-        Ok(Page {
-            body: body.to_vec(),
-            link: field("link").map(str::to_owned),
-        })
-    } else {
-        Err(AskError::Status {
-            url: url.to_owned(),
-            status: status.to_owned(),
-            text: String::from_utf8_lossy(body).into_owned(),
-        })
-    }
+    // On a thread of its own, because the caller may be inside another runtime.
+    let page = std::thread::scope(|scope| scope.spawn(run).join());
+    page.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// `host:port` of `http://host:port/`.
-fn authority(url: &str) -> Option<String> {
-    let rest = url.strip_prefix("http://")?;
+/// `scheme://host:port` of a URL that has nothing more but a trailing slash.
+pub(crate) fn origin(url: &str) -> Option<String> {
+    let (scheme, rest) = url.trim().split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
     let authority = rest.strip_suffix('/').unwrap_or(rest);
-    if authority.is_empty() || authority.contains(['/', '@', '?', '#']) {
-        return None;
-    }
-    let named = authority.rsplit_once(':').is_some_and(|(_, port)| {
-        !port.is_empty() && port.bytes().all(|digit| digit.is_ascii_digit())
-    });
-    Some(if named {
-        authority.to_owned()
-    } else {
-        format!("{authority}:80")
-    })
+    let is_plain = !authority.contains('@') && authority.parse::<http::uri::Authority>().is_ok();
+    (is_plain && matches!(scheme.as_str(), "http" | "https"))
+        .then(|| format!("{scheme}://{authority}"))
 }
 
-fn connect(authority: &str, patience: Duration) -> std::io::Result<TcpStream> {
-    let mut last = std::io::Error::other("the host name resolves to no address");
-    for address in authority.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, patience) {
-            Ok(socket) => return Ok(socket),
-            Err(error) => last = error,
-        }
+fn failed(url: &str, kind: ErrorKind, cause: impl Into<Box<dyn Error + Send + Sync>>) -> AskError {
+    AskError::Io {
+        url: url.to_owned(),
+        source: io::Error::new(kind, cause),
     }
-    Err(last)
 }
 
-fn exchange(
-    mut socket: TcpStream,
-    request: &str,
+async fn exchange(
+    url: &str,
+    request: Request<Full<Bytes>>,
     patience: Duration,
-    answer: &mut Vec<u8>,
-) -> io::Result<()> {
-    socket.set_read_timeout(Some(patience))?;
-    socket.set_write_timeout(Some(patience))?;
-    socket.write_all(request.as_bytes())?;
-    match socket.take(MAX_BYTES).read_to_end(answer) {
-        Ok(_) => Ok(()),
-        // What the system says of a timeout helps nobody.
-        Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            let text = format!("no answer within {patience:?}");
-            Err(io::Error::new(ErrorKind::TimedOut, text))
+) -> Result<Page, AskError> {
+    let late = |_| {
+        failed(
+            url,
+            ErrorKind::TimedOut,
+            format!("no answer within {patience:?}"),
+        )
+    };
+    let client = http_client::build(ca_file().as_deref(), patience).map_err(OptionsError::Ca)?;
+    let response = timeout(patience, client.request(request)).await;
+    let response = response.map_err(late)?;
+    let (head, mut rest) = response
+        .map_err(|error| unanswered(url, &error))?
+        .into_parts();
+    let mut body = Vec::new();
+    while let Some(frame) = timeout(patience, rest.frame()).await.map_err(late)? {
+        let cut = |_| failed(url, ErrorKind::UnexpectedEof, "the answer is cut short");
+        body.extend_from_slice(&frame.map_err(cut)?.into_data().unwrap_or_default());
+        if body.len() > MAX_BYTES {
+            return Err(failed(
+                url,
+                ErrorKind::InvalidData,
+                "the answer is over 64 MiB",
+            ));
         }
-        Err(error) => Err(error),
     }
+    if !head.status.is_success() {
+        return Err(AskError::Status {
+            url: url.to_owned(),
+            status: format!("{:?} {}", head.version, head.status),
+            text: String::from_utf8_lossy(&body).into_owned(),
+        });
+    }
+    let link = head.headers.get(LINK).and_then(|link| link.to_str().ok());
+    let link = link.map(str::to_owned);
+    Ok(Page { body, link })
 }
 
-/// What speaks against HTTP at the other end: it closes or resets the connection before an answer
-/// begins, or sends something else.
-fn no_http(exchanged: &io::Result<()>, answer: &[u8]) -> Option<io::Error> {
-    if answer.starts_with(b"HTTP/") {
-        return None;
+/// Why not even the head of an answer came.
+fn unanswered(url: &str, error: &hyper_util::client::legacy::Error) -> AskError {
+    let url = url.to_owned();
+    let mut cause: &(dyn Error + 'static) = error;
+    // An `io::Error` skips the error that it wraps when it is asked for its source.
+    while let Some(next) = wrapped(cause).or_else(|| cause.source()) {
+        cause = next;
     }
-    match exchanged {
-        Ok(()) if answer.is_empty() => Some(io::Error::other(
-            "the connection was closed without an answer",
-        )),
-        Ok(()) => Some(io::Error::other("the answer is not HTTP/1.1")),
-        Err(error) => {
-            let gone = [
-                ErrorKind::ConnectionReset,
-                ErrorKind::ConnectionAborted,
-                ErrorKind::BrokenPipe,
-            ];
-            gone.contains(&error.kind())
-                .then(|| io::Error::new(error.kind(), error.to_string()))
-        }
+    if let Some(source) = cause.downcast_ref::<rustls::Error>() {
+        let source = Box::new(source.clone());
+        return AskError::Tls { url, source };
     }
+    let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+    let told = |text: String| io::Error::new(kind.unwrap_or(ErrorKind::Other), text);
+    if error.is_connect() {
+        let source = told(cause.to_string());
+        return AskError::Connect { url, source };
+    }
+    let source = told(match cause.downcast_ref::<hyper::Error>() {
+        Some(error) if error.is_parse() => "the answer is not HTTP/1.1".to_owned(),
+        Some(_) => "the connection was closed without an answer".to_owned(),
+        None => cause.to_string(),
+    });
+    AskError::NoHttp { url, source }
+}
+
+fn wrapped<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
+    Some(error.downcast_ref::<io::Error>()?.get_ref()?)
 }
 
 #[cfg(test)]
@@ -331,12 +344,15 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_addresses_are_taken() {
-        assert_eq!(authority("http://a:81/").as_deref(), Some("a:81"));
-        assert_eq!(authority("http://[::1]:81").as_deref(), Some("[::1]:81"));
-        assert_eq!(authority("http://a").as_deref(), Some("a:80"));
-        for bad in ["a:81", "https://a", "http://", "http://a/b", "http://u@a"] {
-            assert_eq!(authority(bad), None, "{bad}");
+    fn only_origins_are_taken() {
+        assert_eq!(origin("http://a:81/").as_deref(), Some("http://a:81"));
+        assert_eq!(
+            origin("http://[::1]:81").as_deref(),
+            Some("http://[::1]:81")
+        );
+        assert_eq!(origin("HTTPS://a").as_deref(), Some("https://a"));
+        for bad in ["a:81", "ftp://a", "http://", "http://a/b", "http://u@a"] {
+            assert_eq!(origin(bad), None, "{bad}");
         }
     }
 }

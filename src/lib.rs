@@ -64,6 +64,7 @@
 //! imports, and [`testkit`] a node for its HTTP tests. The domain API is the `phalanx-actors`
 //! crate, which compiles without RocksDB.
 
+mod auth;
 pub mod cli;
 mod client;
 pub mod cluster;

@@ -3,6 +3,7 @@
 //! It has no request logic. Requests go from `http` through the command model to the actors, and
 //! from there through `replication` to the `journal`.
 
+mod access;
 mod builder;
 #[doc(hidden)]
 pub mod core;

@@ -24,11 +24,12 @@ use serde::{Deserialize, Serialize};
 pub use self::error::{Problem, ProblemKind, SettingsError};
 pub use self::load::{Entry, LoadedSettings};
 pub use self::origin::Origin;
-pub(crate) use self::rules::{MESSAGE_OVERHEAD_BYTES, is_host_port};
+pub(crate) use self::rules::{MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url};
 pub use self::sections::actors::ActorSettings;
+pub use self::sections::auth::{AuthSettings, IssuerSettings};
 pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode};
 pub use self::sections::effects::EffectSettings;
-pub use self::sections::http::HttpSettings;
+pub use self::sections::http::{HttpSettings, HttpTlsSettings};
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};
 pub use self::sections::node::NodeSettings;
@@ -48,6 +49,8 @@ pub struct Settings {
     pub node: NodeSettings,
     /// `[http]`: the interface for clients and its limits.
     pub http: HttpSettings,
+    /// `[auth]`: who may call the node.
+    pub auth: AuthSettings,
     /// `[cluster]`: the other members and how the data is divided.
     pub cluster: ClusterSettings,
     /// `[transport]`: the connections between members.

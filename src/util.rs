@@ -3,7 +3,9 @@
 pub(crate) mod aligned_interval;
 mod backoff;
 pub(crate) mod failpoints;
+pub(crate) mod file_watch;
 pub(crate) mod files;
 pub(crate) mod log_throttle;
+pub(crate) mod rate_limit;
 
 pub(crate) use self::backoff::Backoff;

@@ -1,7 +1,7 @@
 //! The load generator behind `phalanx bench URL`.
 //!
 //! It uses as little CPU as possible, because it usually shares cores with the server. Its HTTP
-//! client is minimal: plain `http://`, HTTP/1.1 keep-alive, responses with a length. It talks to
+//! client is minimal: HTTP/1.1 keep-alive, with or without TLS, responses with a length. It talks to
 //! the server only over HTTP, so any server with the same command URLs can be measured for
 //! comparison.
 //!

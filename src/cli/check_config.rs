@@ -1,6 +1,6 @@
 //! `phalanx check-config FILE`: prints the effective settings and their origins.
 //!
-//! It reads certificate files, but opens neither the data directory nor a socket.
+//! It reads the certificates and the policy, but opens neither the data directory nor a socket.
 //!
 //! Invariant: the plain output is valid TOML with the same values, so it can be saved, compared and
 //! used as a configuration file.
@@ -12,7 +12,9 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{output, settings};
+use crate::auth::Authenticator;
 use crate::net::tls::{Tls, TlsFiles};
+use crate::node::NodeBuilder;
 use crate::projection::StoreAddress;
 use crate::settings::{LoadedSettings, Origin, Settings, SettingsError};
 
@@ -30,8 +32,8 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(self) -> ExitCode {
-        match load(self.file.as_deref()) {
+    pub(super) fn run(self, node: &NodeBuilder) -> ExitCode {
+        match load(self.file.as_deref(), node) {
             Ok(loaded) if self.json => {
                 output::result(format!("{:#}\n", as_json(self.file.as_deref(), &loaded)).as_bytes())
             }
@@ -42,13 +44,18 @@ impl Arguments {
 }
 
 /// What `serve` would take, and besides what the other members would refuse of it.
-fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
+fn load(file: Option<&Path>, node: &NodeBuilder) -> Result<LoadedSettings, SettingsError> {
     let loaded = settings::load(file)?;
     for warning in loaded.warnings() {
         settings::warn(warning);
     }
     for warning in StoreAddress::warnings(&loaded.settings.projections.store.0) {
         settings::warn(&format!("projections.store: {warning}"));
+    }
+    if let Ok(Some(authenticator)) = Authenticator::load(&loaded.settings.auth) {
+        for warning in authenticator.warnings(&node.catalog()) {
+            settings::warn(&warning);
+        }
     }
     let Settings {
         node,

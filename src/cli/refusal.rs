@@ -21,7 +21,7 @@ pub(crate) enum Asked<'a> {
 
 /// Prints why it was not done; gives the exit code: 1, or 2 where `--url` itself is no address.
 pub(crate) fn show(error: &AskError, asked: Asked<'_>, as_json: bool) -> ExitCode {
-    if matches!(error, AskError::Url { .. }) {
+    if matches!(error, AskError::Url { .. } | AskError::Options(_)) {
         return output::unusable(error);
     }
     // Without a problem it was something else than a node: a proxy, or another program.
@@ -152,6 +152,14 @@ fn advice(code: &str, rejection: &str, asked: Asked<'_>) -> String {
         }
         ("no-leader" | "not-ready" | "overloaded" | "shutting-down", _) => {
             format!("retry in a moment, or ask another member; {status} shows the leaders.")
+        }
+        ("unauthenticated", _) => {
+            "give a valid token with --token-file FILE, or in the variable PHALANX_TOKEN."
+                .to_owned()
+        }
+        ("forbidden", _) => {
+            "use a token whose roles allow this, or add the permission to the policy file."
+                .to_owned()
         }
         ("malformed-body", _) => "correct the errors listed above.".to_owned(),
         _ => format!("{url}/problems/{code} says what this means."),

@@ -7,15 +7,19 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use crate::net::tls::TlsFiles;
+use crate::auth::Authenticator;
+use crate::net::tls::{HttpsCertificate, TlsFiles};
 use crate::settings::{LoadedSettings, Settings, SettingsError};
 
-/// Loads the settings and looks whether the files of certificates can be used.
+/// Loads the settings and looks whether the certificates, the policy and the key files can be used.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
     let loaded = Settings::load(file)?;
     let files = TlsFiles::of(&loaded.settings.transport.tls);
-    let found = files.map(|files| files.problems()).unwrap_or_default();
-    loaded.refuse_for(found.iter().map(|error| (error.key(), error.to_string())))?;
+    let mut found = files.map(|files| files.problems()).unwrap_or_default();
+    found.extend(HttpsCertificate::load(&loaded.settings.http).err());
+    let of_tls = found.iter().map(|error| (error.key(), error.to_string()));
+    let of_auth = Authenticator::load(&loaded.settings.auth).err();
+    loaded.refuse_for(of_tls.chain(of_auth.map(|error| (error.key(), error.to_string()))))?;
     Ok(loaded)
 }
 

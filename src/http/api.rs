@@ -1,5 +1,6 @@
 //! The request handlers and the state that they share.
 
+pub(super) mod access;
 pub(super) mod admin;
 pub(super) mod aggregates;
 pub(super) mod app;

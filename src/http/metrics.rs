@@ -24,6 +24,12 @@ pub const CONNECTIONS_REFUSED: &str = "phalanx_http_connections_refused_total";
 pub const STREAMED: &str = "phalanx_event_stream_events_total";
 /// Fresh reads, by `aggregate_type` and `justification`.
 pub const FRESH_READS: &str = "phalanx_fresh_reads_total";
+/// Reads with `after=` long after the last write, by `aggregate_type`.
+const LATE_READS: &str = "phalanx_late_reads_total";
+/// Requests that `[auth]` refused, by `reason`.
+const DENIALS: &str = "phalanx_auth_denials_total";
+/// Operator actions, by `outcome`.
+const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
 
 /// The statuses that this layer sends; a counter of each route for each.
 const STATUSES: [u16; 25] = [
@@ -57,6 +63,15 @@ impl HttpMetrics {
         );
         describe_counter!(STREAMED, "Events sent on event streams");
         describe_counter!(FRESH_READS, "Reads of the command model");
+        describe_counter!(LATE_READS, "Reads with `after=` long after the last write");
+        describe_counter!(DENIALS, "Requests refused for their token, roles or rate");
+        describe_counter!(AUDIT_ENTRIES, "Operator actions, stored or only logged");
+        for reason in ["unauthenticated", "forbidden", "rate_limited"] {
+            denials(reason).increment(0);
+        }
+        for outcome in ["stored", "logged"] {
+            audit_entries(outcome).increment(0);
+        }
         let routes = Route::ALL.into_iter();
         // Alerts watch these, and `increase()` misses the first event of a series that starts at 1.
         for route in routes.clone() {
@@ -102,4 +117,16 @@ fn requests_counter(route: Route, status: StatusCode) -> Counter {
 /// The counter of fresh reads for one reason.
 pub(crate) fn fresh_reads(aggregate_type: &'static str, justification: &'static str) -> Counter {
     counter!(FRESH_READS, "aggregate_type" => aggregate_type, "justification" => justification)
+}
+
+pub(crate) fn late_reads(aggregate_type: &str) -> Counter {
+    counter!(LATE_READS, "aggregate_type" => aggregate_type.to_owned())
+}
+
+pub(crate) fn denials(reason: &'static str) -> Counter {
+    counter!(DENIALS, "reason" => reason)
+}
+
+pub(crate) fn audit_entries(outcome: &'static str) -> Counter {
+    counter!(AUDIT_ENTRIES, "outcome" => outcome)
 }

@@ -7,11 +7,15 @@
 //! axum matches all paths except those of aggregates. These are nearly all requests, and their id
 //! may be anything, even empty, which must be reported as a bad id and not as an unknown path.
 
+mod permission;
+
 use std::future::Future;
 
 use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::any;
+
+pub(crate) use self::permission::Permission;
 
 /// A route, without its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +74,10 @@ pub(crate) enum Route {
     SkipLetter,
     /// Committed events as a stream.
     Events,
+    /// Who the caller is.
+    WhoAmI,
+    /// The audit trail.
+    Audit,
     /// Is the process alive?
     Live,
     /// Can it take requests?
@@ -103,7 +111,7 @@ const POST_DELETE: &str = "POST, DELETE, OPTIONS";
 
 impl Route {
     /// Every route, in the order of the variants.
-    pub(crate) const ALL: [Self; 37] = [
+    pub(crate) const ALL: [Self; 39] = [
         Self::Command,
         Self::State,
         Self::History,
@@ -131,6 +139,8 @@ impl Route {
         Self::RetryLetter,
         Self::SkipLetter,
         Self::Events,
+        Self::WhoAmI,
+        Self::Audit,
         Self::Live,
         Self::Ready,
         Self::Started,
@@ -173,6 +183,8 @@ impl Route {
             Self::RetryLetter => "/v1/projections/{projection}/dead-letters/{letter}/retry",
             Self::SkipLetter => "/v1/projections/{projection}/dead-letters/{letter}/skip",
             Self::Events => "/v1/events",
+            Self::WhoAmI => "/v1/whoami",
+            Self::Audit => "/v1/audit",
             Self::Live => "/livez",
             Self::Ready => "/readyz",
             Self::Started => "/startupz",
@@ -235,6 +247,8 @@ impl Route {
             | Self::Projection
             | Self::DeadLetters
             | Self::Events
+            | Self::WhoAmI
+            | Self::Audit
             | Self::Live
             | Self::Ready
             | Self::Started

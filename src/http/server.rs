@@ -1,6 +1,7 @@
 //! Sockets, protocol guards and the dispatch of requests to handlers.
 
 pub(super) mod accept;
+mod admission;
 mod chunks;
 mod connection;
 pub(super) mod frames;
@@ -8,3 +9,4 @@ pub(super) mod guard;
 mod pieces;
 pub(super) mod query_handler;
 pub(super) mod service;
+mod tls;

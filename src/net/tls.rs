@@ -8,6 +8,7 @@
 mod credentials;
 mod diagnostics;
 mod files;
+mod https;
 mod reload;
 mod socket;
 mod verifier;
@@ -28,11 +29,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use self::credentials::Credentials;
 pub(crate) use self::diagnostics::lacks;
 pub use self::files::{TlsError, TlsFiles};
+pub(crate) use self::https::HttpsCertificate;
 pub(crate) use self::socket::Socket;
 use super::NodeId;
 
 /// First byte of a TLS record in which a handshake begins.
-const TLS_HANDSHAKE: u8 = 0x16;
+pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
 /// First byte of a TLS record that tells why there is no connection.
 const TLS_ALERT: u8 = 0x15;
 /// A fatal "unexpected message", for a peer whose first byte is not TLS.

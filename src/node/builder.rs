@@ -15,9 +15,11 @@ use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
+use super::access::Access;
 use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
 use super::{Node, NodeError, hidden_types, members, open_files, read_side};
+use crate::auth::Catalog;
 use crate::domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
     Transfers,
@@ -116,6 +118,11 @@ impl NodeBuilder {
         Ok(types)
     }
 
+    /// The names that a policy can refer to.
+    pub(crate) fn catalog(&self) -> Catalog {
+        Catalog::new(&self.types, &self.projections)
+    }
+
     /// Runs the node until SIGTERM or SIGINT. This is a program's last call: it starts the runtime,
     /// logs what goes wrong and gives the exit code.
     #[must_use]
@@ -207,6 +214,7 @@ impl NodeBuilder {
         } = self.checked()?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         crate::cluster::metrics::describe_replica_repairs();
+        let access = Access::load(&settings, Catalog::new(&types, &projections))?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
@@ -254,14 +262,20 @@ impl NodeBuilder {
         app.queries = Some(core.queries.clone());
         app.feed = streams.then_some(feed);
         tell(&mut app, &settings);
+        background.extend(access.start(&mut app.callers));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
         let http = tokio::spawn(http::serve(listener, app, limits, stopped(stopping)));
+        let scheme = if settings.http.tls.is_on() {
+            "https"
+        } else {
+            "http"
+        };
         tracing::info!(
             node = settings.node.id,
             shards = settings.cluster.shards,
             data_dir = %settings.node.data_dir.display(),
-            "listening on http://{http_address}, its documentation is at http://{http_address}/docs"
+            "listening on {scheme}://{http_address}, its documentation is at {scheme}://{http_address}/docs"
         );
         Ok(Node {
             model: core.model,

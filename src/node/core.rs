@@ -122,6 +122,9 @@ impl Core {
             ground.key_seed,
         );
         model.limit_effects(settings.effects.max_per_command);
+        if settings.auth.is_on() {
+            model.restrict_replays();
+        }
         let peers = Arc::clone(&ground.peers);
         let format_gate = format_gate::watch(
             ground.journal.clone(),

@@ -4,11 +4,13 @@ use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 
+use crate::auth::audit::Audit;
 use crate::cluster::membership::members::Members;
 use crate::effects::schedule::Schedule;
 
 pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError> {
     types.register_hidden::<Members>()?;
+    types.register_hidden::<Audit>()?;
     types.register_hidden::<Bookkeeping>()?;
     types.register_hidden::<Claim>()?;
     types.register_hidden::<Schedule>()?;

@@ -14,6 +14,7 @@ use super::error::{Problem, ProblemKind};
 use super::origin::Origin;
 use super::rules;
 use super::schema::{HIDDEN, SECRET, Schema, Sort, join};
+use super::sections::auth::IssuerSettings;
 use super::tree::{Node, Tree, to_toml};
 
 /// What one source (the file or the environment) contributes.
@@ -171,6 +172,7 @@ impl Layer {
             for name in known
                 .keys()
                 .filter(|name| !entries.iter().any(|(given, _)| given == *name))
+                .filter(|name| !is_optional(path, name))
             {
                 self.refuse(&join(&key, name), origin.clone(), ProblemKind::MissingKey);
             }
@@ -205,6 +207,11 @@ impl Layer {
             kind,
         });
     }
+}
+
+/// Whether the blocks of a list may leave a key out.
+fn is_optional(list: &str, name: &str) -> bool {
+    list == "auth.issuers" && IssuerSettings::OPTIONAL_KEYS.contains(&name)
 }
 
 /// Whether a list consists of blocks of keys, and not of single values.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use figment::Figment;
 use figment::providers::Serialized;
@@ -168,13 +168,26 @@ fn merge(
     let origin_of = |key: &str| origins.get(key).cloned().unwrap_or(Origin::Default);
     let mut warnings = environment.warnings;
     let mut violations = Vec::new();
-    for (key, path) in paths::KEYS.into_iter().zip(paths::values(&mut settings)) {
+    let mut resolve = |key: &str, path: &mut PathBuf| {
         let setting = format!("`{key}` = {path:?}");
         match paths::resolve(path, home) {
             Ok(None) => {}
             Ok(Some(warning)) => warnings.push(format!("{}: {setting} {warning}", origin_of(key))),
             Err(error) => violations.push(Violation::new(&[key], format!("{setting} {error}"))),
         }
+    };
+    for (key, path) in paths::KEYS.into_iter().zip(paths::values(&mut settings)) {
+        resolve(key, path);
+    }
+    for (index, issuer) in settings.auth.issuers.iter_mut().enumerate() {
+        resolve(
+            &format!("auth.issuers[{index}].jwks_file"),
+            &mut issuer.jwks_file,
+        );
+        resolve(
+            &format!("auth.issuers[{index}].ca_file"),
+            &mut issuer.ca_file,
+        );
     }
     violations.extend(rules::violations(&settings));
     problems.extend(

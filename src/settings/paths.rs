@@ -13,11 +13,14 @@ use super::Settings;
 use super::environment::unquoted;
 
 /// The keys whose values are paths, in the order of [`values`].
-pub(crate) const KEYS: [&str; 4] = [
+pub(crate) const KEYS: [&str; 7] = [
     "node.data_dir",
     "transport.tls.certificate_file",
     "transport.tls.private_key_file",
     "transport.tls.ca_file",
+    "http.tls.certificate_file",
+    "http.tls.private_key_file",
+    "auth.policy_file",
 ];
 
 /// The values of [`KEYS`].
@@ -28,6 +31,9 @@ pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
         &mut tls.certificate_file,
         &mut tls.private_key_file,
         &mut tls.ca_file,
+        &mut settings.http.tls.certificate_file,
+        &mut settings.http.tls.private_key_file,
+        &mut settings.auth.policy_file,
     ]
 }
 

@@ -3,10 +3,12 @@
 //! Invariant: every integer setting has a row in [`RANGES`]; a test compares the rows with the
 //! keys.
 
+mod auth;
 mod cluster;
 mod level;
 mod tls;
 
+pub(crate) use self::auth::is_protected_url;
 pub(crate) use self::cluster::is_host_port;
 
 use std::collections::BTreeSet;
@@ -60,6 +62,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("http.max_buffered_bytes", 1_048_576, 1_099_511_627_776),
     ("http.max_header_bytes", 8192, 1_048_576),
     ("http.max_event_streams", 0, 1_000_000),
+    ("http.after_write_window_s", 0, 86_400),
     ("cluster.shards", 1, 4096),
     ("cluster.replication_factor", 1, 9),
     ("cluster.leader_wait_ms", 0, 600_000),
@@ -128,6 +131,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     admission(settings, &mut found);
     cluster::check(settings, &mut found);
     tls::check(settings, &mut found);
+    auth::check(settings, &mut found);
     found
 }
 

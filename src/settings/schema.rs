@@ -6,6 +6,7 @@
 use figment::value::{Dict, Value};
 
 use super::error::SettingsError;
+use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
 use super::{Settings, tree};
 
@@ -45,6 +46,7 @@ impl Schema {
         });
         example.http.allowed_origins.push(String::new());
         example.http.allowed_hosts.push(String::new());
+        example.auth.issuers.push(IssuerSettings::default());
         Ok(Self {
             defaults: to_dict(&defaults)?,
             example: to_dict(&example)?,

@@ -1,6 +1,7 @@
 //! One type per section of the configuration file, with its defaults.
 
 pub(super) mod actors;
+pub(super) mod auth;
 pub(super) mod cluster;
 pub(super) mod effects;
 pub(super) mod http;

@@ -47,7 +47,7 @@ fn the_embedded_defaults_keep_every_rule() {
 }
 
 #[test]
-fn the_shipped_file_sets_every_key_but_the_peers() {
+fn the_shipped_file_sets_every_key_but_the_lists_of_blocks() {
     let loaded = Settings::load_with(Some(&shipped()), []).unwrap();
 
     let unset: Vec<String> = loaded
@@ -56,7 +56,7 @@ fn the_shipped_file_sets_every_key_but_the_peers() {
         .filter(|entry| entry.origin == Origin::Default)
         .map(|entry| entry.key)
         .collect();
-    assert_eq!(unset, ["cluster.peers"]);
+    assert_eq!(unset, ["auth.issuers", "cluster.peers"]);
 }
 
 #[test]
@@ -66,6 +66,7 @@ fn the_shipped_file_explains_every_key_with_its_default_and_its_range() {
     let explained: BTreeSet<&str> = comments.iter().map(|(key, _)| key.as_str()).collect();
     let mut known: BTreeSet<String> = schema.keys().into_iter().collect();
     assert!(known.remove("cluster.peers"));
+    assert!(known.remove("auth.issuers"));
     assert_eq!(explained, known.iter().map(String::as_str).collect());
 
     for (key, comment) in &comments {

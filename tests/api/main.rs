@@ -10,6 +10,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod auth;
 mod cases;
 mod cli;
 mod commands;

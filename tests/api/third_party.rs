@@ -1,6 +1,6 @@
 //! Real counterparts: a browser, nginx, generated clients and stream libraries.
 
 mod browsers;
-mod generated_clients;
+pub(crate) mod generated_clients;
 mod proxy;
 mod stream_clients;

@@ -3,16 +3,19 @@
 //! A successful exchange costs one `write`, one `read` and no allocation. The connection is not
 //! reused after an error.
 
+use std::fmt::Debug;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio_rustls::TlsConnector;
 
 use super::response::{BadResponse, Head, parse_head};
 use super::target::Target;
@@ -64,10 +67,25 @@ impl ExchangeError {
     }
 }
 
+/// TCP, or TLS over it.
+trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for S {}
+
+async fn connect(target: &Target) -> io::Result<Box<dyn Stream>> {
+    let socket = TcpStream::connect(target.address).await?;
+    socket.set_nodelay(true)?;
+    let Some((config, name)) = &target.tls else {
+        return Ok(Box::new(socket));
+    };
+    let handshake = TlsConnector::from(Arc::clone(config)).connect(name.clone(), socket);
+    Ok(Box::new(Box::pin(handshake).await?))
+}
+
 /// A connected socket.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     buffer: Box<[u8]>,
     /// How much of the buffer holds the last reply's body, and where it begins.
     body: std::ops::Range<usize>,
@@ -79,11 +97,10 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects, waiting for at most `patience`; each exchange gets the same patience.
     pub(super) async fn open(target: &Target, patience: Duration) -> Result<Self, ExchangeError> {
-        let stream = timeout(patience, TcpStream::connect(target.address))
+        let stream = timeout(patience, Box::pin(connect(target)))
             .await
             .map_err(|_| ExchangeError::ConnectTimeout)?
             .map_err(ExchangeError::Connect)?;
-        stream.set_nodelay(true).map_err(ExchangeError::Connect)?;
         Ok(Self {
             stream,
             buffer: vec![0; BUFFER_BYTES].into_boxed_slice(),
@@ -103,6 +120,7 @@ impl Connection {
             .write_all(request)
             .await
             .map_err(ExchangeError::Broken)?;
+        self.stream.flush().await.map_err(ExchangeError::Broken)?;
         let give_up = begun + self.patience;
         let mut filled = 0;
         let head = loop {

@@ -1,17 +1,35 @@
-//! Parses a target URL, `http://host:port`. TLS, user names and paths are rejected, because the
-//! client does not support them.
+//! Parses a target URL, `http://host:port` or `https://host:port`, and adds the token and the CA of
+//! the command line. User names and paths are rejected, because the client does not support them.
 
+use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::run::BenchError;
+use crate::client;
+use crate::net::http_client;
 
 /// A server's address, resolved once.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct Target {
     /// What goes into the `Host` header.
     pub(super) host: String,
     /// The first address the name resolves to.
     pub(super) address: SocketAddr,
+    /// The whole `Authorization` line of a request, or nothing.
+    pub(super) authorization: String,
+    /// For `https://`.
+    pub(super) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+}
+
+impl fmt::Debug for Target {
+    /// Without the token.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.host)
+    }
 }
 
 impl Target {
@@ -21,29 +39,39 @@ impl Target {
             url: url.to_owned(),
             reason: reason.to_owned(),
         };
-        let Some(rest) = url.strip_prefix("http://") else {
-            return Err(bad("it must begin with http:// (TLS is not supported)"));
+        let origin = client::origin(url).unwrap_or_default();
+        let Some((scheme, host)) = origin.split_once("://") else {
+            return Err(bad(
+                "it must begin with http:// or https://, and only a host and a port may follow",
+            ));
         };
-        let host = rest.strip_suffix('/').unwrap_or(rest);
-        if host.is_empty() || host.contains(['/', '?', '#', '@', ' ', '\r', '\n']) {
-            return Err(bad("only a host and a port may follow http://"));
-        }
-        let has_port = host
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let authority = if has_port {
-            host.to_owned()
-        } else {
-            format!("{host}:80")
-        };
-        let address = authority
+        let is_tls = scheme == "https";
+        let with_port = host.rsplit_once(':');
+        let with_port = with_port.and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)));
+        let (name, port) = with_port.unwrap_or((host, if is_tls { 443 } else { 80 }));
+        let name = name.trim_matches(['[', ']']);
+        let address = (name, port)
             .to_socket_addrs()
             .map_err(|error| bad(&format!("it does not resolve: {error}")))?
             .next()
             .ok_or_else(|| bad("it resolves to no address"))?;
+        let tls = if is_tls {
+            let config = http_client::tls_config(client::ca_file().as_deref());
+            let config = config.map_err(|error| BenchError::Arguments(error.to_string()))?;
+            let name = ServerName::try_from(name.to_owned());
+            let name = name.map_err(|_| bad("no certificate can have this host name"))?;
+            Some((Arc::new(config), name))
+        } else {
+            None
+        };
+        let token = client::authorization();
+        let token = token.map_err(|error| BenchError::Arguments(error.to_string()))?;
+        let token = token.as_ref().and_then(|value| value.to_str().ok());
         Ok(Self {
             host: host.to_owned(),
             address,
+            authorization: token.map_or_else(String::new, |v| format!("Authorization: {v}\r\n")),
+            tls,
         })
     }
 }
@@ -62,7 +90,7 @@ mod tests {
             80
         );
         for bad in [
-            "https://127.0.0.1:1",
+            "ftp://127.0.0.1:1",
             "127.0.0.1:1",
             "http://",
             "http://127.0.0.1:1/v1",

@@ -17,6 +17,8 @@ const COUNTER_DIGITS: usize = 16;
 pub(crate) struct Shape<'a> {
     /// The `Host` header.
     pub(super) host: &'a str,
+    /// The `Authorization` line, or nothing.
+    pub(super) authorization: &'a str,
     /// The aggregate type.
     pub(super) aggregate_type: &'a str,
     /// What ids begin with.
@@ -45,6 +47,7 @@ impl Template {
         let number = begin(&mut bytes, shape, &line);
         bytes.extend_from_slice(format!("/commands/{command} HTTP/1.1\r\n").as_bytes());
         bytes.extend_from_slice(format!("Host: {}\r\n", shape.host).as_bytes());
+        bytes.extend_from_slice(shape.authorization.as_bytes());
         bytes.extend_from_slice(b"Content-Type: application/json\r\n");
         bytes.extend_from_slice(format!("Content-Length: {}\r\n", body.len()).as_bytes());
         let counter = shape.key_prefix.map(|prefix| {
@@ -80,7 +83,10 @@ impl Template {
     fn get(shape: Shape<'_>, line: &str, header: &str) -> Self {
         let mut bytes = Vec::with_capacity(256);
         let number = begin(&mut bytes, shape, line);
-        let rest = format!(" HTTP/1.1\r\nHost: {}\r\n{header}\r\n", shape.host);
+        let rest = format!(
+            " HTTP/1.1\r\nHost: {}\r\n{}{header}\r\n",
+            shape.host, shape.authorization
+        );
         bytes.extend_from_slice(rest.as_bytes());
         Self {
             bytes,
@@ -139,6 +145,7 @@ mod tests {
 
     const SHAPE: Shape<'static> = Shape {
         host: "h:1",
+        authorization: "",
         aggregate_type: "account",
         prefix: "a-",
         key_prefix: Some("k-"),

@@ -1,5 +1,6 @@
 //! Handlers for commands, states, histories and types of aggregates.
 
+pub(crate) mod after_write;
 pub(crate) mod command;
 pub(crate) mod compare;
 pub(crate) mod history;

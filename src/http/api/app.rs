@@ -1,6 +1,6 @@
 //! The state shared by all requests of a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
@@ -12,6 +12,8 @@ use tokio::sync::{Semaphore, watch};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::access::audit::Auditor;
+use super::aggregates::after_write::AfterWrite;
 use super::aggregates::types;
 use super::streams::watch::Hub;
 use crate::cluster::manager::ClusterManager;
@@ -27,6 +29,7 @@ use crate::http::response::{Reply, json};
 use crate::projection::Views;
 use crate::settings::values::public_url::PublicUrl;
 use crate::settings::values::roles::{self, Role};
+use crate::util::log_throttle::LogThrottle;
 
 /// What the HTTP layer serves.
 #[derive(Debug, Clone)]
@@ -96,6 +99,13 @@ pub(crate) struct App {
     pub(crate) hub: Option<Hub>,
     pub(crate) roles: BTreeSet<Role>,
     pub(crate) callers: Callers,
+    pub(crate) auditor: Auditor,
+    pub(crate) after_write: Arc<AfterWrite>,
+    /// The key column of each view.
+    pub(crate) view_keys: BTreeMap<&'static str, String>,
+    /// Apart, so that strangers cannot crowd the denials of known callers out of the log.
+    pub(crate) unauthenticated_log: LogThrottle,
+    pub(crate) denial_log: LogThrottle,
     pub(crate) public_url: PublicUrl,
     /// Room for event streams.
     pub(crate) streams: Arc<Semaphore>,
@@ -117,6 +127,10 @@ impl App {
         let farewell = watch::Sender::new(false);
         let hub = app.feed.clone();
         let hub = hub.map(|feed| Hub::new(feed, farewell.subscribe()));
+        let view_keys = app.definitions.iter().filter_map(|definition| {
+            Some((definition.name, definition.tables.first()?.key.to_string()))
+        });
+        let view_keys = view_keys.collect();
         let documents = Documents {
             types: types::render_all(registry).into(),
             openapi: openapi::document(registry, &app.definitions, &app.callers, &app.public_url)
@@ -139,6 +153,11 @@ impl App {
             feed: app.feed,
             hub,
             roles: app.roles,
+            auditor: Auditor::default(),
+            after_write: AfterWrite::new(app.callers.after_write_window),
+            view_keys,
+            unauthenticated_log: LogThrottle::default(),
+            denial_log: LogThrottle::default(),
             callers: app.callers,
             public_url: app.public_url,
             streams,

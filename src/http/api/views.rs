@@ -4,6 +4,7 @@
 //! columns and values.
 
 pub(crate) mod changes;
+pub(crate) mod etag;
 
 use std::borrow::Cow;
 use std::time::Duration;

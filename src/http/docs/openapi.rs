@@ -4,6 +4,7 @@
 //! type's schemas, and view routes for each view. All members list the same routes, because each
 //! forwards the requests that it cannot serve itself.
 
+mod access;
 mod cluster;
 mod parts;
 mod schemas;
@@ -62,7 +63,7 @@ pub(crate) fn document(
         "" => ".",
         prefix => prefix,
     };
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "Phalanx",
@@ -76,7 +77,11 @@ pub(crate) fn document(
         "tags": tags,
         "paths": paths,
         "components": components(schemas),
-    })
+    });
+    if callers.authenticator.is_some() {
+        access::require_tokens(&mut document);
+    }
+    document
 }
 
 /// The path item of a route, for any type.
@@ -149,6 +154,8 @@ fn general(route: Route) -> Value {
             "parameters": stream_parameters(),
             "responses": stream_answers(),
         }}),
+        Route::WhoAmI => access::whoami(),
+        Route::Audit => access::audit(),
         Route::Transfer => cluster::transfer(),
         Route::Nodes => cluster::add_node(),
         Route::Node => cluster::remove_node(),
@@ -298,6 +305,8 @@ fn shown(route: Route) -> Option<Shown> {
         | Route::Diff
         | Route::WhatIf
         | Route::Events
+        | Route::WhoAmI
+        | Route::Audit
         | Route::Transfer
         | Route::Nodes
         | Route::Node

@@ -34,7 +34,9 @@ pub(crate) fn docs(app: &App) -> Reply {
 pub(crate) fn console(app: &App) -> Reply {
     let prefix = app.public_url.path();
     let mut types = String::new();
-    for description in app.router.types().iter() {
+    // The page itself needs no token, so under `[auth]` it must say nothing of the domain.
+    let is_open = app.callers.authenticator.is_none();
+    for description in app.router.types().iter().filter(|_| is_open) {
         let name = escape(description.name);
         let text = escape(description.description);
         // Writing to a string cannot fail.
@@ -48,6 +50,7 @@ pub(crate) fn console(app: &App) -> Reply {
     html(
         drawn(CONSOLE, prefix)
             .replace("{node}", &node)
+            .replace("{login}", if is_open { "hidden" } else { "" })
             .replace("{types}", &types),
     )
 }

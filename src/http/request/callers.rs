@@ -1,27 +1,36 @@
-//! Reads the principal from a header set by a reverse proxy, and handles requests that lack it.
+//! Says who sends a request: the holder of its token, or without `[auth]` whoever a reverse proxy
+//! names in a header.
 //!
-//! The node authenticates nobody: a client that bypasses the proxy can claim any identity, so the
-//! header is read only if the settings name one. Invariant: the principal is stored with events and
-//! never appears in a log or a problem.
+//! A client that bypasses the proxy can claim any identity, so the header is read only if the
+//! settings name one. Invariant: its value is stored with events and never appears in a log or a
+//! problem.
 
-use http::{HeaderMap, HeaderName};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, request};
 
 use super::browsers::BrowserPolicy;
+use crate::auth::{Authenticator, Caller, is_fit_for_principal};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::routes::Route;
+use crate::net::tls::HttpsCertificate;
 use crate::settings::HttpSettings;
 use crate::settings::values::principal_header::principal_header;
 
 /// The longest name of a principal, in bytes.
 pub(crate) const MAX_BYTES: usize = 255;
 
-/// Where the names of callers come from, if from anywhere, and which web pages may call.
+/// How callers connect and are identified, and which web pages may call.
 #[derive(Debug, Clone, Default)]
 pub struct Callers {
     header: Option<HeaderName>,
     required: bool,
     pub(crate) browsers: BrowserPolicy,
+    pub(crate) authenticator: Option<Arc<Authenticator>>,
+    pub(crate) certificate: Option<Arc<HttpsCertificate>>,
+    pub(crate) after_write_window: Option<Duration>,
 }
 
 impl From<&HttpSettings> for Callers {
@@ -31,11 +40,33 @@ impl From<&HttpSettings> for Callers {
             header: principal_header(&settings.principal_header).unwrap_or_default(),
             required: settings.require_principal,
             browsers: BrowserPolicy::from(settings),
+            authenticator: None,
+            certificate: None,
+            after_write_window: (settings.after_write_window_s > 0)
+                .then(|| Duration::from_secs(settings.after_write_window_s)),
         }
     }
 }
 
 impl Callers {
+    /// Demands tokens. The proxy's header is no longer read, or it would override them.
+    pub(crate) fn authenticate_with(&mut self, authenticator: Arc<Authenticator>) {
+        self.authenticator = Some(authenticator);
+        self.header = None;
+        self.required = false;
+    }
+
+    /// The principal of a request, which is stored with its events.
+    ///
+    /// # Errors
+    /// 400 `invalid-header`.
+    pub(crate) fn principal(&self, parts: &request::Parts) -> Result<Option<String>, Problem> {
+        match parts.extensions.get::<Arc<Caller>>() {
+            Some(caller) => Ok(Some(caller.principal().to_owned())),
+            None => self.read(&parts.headers),
+        }
+    }
+
     /// The header, if one is read, and whether requests must have it.
     pub(crate) fn header(&self) -> Option<(&HeaderName, bool)> {
         self.header.as_ref().map(|name| (name, self.required))
@@ -45,7 +76,7 @@ impl Callers {
     ///
     /// # Errors
     /// 400 `invalid-header`.
-    pub(crate) fn read(&self, headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    fn read(&self, headers: &HeaderMap) -> Result<Option<String>, Problem> {
         let Some(name) = &self.header else {
             return Ok(None);
         };
@@ -65,7 +96,7 @@ impl Callers {
         if text.is_empty() {
             return Ok(None);
         }
-        if text.len() > MAX_BYTES || !text.chars().all(is_fit) {
+        if !is_fit_for_principal(text) {
             return refused(
                 "the header that names the caller takes up to 255 bytes of UTF-8 without control \
                  characters",
@@ -95,13 +126,6 @@ pub(crate) fn needs_principal(route: Route) -> bool {
         Route::View | Route::ViewRow | Route::ViewChanges | Route::Events
     );
     route.is_of_aggregate() || followers
-}
-
-/// What CloudEvents allow in text.
-fn is_fit(character: char) -> bool {
-    let code = u32::from(character);
-    let noncharacter = (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe;
-    !character.is_control() && !noncharacter
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The state that a connection shares with the requests on it.
 
+use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -26,6 +27,8 @@ pub(crate) struct Refusal {
 /// What guard and service of one connection share.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionState {
+    /// The address of the client.
+    pub(crate) peer: OnceLock<SocketAddr>,
     /// Set before the request that stands for it is handed on.
     pub(crate) refusal: Mutex<Option<Refusal>>,
     /// The time limits of the request in progress.

@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use phalanx_actors::format::idempotency;
 use phalanx_actors::request::Origin;
 
-use super::callers::Callers;
 use super::conditions::{CommandCondition, Tags};
 use super::time;
 use super::trace::TraceParent;
@@ -68,11 +67,11 @@ pub(crate) struct CommandHeaders {
 }
 
 impl CommandHeaders {
-    /// Reads the headers of a command.
+    /// Reads the headers of a command that `principal` sends.
     ///
     /// # Errors
     /// 400 `invalid-header`, 415.
-    pub(crate) fn read(headers: &HeaderMap, callers: &Callers) -> Result<Self, Problem> {
+    pub(crate) fn read(headers: &HeaderMap, principal: Option<String>) -> Result<Self, Problem> {
         let mut read = Self::default();
         let mut if_match: Option<Tags> = None;
         let mut absent = false;
@@ -113,7 +112,7 @@ impl CommandHeaders {
         }
         read.condition = CommandCondition::new(if_match.as_ref(), absent);
         read.trace = trace(headers);
-        read.origin = Origin::said(callers.read(headers)?, happened);
+        read.origin = Origin::said(principal, happened);
         Ok(read)
     }
 }
@@ -309,7 +308,7 @@ mod tests {
         for (name, value) in lines {
             headers.append(*name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
         }
-        CommandHeaders::read(&headers, &Callers::default())
+        CommandHeaders::read(&headers, None)
     }
 
     #[test]

@@ -3,8 +3,7 @@
 //! Limits are per node. `after-write` has none: a client that has just changed an aggregate may
 //! always see the result.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metrics::Counter;
 use phalanx_actors::Justification;
@@ -14,6 +13,7 @@ use serde_json::{Value, json};
 use crate::http::metrics::fresh_reads;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
+use crate::util::rate_limit::{Bucket, now_ns};
 
 /// The reason of a read that names the position of a reply.
 pub(crate) const AFTER_WRITE: &str = "after-write";
@@ -114,64 +114,5 @@ impl TypeReasons {
         problem
             .with("justifications", self.listed.clone())
             .with("views", self.views.clone())
-    }
-}
-
-/// Nanoseconds since the first call.
-fn now_ns() -> u64 {
-    static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    let start = START.get_or_init(Instant::now);
-    u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// A token bucket that holds one second's worth, as one number: the moment at which it would be
-/// full again (the "generic cell rate algorithm").
-#[derive(Debug, Default)]
-struct Bucket(AtomicU64);
-
-const SECOND_NS: u64 = 1_000_000_000;
-
-impl Bucket {
-    /// Takes a token, or says how long until there is one. `rate` is at least 1.
-    fn take(&self, rate: u32, now_ns: u64) -> Result<(), Duration> {
-        let token = (SECOND_NS / u64::from(rate.max(1))).max(1);
-        let mut wait = 0;
-        let taken = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| {
-                let next = full_at.max(now_ns).saturating_add(token);
-                wait = next.saturating_sub(now_ns.saturating_add(SECOND_NS));
-                (wait == 0).then_some(next)
-            });
-        taken.map(drop).map_err(|_| Duration::from_nanos(wait))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_bucket_gives_its_rate_and_refills() {
-        let bucket = Bucket::default();
-        let start = 5 * SECOND_NS;
-        for _ in 0..10 {
-            assert_eq!(bucket.take(10, start), Ok(()));
-        }
-        let wait = bucket.take(10, start).unwrap_err();
-        assert_eq!(wait, Duration::from_millis(100));
-        assert_eq!(bucket.take(10, start + SECOND_NS / 10), Ok(()));
-        assert!(bucket.take(10, start + SECOND_NS / 10).is_err());
-    }
-
-    #[test]
-    fn over_many_seconds_the_rate_holds() {
-        let bucket = Bucket::default();
-        let mut admitted = 0;
-        for step in 0..10_000_u64 {
-            admitted += u64::from(bucket.take(50, step * SECOND_NS / 1000).is_ok());
-        }
-        // One bucket of 50 at the start, then 50 a second for ten seconds.
-        assert!((540..=551).contains(&admitted), "{admitted}");
     }
 }

@@ -107,18 +107,19 @@ codes! {
         "Correct the query. `detail` says what is expected.";
     Unauthenticated "unauthenticated" UNAUTHORIZED false NotApplied
         "The request does not name its caller"
-        "This node wants a proxy in front of it to name the caller in a header \
-         (http.principal_header), and the request came without it."
-        "Send the request through the proxy, which authenticates the caller. If it came that way, the \
-         proxy does not set the header.";
+        "The bearer token is missing, unknown, expired or not meant for this node; `detail` says \
+         which. Or the node wants a proxy to name the caller in a header (http.principal_header), \
+         and the request came without it."
+        "Send a valid token as `Authorization: Bearer`, or send the request through the proxy.";
     Forbidden "forbidden" FORBIDDEN false NotApplied
         "The caller may not do this"
-        "A browser sent a request that changes something on behalf of a page that the node does not \
+        "None of the caller's roles has the permission that `permission` names. Or a \
+         browser sent a request that changes something on behalf of a page that the node does not \
          trust: one of another origin, or one that was loaded over plain HTTP from a host name that \
-         the node does not know as its own (DNS rebinding). A proxy in front of the node may also \
-         send this code when the caller lacks a permission."
-        "If the page is yours, add its origin to http.allowed_origins, or the node's host name to \
-         http.allowed_hosts; `detail` says which. Otherwise ask whoever runs the proxy.";
+         the node does not know as its own (DNS rebinding)."
+        "Grant the permission in the policy file; /v1/whoami shows the caller's roles. If the page is \
+         yours, add its origin to http.allowed_origins, or the node's host name to \
+         http.allowed_hosts; `detail` says which.";
     JustificationUnknown "justification-unknown" FORBIDDEN false NotApplied
         "The aggregate type does not declare this justification"
         "A fresh read named a reason in Phalanx-Justification that the aggregate type does not \
@@ -271,8 +272,9 @@ codes! {
         "Query a read model; or send `after=` with the position of a command reply; or name a \
          declared reason in Phalanx-Justification.";
     RateLimited "rate-limited" TOO_MANY_REQUESTS true NotApplied
-        "Too many reads with this justification"
-        "The justification's rate limit is used up on this node, or it is turned off (0)."
+        "Too many requests"
+        "The caller's or the justification's rate limit is used up on this node, or the justification \
+         is turned off (0)."
         "Wait as long as Retry-After says, or query a read model.";
     HeaderTooLarge "request-header-fields-too-large" REQUEST_HEADER_FIELDS_TOO_LARGE false NotApplied
         "The head of the request is too large"

@@ -83,6 +83,13 @@ impl Problem {
         self
     }
 
+    /// Sets `WWW-Authenticate`.
+    #[must_use]
+    pub(crate) fn challenge(mut self, challenge: &'static str) -> Self {
+        self.takes = Some((WWW_AUTHENTICATE, challenge));
+        self
+    }
+
     /// Sets when to come back.
     #[must_use]
     pub(crate) fn retry_after(mut self, after: Option<Duration>) -> Self {

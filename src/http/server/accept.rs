@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,14 +17,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::connection::serve_connection;
+use super::guard::Socket;
 use super::query_handler::SiteQueryHandler;
 use super::service::Site;
+use super::tls::{self, Spoken};
 use crate::http::api::app::{App, HttpApp};
 use crate::http::request::limits::HttpLimits;
 use crate::http::request::trace::new_trace_id;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::render_and_close;
+use crate::net::tls::HttpsCertificate;
 use crate::util::log_throttle::LogThrottle;
 
 /// Refusals that may be in progress at the same time; beyond it connections are just closed.
@@ -58,7 +62,7 @@ pub async fn serve(
     let told = LogThrottle::default();
     let mut removed = pin!(removal(app).fuse());
     loop {
-        let socket = tokio::select! {
+        let (socket, peer) = tokio::select! {
             biased;
             () = &mut shutdown => break,
             // No further event comes here; readers find them at a member.
@@ -67,7 +71,7 @@ pub async fn serve(
                 continue;
             }
             accepted = listener.accept() => match accepted {
-                Ok((socket, _)) => socket,
+                Ok(accepted) => accepted,
                 Err(error) => {
                     pause_after(&error, &told).await;
                     continue;
@@ -75,10 +79,10 @@ pub async fn serve(
             },
         };
         match slots.clone().try_acquire_owned() {
-            Ok(slot) => take(socket, slot, &site, wind_down.clone()),
+            Ok(slot) => take(socket, peer, slot, &site, wind_down.clone()),
             Err(_) => {
                 app.metrics.connections_refused.increment(1);
-                refuse(socket, &refusals, app.public_url.path());
+                refuse(socket, &refusals, app);
             }
         }
     }
@@ -101,6 +105,7 @@ async fn removal(app: &App) {
 /// Starts a task for a connection.
 fn take(
     socket: TcpStream,
+    peer: SocketAddr,
     slot: OwnedSemaphorePermit,
     site: &Site,
     mut wind_down: watch::Receiver<bool>,
@@ -120,33 +125,77 @@ fn take(
             // one does not.
             tokio::time::sleep(linger).await;
         };
-        serve_connection(socket, &site, told).await;
+        match &site.app.callers.certificate {
+            None => serve_connection(socket, peer, &site, told).await,
+            Some(certificate) => Box::pin(serve_tls(socket, peer, certificate, &site, told)).await,
+        }
         open.decrement(1.0);
         drop(slot);
     });
 }
 
+/// Serves a connection of the HTTPS port. The handshake has as long as a request's head.
+async fn serve_tls(
+    socket: TcpStream,
+    peer: SocketAddr,
+    certificate: &HttpsCertificate,
+    site: &Site,
+    shutdown: impl Future<Output = ()>,
+) {
+    let mut shutdown = pin!(shutdown);
+    let limits = site.app.limits.guard();
+    let handshake = tls::handshake(socket, certificate, limits.body_timeout * 2);
+    let spoken = tokio::select! {
+        spoken = tokio::time::timeout(limits.header_timeout, handshake) => spoken,
+        () = &mut shutdown => return,
+    };
+    match spoken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(Spoken::Tls(socket)) => serve_connection(socket, peer, site, shutdown).await,
+        Ok(Spoken::Plaintext(socket)) => {
+            let detail = "this port speaks HTTPS; use an https:// URL";
+            let problem = Problem::new(Code::MalformedRequest, detail);
+            answer_and_close(socket, &site.app, problem).await;
+        }
+        Err(error) => tracing::debug!(%peer, %error, "a client's TLS handshake failed"),
+    }
+}
+
 /// Answers 503 without reading the request, and closes.
-fn refuse(mut socket: TcpStream, refusals: &Arc<Semaphore>, prefix: &str) {
+fn refuse(socket: TcpStream, refusals: &Arc<Semaphore>, app: &Arc<App>) {
     let Ok(slot) = refusals.clone().try_acquire_owned() else {
         return;
     };
     let problem = Problem::new(Code::Overloaded, "the node has too many open connections");
-    let (head, body) = problem.render(prefix, "/", &new_trace_id());
-    let answer = render_and_close(&head, &body);
+    let app = Arc::clone(app);
     tokio::spawn(async move {
-        let farewell = async {
-            socket.write_all(&answer).await?;
-            socket.shutdown().await?;
-            // Closing with unread input would reset the connection under the answer.
-            let mut scratch = [0; 1024];
-            while socket.read(&mut scratch).await? > 0 {}
-            Ok::<(), io::Error>(())
+        let _slot = slot;
+        let Some(certificate) = &app.callers.certificate else {
+            return answer_and_close(socket, &app, problem).await;
         };
-        // The client is refused either way; whether it took the answer is its affair.
-        tokio::time::timeout(REFUSAL_TIMEOUT, farewell).await.ok();
-        drop(slot);
+        let handshake = tls::handshake(socket, certificate, REFUSAL_TIMEOUT);
+        let spoken = tokio::time::timeout(REFUSAL_TIMEOUT * 4, handshake).await;
+        // An HTTP/2 client could not read the answer, and sees a closed connection.
+        if let Ok(Ok(Spoken::Tls(socket))) = spoken
+            && !socket.is_http2()
+        {
+            answer_and_close(socket, &app, problem).await;
+        }
     });
+}
+
+async fn answer_and_close(mut socket: impl Socket, app: &App, problem: Problem) {
+    let (head, body) = problem.render(app.public_url.path(), "/", &new_trace_id());
+    let answer = render_and_close(&head, &body);
+    let farewell = async {
+        socket.write_all(&answer).await?;
+        socket.shutdown().await?;
+        // Closing with unread input would reset the connection under the answer.
+        let mut scratch = [0; 1024];
+        while socket.read(&mut scratch).await? > 0 {}
+        Ok::<(), io::Error>(())
+    };
+    // The client is refused either way; whether it took the answer is its affair.
+    tokio::time::timeout(REFUSAL_TIMEOUT, farewell).await.ok();
 }
 
 async fn pause_after(error: &io::Error, told: &LogThrottle) {

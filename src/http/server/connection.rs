@@ -4,6 +4,7 @@
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -17,10 +18,9 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::frames::{FrameGuard, PREFACE};
-use super::guard::Guard;
+use super::guard::{Guard, Socket};
 use super::service::{Outgoing, Site};
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::h2_streams::Streams;
@@ -37,7 +37,8 @@ const SEND_BUFFER_BYTES: usize = 16 * 1024;
 /// Serves requests until the connection ends, or until `shutdown` is ready and the requests in
 /// progress are answered.
 pub(crate) async fn serve_connection(
-    mut socket: TcpStream,
+    mut socket: impl Socket,
+    peer: SocketAddr,
     site: &Site,
     shutdown: impl Future<Output = ()>,
 ) {
@@ -55,6 +56,7 @@ pub(crate) async fn serve_connection(
         }
     };
     let state = Arc::new(ConnectionState::default());
+    state.peer.get_or_init(|| peer);
     let service = service(site.clone(), state.clone());
     if is_http2 {
         let guard = FrameGuard::new(socket, received, app.limits.frames(), state.clone());
@@ -105,7 +107,7 @@ fn service(
 /// Reads until it is clear whether the client begins with HTTP/2's preface; `None` when it goes
 /// away or takes too long.
 async fn starts_http2(
-    socket: &mut TcpStream,
+    socket: &mut impl Socket,
     received: &mut BytesMut,
     limit: Duration,
 ) -> Option<bool> {

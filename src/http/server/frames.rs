@@ -28,7 +28,7 @@ const END_HEADERS: u8 = 4;
 
 /// Where in the sequence of frames the client is.
 #[derive(Debug, Default)]
-struct FrameTracker {
+pub(crate) struct FrameTracker {
     header: [u8; 9],
     header_length: usize,
     payload_left: usize,
@@ -40,7 +40,7 @@ struct FrameTracker {
 
 /// What bytes changed.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Progress {
+pub(crate) struct Progress {
     /// A frame of a request began.
     request_frame: bool,
     /// A header block began.
@@ -48,7 +48,7 @@ struct Progress {
 }
 
 impl FrameTracker {
-    fn advance(&mut self, mut bytes: &[u8]) -> Progress {
+    pub(crate) fn advance(&mut self, mut bytes: &[u8]) -> Progress {
         let mut progress = Progress::default();
         while !bytes.is_empty() {
             let here = self.payload_left.min(bytes.len());
@@ -86,7 +86,7 @@ impl FrameTracker {
         }
     }
 
-    fn in_frame(&self) -> bool {
+    pub(crate) fn in_frame(&self) -> bool {
         self.header_length > 0 || self.payload_left > 0
     }
 }

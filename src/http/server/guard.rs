@@ -54,13 +54,13 @@ enum Rest {
 }
 
 /// A socket that tells of its end although nobody reads from it.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Ready once the other side has closed and everything it sent was read.
-    fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()>;
+    fn poll_left(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
 impl Socket for TcpStream {
-    fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_left(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut first = [0];
         match ready!(self.poll_peek(cx, &mut ReadBuf::new(&mut first))) {
             // The next request; what comes behind it, nobody sees.

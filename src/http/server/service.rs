@@ -9,30 +9,31 @@ use std::time::Instant;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::header::{ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, HOST};
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, request};
+use http::header::{ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, request};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use phalanx_actors::runtime::model::shutting_down;
 use tower_service::Service as _;
 
+use super::admission::{admit, violation};
 use super::guard::REFUSED;
 use super::pieces::Pieces;
 use crate::cluster::remote::queries::QueryTarget;
 use crate::cluster::routing::removed;
+use crate::http::api::access::{self, audit};
 use crate::http::api::admin::projections::{self, Action, act};
 use crate::http::api::admin::{cluster, health};
 use crate::http::api::aggregates::{command, compare, history, state, types};
 use crate::http::api::app::App;
 use crate::http::api::problem_reply::problem_reply_under;
 use crate::http::api::streams::{events, watch};
-use crate::http::api::views::{self, changes};
+use crate::http::api::views::{self, changes, etag};
 use crate::http::api::{body, query_proxy, roles};
 use crate::http::docs::pages;
 use crate::http::request::buffers::SMALL_ANSWER_BYTES;
 use crate::http::request::conditions;
 use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, reply};
@@ -80,13 +81,16 @@ impl Site {
             }
             response
         };
+        let admitted = match Target::find(parts.uri.path()).map(|target| target.route) {
+            Some(route) => admit(&self.app, connection, route, &mut parts).await,
+            None => Ok(()),
+        };
         if let Some(target) = Target::find(parts.uri.path()) {
             if target.route == Route::Watch && is_get(&parts.method) {
                 let Target {
                     aggregate_type, id, ..
                 } = target;
-                let checked = check_head(&self.app, Route::Watch, &parts);
-                let checked = checked.and_then(|()| named(&self.app, Route::Watch, &parts));
+                let checked = admitted.and_then(|()| named(&self.app, Route::Watch, &parts));
                 let opened = match checked.and_then(|()| roles::check(&self.app, Route::Watch)) {
                     Ok(()) => {
                         let watch =
@@ -100,7 +104,10 @@ impl Site {
                 body::leave(parts.version, body);
                 return with_cors(without_content(&parts, response.map(Either::Right)));
             }
-            let answer = of_aggregate(&self.app, connection, &parts, target, &mut body).await;
+            let answer = match admitted {
+                Ok(()) => of_aggregate(&self.app, connection, &parts, target, &mut body).await,
+                Err(problem) => Err(problem),
+            };
             let asked = Asked(target.route, &parts, started);
             let reply = finished(&self.app, asked, answer, &mut body).await;
             body::leave(parts.version, body);
@@ -122,12 +129,24 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
     let (mut parts, mut body) = request.into_parts();
     let connection = parts.extensions.remove::<Arc<ConnectionState>>();
     let connection = connection.unwrap_or_default();
-    let whom = query_proxy::addressee(&app, &mut parts, route);
+    let mut action = None;
+    let admitted = async {
+        // Its head was refused, or the member that handed it on has admitted it.
+        if parts.method.as_str() != REFUSED && !query_proxy::is_handed_on(&parts) {
+            admit(&app, &connection, route, &mut parts).await?;
+            action = Box::pin(audit::begin(&app, &connection, route, &parts, &mut body)).await?;
+        }
+        query_proxy::addressee(&app, &mut parts, route)
+    };
+    let whom = admitted.await;
     let streams = matches!(route, Route::Events | Route::ViewChanges) && is_get(&parts.method);
     if streams && !query_proxy::is_handed_on(&parts) {
-        let checked = check_head(&app, route, &parts).and_then(|()| roles::check(&app, route));
-        let checked = checked.and_then(|()| named(&app, route, &parts));
-        let opened = match checked.and(whom) {
+        let checked = whom.and_then(|whom| {
+            roles::check(&app, route)?;
+            named(&app, route, &parts)?;
+            Ok(whom)
+        });
+        let opened = match checked {
             Ok(whom) => Box::pin(open(&app, route, &connection, &parts, whom)).await,
             Err(problem) => Err(problem),
         };
@@ -140,13 +159,28 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
         Ok(whom) => other(&app, &connection, &parts, route, whom, &mut body).await,
         Err(problem) => Err(problem),
     };
+    let answer = answer.and_then(|reply| for_caller(route, &parts, reply));
     let asked = Asked(route, &parts, started);
     let reply = finished(&app, asked, answer, &mut body).await;
+    if let Some(action) = action {
+        action.finish(reply.status()).await;
+    }
     body::leave(parts.version, body);
     reply.map(|body| match outgoing(&connection, parts.version, body) {
         Either::Left(whole) => Body::new(whole),
         Either::Right(pieces) => pieces,
     })
+}
+
+/// Hides rows that are not the caller's and tags the others, whichever member has read them.
+fn for_caller(route: Route, parts: &request::Parts, reply: Reply) -> Answered {
+    let reply = match route {
+        _ if query_proxy::is_handed_on(parts) => return Ok(reply),
+        Route::View => reply,
+        Route::ViewRow => access::hide_foreign_row(parts, reply)?,
+        _ => return Ok(reply),
+    };
+    Ok(etag::apply(&parts.headers, reply))
 }
 
 /// The body as it is sent. A client that takes none of a large one is cut off: over HTTP/1.1 the guard of the
@@ -225,10 +259,10 @@ async fn streamed(
 ) -> Response<Body> {
     match opened {
         Ok(response) => {
-            let Asked(route, _, started) = asked;
+            let Asked(route, parts, started) = asked;
             app.metrics
                 .answered(route, response.status(), started.elapsed());
-            response
+            access::until_revoked(app, parts, response)
         }
         Err(problem) => finished(app, asked, Err(problem), body)
             .await
@@ -271,6 +305,7 @@ async fn finished(
         let headers = reply.headers_mut();
         let said = headers.entry(CACHE_CONTROL);
         said.or_insert(HeaderValue::from_static("no-cache"));
+        access::keep_private(parts, &mut reply);
     }
     app.metrics
         .answered(route, reply.status(), started.elapsed());
@@ -308,11 +343,11 @@ async fn of_aggregate(
     target: Target<'_>,
     body: &mut Incoming,
 ) -> Answered {
-    check_head(app, target.route, parts)?;
-    if parts.method != Method::OPTIONS {
-        roles::check(app, target.route)?;
-        named(app, target.route, parts)?;
+    if parts.method == Method::OPTIONS {
+        return other_method(target.route, parts);
     }
+    roles::check(app, target.route)?;
+    named(app, target.route, parts)?;
     let Target {
         route,
         aggregate_type,
@@ -354,14 +389,19 @@ async fn other(
     whom: Option<QueryTarget>,
     body: &mut Body,
 ) -> Answered {
-    if parts.method.as_str() == REFUSED
-        && let Some(refusal) = connection.refusal.lock().take()
-    {
+    if parts.method.as_str() == REFUSED {
+        // A client may use this method as well, and has not been admitted then.
+        let Some(refusal) = connection.refusal.lock().take() else {
+            return other_method(route, parts);
+        };
         let problem = violation(refusal.violation);
         let prefix = app.public_url.path();
         return Ok(problem_reply_under(prefix, problem, &refusal.path, parts));
     }
-    check_head(app, route, parts)?;
+    // It needs no token, so it must reach no handler.
+    if parts.method == Method::OPTIONS && route != Route::None {
+        return other_method(route, parts);
+    }
     if parts.method != Method::OPTIONS && !query_proxy::is_handed_on(parts) {
         roles::check(app, route)?;
         named(app, route, parts)?;
@@ -416,6 +456,8 @@ async fn other(
         Route::DeadLetters if reads => projections::dead_letters(app, parts, first).await,
         Route::RetryLetter if posts => projections::retry(app, parts, first, second, false).await,
         Route::SkipLetter if posts => projections::retry(app, parts, first, second, true).await,
+        Route::WhoAmI if reads => access::whoami(app, parts),
+        Route::Audit if reads => audit::list(app, parts).await,
         Route::Live if reads => health::live(parts),
         Route::Ready if reads => health::ready(app, parts),
         Route::Started if reads => health::started(app, parts),
@@ -461,63 +503,4 @@ fn is_get(method: &Method) -> bool {
 /// Somebody is said to have sent the request, where that must be so.
 fn named(app: &App, route: Route, parts: &request::Parts) -> Result<(), Box<Problem>> {
     app.callers.check(route, &parts.headers)
-}
-
-/// What every request must pass first.
-fn check_head(app: &App, route: Route, parts: &request::Parts) -> Result<(), Box<Problem>> {
-    check_http2(app, parts)?;
-    app.callers.browsers.check(route, parts)
-}
-
-/// What the guard sees to for HTTP/1.1.
-fn check_http2(app: &App, parts: &request::Parts) -> Result<(), Box<Problem>> {
-    if parts.version != Version::HTTP_2 {
-        return Ok(());
-    }
-    let target = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
-    if target > MAX_TARGET_BYTES {
-        return Err(Box::new(violation(Violation::UriTooLong)));
-    }
-    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
-    let head: usize = target + parts.headers.iter().map(bytes).sum::<usize>();
-    if parts.headers.len() > MAX_FIELDS || head > app.limits.max_header_bytes {
-        return Err(Box::new(violation(Violation::HeadTooLarge)));
-    }
-    check_authority(parts).map_err(|reason| Box::new(violation(Violation::Malformed(reason))))
-}
-
-/// The authority has a field of its own; one of the two must be there, and both must say the same.
-fn check_authority(parts: &request::Parts) -> Result<(), &'static str> {
-    let authority = parts.uri.authority().map(|a| a.as_str().as_bytes());
-    let mut hosts = parts.headers.get_all(HOST).iter();
-    let host = hosts.next().map(HeaderValue::as_bytes);
-    if hosts.next().is_some() {
-        return Err("Host appears twice");
-    }
-    match (authority, host) {
-        (None, None) => Err("the request names no authority"),
-        (Some(one), Some(other)) if !one.eq_ignore_ascii_case(other) => {
-            Err("Host and :authority differ")
-        }
-        (Some(named), _) | (None, Some(named)) if is_authority(named) => Ok(()),
-        _ => Err("the authority is not a host and a port"),
-    }
-}
-
-/// What a refused head is answered with.
-fn violation(violation: Violation) -> Problem {
-    match violation {
-        Violation::Malformed(reason) => Problem::new(Code::MalformedRequest, reason),
-        Violation::HeadTooLarge => Problem::new(
-            Code::HeaderTooLarge,
-            "the head has too many bytes or too many fields",
-        ),
-        Violation::UriTooLong => {
-            Problem::new(Code::UriTooLong, "the request line is longer than 8 KiB")
-        }
-        Violation::Timeout => Problem::new(
-            Code::RequestTimeout,
-            "the head of the request was not complete in time",
-        ),
-    }
 }

@@ -138,7 +138,7 @@ impl Decoder for FrameDecoder {
     }
 }
 
-fn decode(from: &mut impl Buf) -> Result<Frame, Status> {
+pub(crate) fn decode(from: &mut impl Buf) -> Result<Frame, Status> {
     if from.remaining() < HEADER_LEN {
         return Err(Status::data_loss("a frame is cut short"));
     }

@@ -184,7 +184,7 @@ impl Contents {
     }
 }
 
-fn read(key: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
+pub(super) fn read(key: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(file).map_err(|source| TlsError::Unreadable {
         key,
         file: file.to_owned(),
@@ -192,7 +192,7 @@ fn read(key: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-fn certificates(
+pub(super) fn certificates(
     key: &'static str,
     file: &Path,
     bytes: &[u8],
@@ -206,9 +206,9 @@ fn certificates(
 }
 
 /// In words of ours: the library's show the line that it does not understand.
-fn malformed(key: &'static str, file: &Path, error: &pem::Error) -> TlsError {
+pub(super) fn malformed(key: &'static str, file: &Path, error: &pem::Error) -> TlsError {
     let what = match error {
-        pem::Error::NoItemsFound if key == KEY => {
+        pem::Error::NoItemsFound if key.ends_with("private_key_file") => {
             "holds no private key that can be used; it must be PEM and have no password"
         }
         pem::Error::NoItemsFound => "holds no certificate in PEM",

@@ -1,9 +1,10 @@
 //! Section `[http]`: the client interface, and limits that keep slow or oversized requests from
 //! affecting others.
 //!
-//! It holds no secrets, such as tokens or certificates.
+//! It holds no secrets, only the paths of the certificate and its key.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -109,6 +110,36 @@ pub struct HttpSettings {
     /// Default false. True needs `principal_header`; routes that describe or operate the node go on
     /// without it.
     pub require_principal: bool,
+    /// Time after an aggregate's last write for which `after=` justifies a fresh read of it, in
+    /// seconds; later it is refused with 428.
+    ///
+    /// Default 0: for ever. Range 0 to 86400.
+    pub after_write_window_s: u64,
+    /// `[http.tls]`: HTTPS in place of plain HTTP.
+    pub tls: HttpTlsSettings,
+}
+
+/// The certificate that the node shows to clients. Both files are reloaded when they change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct HttpTlsSettings {
+    /// The certificate followed by its intermediates, in PEM.
+    ///
+    /// Default "": plain HTTP.
+    pub certificate_file: PathBuf,
+    /// Its private key, in PEM and without a password.
+    ///
+    /// Default "".
+    pub private_key_file: PathBuf,
+}
+
+impl HttpTlsSettings {
+    /// Whether the node speaks HTTPS.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        !self.certificate_file.as_os_str().is_empty()
+    }
 }
 
 impl Default for HttpSettings {
@@ -132,6 +163,8 @@ impl Default for HttpSettings {
             allowed_hosts: Vec::new(),
             principal_header: String::new(),
             require_principal: false,
+            after_write_window_s: 0,
+            tls: HttpTlsSettings::default(),
         }
     }
 }

@@ -81,7 +81,7 @@ fn the_shipped_file_is_accepted_and_every_line_names_its_place() {
         assert!(setting.contains(" = "), "{line}");
         let from_file = origin.starts_with(&format!("{}:", path.display()));
         assert!(
-            from_file || setting.starts_with("cluster.peers = []"),
+            from_file || ["auth.issuers = []", "cluster.peers = []"].contains(&setting.trim_end()),
             "{line}"
         );
     }

@@ -47,11 +47,26 @@ impl Stream {
         target: &str,
         last_id: Option<&str>,
     ) -> std::io::Result<Self> {
+        Self::try_open_with(address, target, last_id, "")
+    }
+
+    /// Opens a stream with a bearer token.
+    pub fn open_as(address: SocketAddr, target: &str, token: &str) -> Self {
+        let header = format!("Authorization: Bearer {token}\r\n");
+        Self::try_open_with(address, target, None, &header).expect("the node answers")
+    }
+
+    fn try_open_with(
+        address: SocketAddr,
+        target: &str,
+        last_id: Option<&str>,
+        headers: &str,
+    ) -> std::io::Result<Self> {
         let mut socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(PATIENCE))?;
         let resume = last_id.map_or(String::new(), |id| format!("Last-Event-ID: {id}\r\n"));
         let request = format!(
-            "GET {target} HTTP/1.1\r\nHost: {address}\r\nAccept: text/event-stream\r\n{resume}\r\n"
+            "GET {target} HTTP/1.1\r\nHost: {address}\r\nAccept: text/event-stream\r\n{headers}{resume}\r\n"
         );
         socket.write_all(request.as_bytes())?;
         let mut lines = BufReader::new(socket);

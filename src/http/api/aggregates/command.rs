@@ -56,7 +56,7 @@ pub(crate) async fn answer(
         None => false,
         Some(value) => query::boolean("dry_run", &value)?,
     };
-    let headers = CommandHeaders::read(&parts.headers, &app.callers)?;
+    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
     let mut timer = connection.borrow_timer();
     let body = body::read(app, &parts.headers, body, &mut timer).await;
     let prefer = headers.prefer;
@@ -148,6 +148,7 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     // A dry run's sequence number is of a state that was never stored; a replay's is real.
     if !dry_run || accepted.replayed {
+        app.after_write.note(accepted);
         headers.insert(ETAG, rendered.etag);
     }
     headers.insert(POSITION, rendered.position);

@@ -61,7 +61,13 @@ pub(crate) async fn answer(
     let limit = app.limits.request_timeout();
     let read = async {
         match past {
-            None => fresh(app, &stream, after).await,
+            None => {
+                let (view, node) = fresh(app, &stream, after).await?;
+                if after.is_some() {
+                    justify_by_write(app, &view, headers.justification).await?;
+                }
+                Ok((view, node))
+            }
             Some(at) => of_the_past(app, &stream, at).await,
         }
     };
@@ -96,8 +102,34 @@ fn justify(
             "the position belongs to another shard than this aggregate",
         ));
     }
-    reasons.admit_after_write();
+    if app.after_write.window().is_none() {
+        reasons.admit_after_write();
+    }
     Ok(Some(position))
+}
+
+/// Holds a read with `after=` to `http.after_write_window_s`. A late one needs a declared reason.
+async fn justify_by_write(
+    app: &App,
+    view: &StateView,
+    justification: Option<&str>,
+) -> Result<(), Problem> {
+    let within = app.limits.answer_within();
+    let is_timely = app.after_write.admits(&app.router, view, within).await?;
+    let reasons = app.reasons.of(view.stream.aggregate_type());
+    let (Some(window), Some(reasons)) = (app.after_write.window(), reasons) else {
+        return Ok(());
+    };
+    if is_timely {
+        reasons.admit_after_write();
+        return Ok(());
+    }
+    reasons.admit(justification).map_err(|problem| {
+        problem.and(&format!(
+            "`after=` justifies a read only within {} s of the aggregate's last write",
+            window.as_secs()
+        ))
+    })
 }
 
 fn timestamp(text: &str) -> Result<jiff::Timestamp, Problem> {

@@ -67,7 +67,7 @@ fn problem_responses() -> Map<String, Value> {
         let mut response = answer(&codes.join(", "), PROBLEM_JSON, &reference("Problem"));
         if status == 401 {
             response["headers"] = json!({"WWW-Authenticate": {
-                "description": "A challenge that the proxy in front of the node has to meet.",
+                "description": "`Bearer`, or a challenge that the proxy in front of the node has to meet.",
                 "required": true,
                 "schema": {"type": "string"},
             }});

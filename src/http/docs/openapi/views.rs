@@ -225,6 +225,7 @@ fn list(id: &str, parameters: &[Value], row: &Value) -> Value {
     });
     let mut responses = problems(&READ_PROBLEMS);
     responses.insert("200".to_owned(), answer("A page of rows.", JSON, &page));
+    add_etag(&mut responses);
     json!({"get": {
         "operationId": id,
         "tags": ["views"],
@@ -234,12 +235,25 @@ fn list(id: &str, parameters: &[Value], row: &Value) -> Value {
     }})
 }
 
+fn add_etag(responses: &mut Map<String, Value>) {
+    let headers = json!({"ETag": {
+        "description": "A weak tag of the rows, for `If-None-Match`.",
+        "schema": {"type": "string"},
+    }});
+    let unchanged = json!({"description": "`If-None-Match` has the tag.", "headers": headers});
+    responses.insert("304".to_owned(), unchanged);
+    if let Some(found) = responses.get_mut("200") {
+        found["headers"] = headers;
+    }
+}
+
 fn row(id: &str, parameters: &[Value], row: &Value) -> Value {
     let mut responses = problems(&READ_PROBLEMS);
     responses.insert(
         "200".to_owned(),
         answer("The row, with the lag.", JSON, row),
     );
+    add_etag(&mut responses);
     json!({"get": {
         "operationId": id,
         "tags": ["views"],

@@ -1,0 +1,273 @@
+//! Authentication and authorisation of clients: API tokens, JWTs, roles, rate limits, and the
+//! aggregate that holds the audit trail.
+//!
+//! It knows nothing of routes; `http` says what a request [needs](Need). Invariant: a token is
+//! hashed or verified and then dropped. It is never stored, logged or put into an error.
+
+pub(crate) mod audit;
+mod caller;
+mod catalog;
+mod issuer;
+mod jwt;
+mod permission;
+pub(crate) mod policy;
+mod ring_provider;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use jiff::Timestamp;
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+use self::caller::Credential;
+pub(crate) use self::caller::{Caller, Denial, is_fit_for_principal};
+pub(crate) use self::catalog::Catalog;
+use self::issuer::{Issuer, KeysError};
+pub(crate) use self::permission::Need;
+use self::policy::{Digest, Policy, PolicyError};
+use crate::settings::AuthSettings;
+use crate::util::file_watch::FileWatch;
+use crate::util::rate_limit::Bucket;
+
+const POLICY_LOADS: &str = "phalanx_auth_policy_loads_total";
+const POLICY_DIGEST: &str = "phalanx_auth_policy_digest";
+
+/// Verified JWTs that are remembered, so that a signature is checked once.
+const MAX_CACHED_JWTS: usize = 10_000;
+/// How often an open stream reads the wall clock, which may jump past its token's expiry.
+const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Why `[auth]` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AuthError {
+    #[error("`auth.policy_file`: {0}")]
+    Policy(#[from] PolicyError),
+    #[error("`auth.issuers`: {0}")]
+    Issuer(#[from] KeysError),
+}
+
+impl AuthError {
+    /// The setting that is to blame.
+    pub(crate) fn key(&self) -> &'static str {
+        match self {
+            Self::Policy(_) => "auth.policy_file",
+            Self::Issuer(_) => "auth.issuers",
+        }
+    }
+}
+
+/// Turns bearer tokens into callers.
+#[derive(Debug)]
+pub(crate) struct Authenticator {
+    settings: AuthSettings,
+    watch: FileWatch,
+    current: RwLock<Arc<Snapshot>>,
+    issuers: Vec<Issuer>,
+    buckets: Buckets,
+    /// Signalled when the policy or an issuer's keys have changed.
+    changes: watch::Sender<()>,
+}
+
+/// One version of the policy, with the callers that were derived from it.
+#[derive(Debug)]
+struct Snapshot {
+    policy: Policy,
+    tokens: HashMap<Digest, Arc<Caller>>,
+    jwts: RwLock<HashMap<Digest, Arc<Caller>>>,
+}
+
+/// One rate limit per principal, shared by all of its tokens and kept across reloads.
+#[derive(Debug, Default)]
+struct Buckets(Mutex<HashMap<String, Weak<Bucket>>>);
+
+impl Buckets {
+    fn of(&self, principal: &str) -> Arc<Bucket> {
+        let mut buckets = self.0.lock();
+        if let Some(bucket) = buckets.get(principal).and_then(Weak::upgrade) {
+            return bucket;
+        }
+        if buckets.len() == buckets.capacity() {
+            buckets.retain(|_, bucket| bucket.strong_count() > 0);
+        }
+        let bucket = Arc::default();
+        buckets.insert(principal.to_owned(), Arc::downgrade(&bucket));
+        bucket
+    }
+}
+
+impl Snapshot {
+    fn new(policy: Policy, buckets: &Buckets) -> Arc<Self> {
+        let tokens = policy.tokens.iter().map(|token| {
+            let caller = Caller {
+                principal: token.name.clone(),
+                roles: policy.roles_named(&token.roles),
+                expires: token.expires,
+                credential: Credential::ApiToken(token.sha256),
+                bucket: buckets.of(&token.name),
+            };
+            (token.sha256, Arc::new(caller))
+        });
+        let tokens = tokens.collect();
+        Arc::new(Self {
+            policy,
+            tokens,
+            jwts: RwLock::default(),
+        })
+    }
+
+    fn remember(&self, digest: Digest, caller: &Arc<Caller>) {
+        let mut jwts = self.jwts.write();
+        if jwts.len() >= MAX_CACHED_JWTS {
+            // Hashes are random, so this evicts a random half.
+            jwts.retain(|known, _| (known[0] ^ digest[0]) & 1 == 1);
+        }
+        jwts.insert(digest, Arc::clone(caller));
+    }
+}
+
+impl Authenticator {
+    /// Reads the policy and the key files, and opens no connection. `None` without `[auth]`.
+    pub(crate) fn load(settings: &AuthSettings) -> Result<Option<Self>, AuthError> {
+        if !settings.is_on() {
+            return Ok(None);
+        }
+        let watch = FileWatch::new(vec![settings.policy_file.clone()]);
+        let buckets = Buckets::default();
+        let snapshot = Snapshot::new(Policy::load(&settings.policy_file)?, &buckets);
+        let issuers = settings.issuers.iter().map(Issuer::new);
+        Ok(Some(Self {
+            settings: settings.clone(),
+            watch,
+            current: RwLock::new(snapshot),
+            issuers: issuers.collect::<Result<_, _>>()?,
+            buckets,
+            changes: watch::Sender::new(()),
+        }))
+    }
+
+    /// Who has this token. Waits only when a JWT names a key that has to be fetched first.
+    pub(crate) async fn authenticate(&self, token: &str) -> Result<Arc<Caller>, Denial> {
+        let digest = policy::digest(token.as_bytes());
+        let caller = match self.known(&digest) {
+            Some(caller) => caller,
+            None => Box::pin(self.verify(token, digest)).await?,
+        };
+        if caller.is_expired() {
+            return Err(Denial::Expired);
+        }
+        Ok(caller)
+    }
+
+    fn known(&self, digest: &Digest) -> Option<Arc<Caller>> {
+        let snapshot = self.current.read();
+        let caller = match snapshot.tokens.get(digest) {
+            Some(caller) => Some(Arc::clone(caller)),
+            None => snapshot.jwts.read().get(digest).cloned(),
+        };
+        caller.filter(|caller| !caller.credential.is_withdrawn())
+    }
+
+    async fn verify(&self, token: &str, digest: Digest) -> Result<Arc<Caller>, Denial> {
+        let verified = jwt::verify(token, &self.issuers).await?;
+        let snapshot = self.snapshot();
+        let caller = Arc::new(Caller {
+            roles: snapshot.policy.roles_named(&verified.roles),
+            expires: Some(verified.expires),
+            credential: Credential::Jwt(verified.key),
+            bucket: self.buckets.of(&verified.principal),
+            principal: verified.principal,
+        });
+        snapshot.remember(digest, &caller);
+        Ok(caller)
+    }
+
+    fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.current.read())
+    }
+
+    /// Returns when the caller's token has expired or was revoked, or has lost any permission.
+    pub(crate) async fn revoked(self: Arc<Self>, caller: Arc<Caller>) {
+        let mut changes = self.changes.subscribe();
+        while let Some(left) = self.time_left(&caller) {
+            let _elapsed = tokio::time::timeout(left, changes.changed()).await;
+        }
+    }
+
+    /// How long until the caller must be looked at again; `None` when it is no longer valid.
+    fn time_left(&self, caller: &Caller) -> Option<Duration> {
+        let snapshot = self.snapshot();
+        let (roles, expires) = match &caller.credential {
+            Credential::ApiToken(digest) => {
+                let now = snapshot.tokens.get(digest)?;
+                (now.principal == caller.principal).then(|| (now.roles.clone(), now.expires))?
+            }
+            Credential::Jwt(_) => {
+                let names = caller.role_names();
+                (snapshot.policy.roles_named(&names), caller.expires)
+            }
+        };
+        let is_kept = |grant| roles.iter().any(|role| role.grants.contains(grant));
+        if caller.credential.is_withdrawn() || !caller.grants().all(is_kept) {
+            return None;
+        }
+        let Some(expires) = expires else {
+            return Some(EXPIRY_POLL_INTERVAL);
+        };
+        let left = Duration::try_from(expires.duration_since(Timestamp::now())).ok()?;
+        Some(left.min(EXPIRY_POLL_INTERVAL))
+    }
+
+    /// What the policy names that this build does not have, one line each. It is no error, because
+    /// the policy may be ahead of an upgrade.
+    pub(crate) fn warnings(&self, catalog: &Catalog) -> Vec<String> {
+        catalog.warnings(&self.settings.policy_file, &self.snapshot().policy)
+    }
+
+    /// Keeps the policy and the issuers' keys current, until the future is dropped.
+    pub(crate) async fn run(self: Arc<Self>, catalog: Catalog) {
+        let issuers = self.issuers.iter().map(|issuer| issuer.run(&self.changes));
+        join(self.reload_policy(&catalog), join_all(issuers)).await;
+    }
+
+    async fn reload_policy(&self, catalog: &Catalog) {
+        describe_counter!(POLICY_LOADS, "Changed policy files, loaded or refused");
+        describe_gauge!(POLICY_DIGEST, "The first 32 bits of the policy's SHA-256");
+        let [loaded, refused] =
+            ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));
+        let mut watch = self.watch.clone();
+        self.announce(catalog);
+        loop {
+            watch.changed().await;
+            match Policy::load(&self.settings.policy_file) {
+                Ok(policy) => {
+                    let snapshot = Snapshot::new(policy, &self.buckets);
+                    *self.current.write() = snapshot;
+                    self.changes.send_replace(());
+                    loaded.increment(1);
+                    self.announce(catalog);
+                }
+                Err(error) => {
+                    refused.increment(1);
+                    tracing::error!(%error, "failed to reload the policy; the previous one stays in use");
+                }
+            }
+        }
+    }
+
+    fn announce(&self, catalog: &Catalog) {
+        let snapshot = self.snapshot();
+        let policy = &snapshot.policy;
+        let [a, b, c, d, ..] = policy.digest;
+        gauge!(POLICY_DIGEST).set(u32::from_be_bytes([a, b, c, d]));
+        let (roles, tokens) = (policy.roles.len(), policy.tokens.len());
+        let sha256 = policy::hex(&policy.digest);
+        tracing::info!(roles, tokens, %sha256, "loaded the policy");
+        for warning in self.warnings(catalog) {
+            tracing::warn!("{warning}");
+        }
+    }
+}

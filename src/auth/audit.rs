@@ -1,0 +1,163 @@
+//! The audit trail of operator actions, kept in the hidden aggregate type `_audit`.
+//!
+//! The trail is cut into streams `_audit/0`, `_audit/1`, ... of [`SEGMENT_ENTRIES`] each, because a
+//! new leader folds a stream from its start. A segment is begun only when the one before is full, so
+//! an entry's number says where it is.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::{Aggregate, Context};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::cluster::routing::Router;
+
+/// Part of the stored format.
+const SEGMENT_ENTRIES: u64 = 10_000;
+const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
+
+/// One operator action.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Entry {
+    /// When the request arrived, in RFC 3339.
+    pub(crate) time: String,
+    pub(crate) principal: String,
+    /// The node that received it.
+    pub(crate) node: u64,
+    pub(crate) method: String,
+    /// With the query, unless the request was refused.
+    pub(crate) path: String,
+    /// The request's JSON, if it had a small one and was not refused.
+    pub(crate) body: Option<String>,
+    /// `None` when the client left before the answer.
+    pub(crate) status: Option<u16>,
+}
+
+/// One segment of the trail.
+#[derive(Debug)]
+pub(crate) struct Audit;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AuditState {}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) enum AuditCommand {
+    RecordAction { entry: Entry },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum AuditEvent {
+    ActionRecorded { entry: Entry },
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum AuditRejection {
+    #[error("the segment is full")]
+    SegmentFull,
+}
+
+impl Aggregate for Audit {
+    const TYPE: &'static str = "_audit";
+    const DESCRIPTION: &'static str = "A segment of the audit trail.";
+
+    type State = AuditState;
+    type Command = AuditCommand;
+    type Event = AuditEvent;
+    type Rejection = AuditRejection;
+
+    fn decide(
+        _: &AuditState,
+        command: AuditCommand,
+        context: &Context<'_>,
+    ) -> Result<Vec<AuditEvent>, AuditRejection> {
+        if context.sequence_number >= SEGMENT_ENTRIES {
+            return Err(AuditRejection::SegmentFull);
+        }
+        let AuditCommand::RecordAction { entry } = command;
+        Ok(vec![AuditEvent::ActionRecorded { entry }])
+    }
+
+    fn evolve(_: &mut AuditState, _: &AuditEvent) {}
+}
+
+/// Appends to the trail.
+#[derive(Debug, Default)]
+pub(crate) struct AuditWriter {
+    /// All segments before this one are known to be full.
+    segment: AtomicU64,
+}
+
+impl AuditWriter {
+    /// Stores an entry at most once per `key`.
+    pub(crate) async fn append(
+        &self,
+        router: &Router,
+        entry: &Entry,
+        key: &str,
+        within: Duration,
+    ) -> Result<(), Failure> {
+        let request = CommandRequest {
+            command: "RecordAction".to_owned(),
+            body: json!({ "entry": entry }).to_string().into(),
+            idempotency_key: Some(key.to_owned()),
+            key_is_new: false,
+            request_id: None,
+            precondition: Precondition::Any,
+            representation: false,
+            dry_run: false,
+            traceparent: None,
+            origin: None,
+        };
+        // One segment early, where an earlier attempt with this key may have been stored.
+        let mut segment = self.segment.load(Ordering::Relaxed).saturating_sub(1);
+        loop {
+            match router.command(&stream(segment)?, &request, within).await {
+                Answer::Accepted(_) => return Ok(()),
+                Answer::Rejected { .. } => segment += 1,
+                Answer::Failed(failure) => return Err(failure),
+                other => return Err(internal(format!("unexpected answer: {other:?}"))),
+            }
+            self.segment.fetch_max(segment, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Up to `limit` entries behind the one numbered `after`, each with its number, and whether more
+/// may follow.
+pub(crate) async fn read(
+    router: &Router,
+    after: u64,
+    limit: usize,
+    within: Duration,
+) -> Result<(Vec<(u64, Entry)>, bool), Failure> {
+    #[derive(Deserialize)]
+    struct Data {
+        entry: Entry,
+    }
+    let (segment, from) = (after / SEGMENT_ENTRIES, after % SEGMENT_ENTRIES + 1);
+    let stream = stream(segment)?;
+    let page = router.history(&stream, from, limit, MAX_PAGE_BYTES, within);
+    let page = page.await?;
+    let mut entries = Vec::new();
+    for event in &page.events {
+        let data: Data = serde_json::from_str(event.data.get()).map_err(internal)?;
+        let number = segment * SEGMENT_ENTRIES + event.sequence_number;
+        entries.push((number, data.entry));
+    }
+    let last = page.events.last();
+    let ends_segment = last.is_some_and(|event| event.sequence_number == SEGMENT_ENTRIES);
+    Ok((entries, page.next_sequence.is_some() || ends_segment))
+}
+
+fn stream(segment: u64) -> Result<StreamName, Failure> {
+    StreamName::new(Audit::TYPE, &segment.to_string()).map_err(internal)
+}
+
+fn internal(error: impl ToString) -> Failure {
+    Failure::new(FailureKind::Internal, error.to_string())
+}

@@ -1,0 +1,324 @@
+//! Reads the policy file: roles, and the hashes of API tokens.
+//!
+//! All mistakes are reported at once, each with its line. The value of `sha256` is never quoted,
+//! because a token may have been pasted there.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fmt::{self, Write as _};
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use toml_edit::{Document, Item, TableLike, Value};
+
+use super::caller::is_fit_for_principal;
+use super::permission::Grant;
+
+/// A SHA-256 hash.
+pub(crate) type Digest = [u8; 32];
+
+pub(crate) fn digest(bytes: &[u8]) -> Digest {
+    let mut digest = [0; 32];
+    digest.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
+    digest
+}
+
+pub(crate) fn hex(digest: &Digest) -> String {
+    digest.iter().fold(String::new(), |mut text, byte| {
+        // Writing to a string cannot fail.
+        write!(text, "{byte:02x}").ok();
+        text
+    })
+}
+
+/// An RFC 3339 timestamp, or a date, which stands for its start in UTC.
+pub(crate) fn parse_expiry(text: &str) -> Option<Timestamp> {
+    let text = text.trim();
+    if text.len() > "2030-01-01".len() {
+        return text.parse().ok();
+    }
+    let date: Date = text.parse().ok()?;
+    Some(date.to_zoned(TimeZone::UTC).ok()?.timestamp())
+}
+
+/// Why a policy file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PolicyError {
+    #[error("failed to read {}: {source}", file.display())]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{0}")]
+    Invalid(Mistakes),
+}
+
+/// What is wrong with a file, by line.
+#[derive(Debug)]
+pub(crate) struct Mistakes {
+    file: PathBuf,
+    lines: Vec<(usize, String)>,
+}
+
+impl fmt::Display for Mistakes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (line, mistake)) in self.lines.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "\n  " };
+            write!(f, "{separator}{}:{line}: {mistake}", self.file.display())?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Role {
+    pub(super) name: String,
+    pub(super) grants: Vec<Grant>,
+    /// The line of each grant.
+    pub(super) lines: Vec<usize>,
+    /// Requests per second, for each principal and node.
+    pub(super) rate_limit: Option<u32>,
+}
+
+#[derive(Debug)]
+pub(super) struct Token {
+    pub(super) name: String,
+    pub(super) sha256: Digest,
+    pub(super) roles: Vec<String>,
+    pub(super) expires: Option<Timestamp>,
+}
+
+/// The contents of a valid policy file.
+#[derive(Debug)]
+pub(crate) struct Policy {
+    pub(super) roles: BTreeMap<String, Arc<Role>>,
+    pub(super) tokens: Vec<Token>,
+    /// Of the file, to compare members.
+    pub(super) digest: Digest,
+}
+
+impl Policy {
+    pub(super) fn load(file: &Path) -> Result<Self, PolicyError> {
+        Self::parse(file, &read(file)?)
+    }
+
+    /// `file` is for messages only.
+    pub(crate) fn parse(file: &Path, text: &str) -> Result<Self, PolicyError> {
+        let mut reader = Reader {
+            text: text.trim_start_matches('\u{feff}'),
+            mistakes: Vec::new(),
+            policy: Self {
+                roles: BTreeMap::new(),
+                tokens: Vec::new(),
+                digest: digest(text.as_bytes()),
+            },
+        };
+        reader.document();
+        if reader.mistakes.is_empty() {
+            return Ok(reader.policy);
+        }
+        reader.mistakes.sort();
+        Err(PolicyError::Invalid(Mistakes {
+            file: file.to_owned(),
+            lines: reader.mistakes,
+        }))
+    }
+
+    /// The roles of these names, each once. Other names are ignored: JWTs list roles of other services.
+    pub(super) fn roles_named(&self, names: &[impl AsRef<str>]) -> Vec<Arc<Role>> {
+        let mut seen = HashSet::new();
+        let names = names.iter().map(AsRef::as_ref);
+        let known = names.filter_map(|name: &str| self.roles.get(name));
+        known
+            .filter(|role| seen.insert(role.name.clone()))
+            .cloned()
+            .collect()
+    }
+}
+
+/// The text of a policy file.
+pub(crate) fn read(file: &Path) -> Result<String, PolicyError> {
+    std::fs::read_to_string(file).map_err(|source| PolicyError::Unreadable {
+        file: file.to_owned(),
+        source,
+    })
+}
+
+type Span = Option<Range<usize>>;
+
+struct Reader<'t> {
+    text: &'t str,
+    mistakes: Vec<(usize, String)>,
+    policy: Policy,
+}
+
+impl Reader<'_> {
+    fn line(&self, span: Span) -> usize {
+        let before = self.text.get(..span.map_or(0, |span| span.start));
+        before.unwrap_or(self.text).matches('\n').count() + 1
+    }
+
+    fn refuse(&mut self, span: Span, mistake: impl Into<String>) {
+        self.mistakes.push((self.line(span), mistake.into()));
+    }
+
+    fn document(&mut self) {
+        let document = match Document::parse(self.text) {
+            Ok(document) => document,
+            Err(error) => return self.refuse(error.span(), error.message().replace('\n', ", ")),
+        };
+        let root = document.as_table();
+        self.known_keys(root, &["roles", "tokens"]);
+        if let Some(roles) = root.get("roles") {
+            match roles.as_table_like() {
+                Some(roles) => roles.iter().for_each(|(name, role)| self.role(name, role)),
+                None => self.refuse(roles.span(), "each role is a section `[roles.NAME]`"),
+            }
+        }
+        let expected = "each token is a block headed `[[tokens]]`";
+        let mut hashes = HashSet::new();
+        match root.get("tokens") {
+            None => {}
+            Some(Item::ArrayOfTables(tables)) => {
+                for table in tables {
+                    self.token(table, table.span(), &mut hashes);
+                }
+            }
+            Some(Item::Value(Value::Array(values))) => {
+                for value in values {
+                    match value.as_inline_table() {
+                        Some(table) => self.token(table, value.span(), &mut hashes),
+                        None => self.refuse(value.span(), expected),
+                    }
+                }
+            }
+            Some(other) => self.refuse(other.span(), expected),
+        }
+    }
+
+    fn known_keys(&mut self, table: &dyn TableLike, known: &[&str]) {
+        for (name, _) in table.iter().filter(|(name, _)| !known.contains(name)) {
+            let span = table.key(name).and_then(toml_edit::Key::span);
+            let known = known.join(", ");
+            self.refuse(span, format!("unknown key {name:?}; expected {known}"));
+        }
+    }
+
+    /// The texts of a list, each with its place.
+    fn texts<'i>(&mut self, key: &str, item: &'i Item) -> Vec<(&'i str, Span)> {
+        let text = |value: &'i Value| Some((value.as_str()?, value.span()));
+        let texts: Option<Vec<_>> = item
+            .as_array()
+            .and_then(|values| values.iter().map(text).collect());
+        texts.unwrap_or_else(|| {
+            let mistake = format!("`{key}` must be a list of quoted texts in brackets");
+            self.refuse(item.span(), mistake);
+            Vec::new()
+        })
+    }
+
+    fn role(&mut self, name: &str, item: &Item) {
+        let Some(table) = item.as_table_like() else {
+            return self.refuse(item.span(), "each role is a section `[roles.NAME]`");
+        };
+        self.known_keys(table, &["allow", "rate_limit_per_second"]);
+        let mut role = Role {
+            name: name.to_owned(),
+            ..Role::default()
+        };
+        let allow = table.get("allow").map(|allow| self.texts("allow", allow));
+        for (text, span) in allow.unwrap_or_default() {
+            match Grant::parse(text) {
+                Ok(grant) => {
+                    role.grants.push(grant);
+                    role.lines.push(self.line(span));
+                }
+                Err(error) => self.refuse(span, format!("{text:?} is no permission: {error}")),
+            }
+        }
+        if let Some(limit) = table.get("rate_limit_per_second") {
+            let rate = limit.as_integer().and_then(|rate| u32::try_from(rate).ok());
+            role.rate_limit = rate.filter(|rate| (1..=1_000_000).contains(rate));
+            if role.rate_limit.is_none() {
+                let mistake = "`rate_limit_per_second` must be from 1 to 1000000, or left out";
+                self.refuse(limit.span(), mistake);
+            }
+        }
+        self.policy.roles.insert(name.to_owned(), Arc::new(role));
+    }
+
+    fn token(&mut self, table: &dyn TableLike, span: Span, hashes: &mut HashSet<Digest>) {
+        self.known_keys(table, &["name", "sha256", "roles", "expires"]);
+        let [name, sha256, roles] = ["name", "sha256", "roles"].map(|key| {
+            if !table.contains_key(key) {
+                self.refuse(span.clone(), format!("the token has no `{key}`"));
+            }
+            table.get(key)
+        });
+        let name = self.value(
+            name,
+            "`name` must be 1 to 255 bytes of text without control characters",
+            |name| name.as_str().filter(|name| is_fit_for_principal(name)),
+        );
+        let hash = self.value(
+            sha256,
+            "`sha256` must be the 64 hexadecimal digits of the token's SHA-256, not the token",
+            |hash| unhex(hash.as_str()?.trim()),
+        );
+        if hash.is_some_and(|hash| !hashes.insert(hash)) {
+            let span = sha256.and_then(Item::span);
+            self.refuse(span, "an earlier token has the same `sha256`");
+        }
+        let expires = self.value(
+            table.get("expires"),
+            "`expires` must be a date, or a time with an offset such as 2030-01-01T00:00:00Z",
+            |time| match time.as_datetime() {
+                Some(time) => parse_expiry(&time.to_string()),
+                None => parse_expiry(time.as_str()?),
+            },
+        );
+        let roles = roles.map(|roles| self.texts("roles", roles));
+        let mut names = Vec::new();
+        for (role, span) in roles.unwrap_or_default() {
+            if !self.policy.roles.contains_key(role) {
+                self.refuse(span, format!("the role {role:?} is not defined"));
+            }
+            names.push(role.to_owned());
+        }
+        if let (Some(name), Some(sha256)) = (name, hash) {
+            self.policy.tokens.push(Token {
+                name: name.to_owned(),
+                sha256,
+                roles: names,
+                expires,
+            });
+        }
+    }
+
+    /// Reads a value that may be absent, and notes the mistake if `parse` refuses it.
+    fn value<'i, T>(
+        &mut self,
+        item: Option<&'i Item>,
+        mistake: &str,
+        parse: impl FnOnce(&'i Item) -> Option<T>,
+    ) -> Option<T> {
+        let item = item?;
+        let parsed = parse(item);
+        if parsed.is_none() {
+            self.refuse(item.span(), mistake);
+        }
+        parsed
+    }
+}
+
+fn unhex(text: &str) -> Option<Digest> {
+    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    let mut digest = [0; 32];
+    for (index, byte) in digest.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(text.get(2 * index..2 * index + 2)?, 16).ok()?;
+    }
+    Some(digest)
+}

@@ -1,0 +1,124 @@
+//! `phalanx token new`: makes an API token and the block of the policy file that admits it.
+//!
+//! Standard output gets the token and nothing else, so that it can be redirected into a file.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use clap::{Args, Subcommand};
+use jiff::Timestamp;
+use ring::rand::{SecureRandom as _, SystemRandom};
+use toml_edit::{Array, Value};
+
+use super::output;
+use crate::auth::is_fit_for_principal;
+use crate::auth::policy::{self, Policy, PolicyError};
+
+/// Lets secret scanners recognise a token.
+const PREFIX: &str = "phx_";
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print a new token, and add its hash to a policy file or show the block to add
+    New(New),
+}
+
+#[derive(Debug, Args)]
+struct New {
+    /// The principal: it is stored with the events and stands for {subject}
+    #[arg(long, value_name = "NAME", default_value = "unnamed", value_parser = name)]
+    name: String,
+    /// A role of the policy file; repeat it or separate several with commas
+    #[arg(
+        long = "role",
+        alias = "roles",
+        value_name = "ROLE",
+        value_delimiter = ','
+    )]
+    roles: Vec<String>,
+    /// When it stops working: a date, or a time such as 2030-01-01T00:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = expiry)]
+    expires: Option<Timestamp>,
+    /// The policy file to append the block to; without it, the block goes to standard error
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum TokenError {
+    #[error("the policy file was not changed, because it would be invalid: {0}")]
+    Policy(#[from] PolicyError),
+    #[error("failed to append to {}: {source}", file.display())]
+    Append { file: PathBuf, source: io::Error },
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    let name = is_fit_for_principal(text).then(|| text.to_owned());
+    name.ok_or("expected 1 to 255 bytes without control characters")
+}
+
+fn expiry(text: &str) -> Result<Timestamp, &'static str> {
+    let time = policy::parse_expiry(text).filter(|time| *time > Timestamp::now());
+    time.ok_or("expected a future date, or a time with an offset such as 2030-01-01T00:00:00Z")
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        let Action::New(new) = self.action;
+        let mut secret = [0; 32];
+        if SystemRandom::new().fill(&mut secret).is_err() {
+            return output::failed(&"the system has no source of random numbers");
+        }
+        let token = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(secret));
+        let block = new.block(&token);
+        let note = match &new.policy {
+            None => format!("# Add this to the policy file of every node:\n{block}"),
+            Some(file) => match append(file, &block) {
+                Ok(()) => format!("Added to {}. Copy it to the other nodes.\n", file.display()),
+                Err(error @ TokenError::Policy(_)) => return output::unusable(&error),
+                Err(error) => return output::failed(&error),
+            },
+        };
+        let code = output::result(format!("{token}\n").as_bytes());
+        // A closed standard error does not undo the token.
+        io::stderr().write_all(note.as_bytes()).ok();
+        code
+    }
+}
+
+impl New {
+    fn block(&self, token: &str) -> String {
+        let name = Value::from(self.name.as_str());
+        let sha256 = policy::hex(&policy::digest(token.as_bytes()));
+        let roles: Array = self.roles.iter().map(|role| role.trim()).collect();
+        let expires = self.expires.map(|time| format!("expires = {time}\n"));
+        let expires = expires.unwrap_or_default();
+        format!("[[tokens]]\nname = {name}\nsha256 = \"{sha256}\"\nroles = {roles}\n{expires}")
+    }
+}
+
+fn append(file: &Path, block: &str) -> Result<(), TokenError> {
+    let text = policy::read(file)?;
+    let gap = if text.ends_with('\n') { "\n" } else { "\n\n" };
+    let addition = format!("{gap}{block}");
+    Policy::parse(file, &format!("{text}{addition}"))?;
+    let opened = OpenOptions::new().append(true).open(file);
+    let written = opened.and_then(|mut opened| {
+        opened.write_all(addition.as_bytes())?;
+        opened.sync_all()
+    });
+    written.map_err(|source| TokenError::Append {
+        file: file.to_owned(),
+        source,
+    })
+}

@@ -1,0 +1,100 @@
+//! The token and the CA with which CLI commands reach a node. They hold for the whole process.
+
+use std::io;
+use std::path::PathBuf;
+
+use clap::Args;
+use http::HeaderValue;
+use parking_lot::Mutex;
+
+use crate::net::http_client::HttpClientError;
+
+/// Holds the token itself. It is no option, because other users can see command lines.
+const TOKEN_VARIABLE: &str = "PHALANX_TOKEN";
+
+static INSTALLED: Mutex<Option<ClientOptions>> = Mutex::new(None);
+
+/// The options that every command takes.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Connecting to a node", about = None, long_about = None)]
+pub(crate) struct ClientOptions {
+    /// File with the bearer token; without it, the variable PHALANX_TOKEN holds the token
+    #[arg(long, global = true, value_name = "FILE", env = "PHALANX_TOKEN_FILE")]
+    token_file: Option<PathBuf>,
+    /// CA of the node's HTTPS certificate, in PEM; without it, the system's CAs
+    #[arg(
+        long,
+        alias = "ca-file",
+        global = true,
+        value_name = "FILE",
+        env = "PHALANX_CA"
+    )]
+    ca: Option<PathBuf>,
+    /// Read on first use, and once, because the file may be a pipe.
+    #[arg(skip)]
+    authorization: Option<HeaderValue>,
+}
+
+/// Why the options cannot be used. No variant holds the token.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OptionsError {
+    #[error("failed to read the token file {}: {source}", file.display())]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{origin} must hold one token: a single word of visible ASCII characters")]
+    Malformed { origin: String },
+    #[error(transparent)]
+    Ca(#[from] HttpClientError),
+}
+
+impl ClientOptions {
+    /// Applies them to all later requests.
+    pub(crate) fn install(self) {
+        *INSTALLED.lock() = Some(self);
+    }
+
+    fn read_token(&self) -> Result<Option<HeaderValue>, OptionsError> {
+        let (text, origin) = match &self.token_file {
+            Some(file) => {
+                let text = std::fs::read_to_string(file).map_err(|source| {
+                    let file = file.clone();
+                    OptionsError::Unreadable { file, source }
+                })?;
+                (text, file.display().to_string())
+            }
+            None => match std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
+                Some(text) => (
+                    text.to_string_lossy().into_owned(),
+                    TOKEN_VARIABLE.to_owned(),
+                ),
+                None => return Ok(None),
+            },
+        };
+        let token = text.trim_start_matches('\u{feff}').trim();
+        let token = token.trim_matches(['"', '\'']);
+        let token = token.strip_prefix("Bearer ").unwrap_or(token);
+        let is_word = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
+        let mut value = value
+            .filter(|_| is_word)
+            .ok_or(OptionsError::Malformed { origin })?;
+        value.set_sensitive(true);
+        Ok(Some(value))
+    }
+}
+
+/// The value of `Authorization`, if a token was given.
+pub(crate) fn authorization() -> Result<Option<HeaderValue>, OptionsError> {
+    let mut installed = INSTALLED.lock();
+    let Some(options) = installed.as_mut() else {
+        return Ok(None);
+    };
+    if options.authorization.is_none() {
+        options.authorization = options.read_token()?;
+    }
+    Ok(options.authorization.clone())
+}
+
+/// The CA file, if one was given.
+pub(crate) fn ca_file() -> Option<PathBuf> {
+    INSTALLED.lock().as_ref()?.ca.clone()
+}

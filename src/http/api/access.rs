@@ -1,0 +1,238 @@
+//! Authenticates a request and checks it against its route's permission, before its body is read.
+//!
+//! Only the node that a client talks to does this. Members get the verified principal with a
+//! command, and a row filter in the query of a view, but never the token. Denials go to the log and
+//! the metrics and are not stored, so that strangers cannot grow the journal.
+
+pub(crate) mod audit;
+mod rows;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use futures_util::StreamExt as _;
+use http::header::{AUTHORIZATION, CACHE_CONTROL, VARY};
+use http::{HeaderMap, HeaderValue, Method, Response, request};
+use percent_encoding::percent_decode_str;
+use serde_json::json;
+
+pub(crate) use self::rows::hide_foreign_row;
+use super::app::App;
+use crate::auth::{Caller, Denial, Need};
+use crate::http::metrics::denials;
+use crate::http::request::connection_state::ConnectionState;
+use crate::http::request::query;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, Reply, rendered};
+use crate::http::routes::{Permission, Route};
+
+/// The verified caller of a request; `None` without `[auth]`.
+pub(crate) fn caller(parts: &request::Parts) -> Option<&Arc<Caller>> {
+    parts.extensions.get()
+}
+
+/// Admits a client's request and attaches its caller to it. Without `[auth]` it does nothing.
+///
+/// `OPTIONS` passes, because browsers send preflights without credentials; it reaches no handler.
+///
+/// # Errors
+/// 401 `unauthenticated`, 403 `forbidden`, 429 `rate-limited`; 503 while an issuer's keys are missing.
+pub(crate) async fn admit(
+    app: &App,
+    connection: &ConnectionState,
+    route: Route,
+    parts: &mut request::Parts,
+) -> Result<(), Box<Problem>> {
+    let Some(authenticator) = &app.callers.authenticator else {
+        return Ok(());
+    };
+    if route.permission() == Permission::Public || parts.method == Method::OPTIONS {
+        return Ok(());
+    }
+    let authenticated = match bearer_token(&parts.headers) {
+        Some(token) => authenticator.authenticate(token).await,
+        None => Err(Denial::NoToken),
+    };
+    let caller = authenticated.map_err(|denial| unauthenticated(app, connection, route, denial))?;
+    count(app, &caller)?;
+    authorize(app, &caller, route, parts)?;
+    parts.extensions.insert(caller);
+    Ok(())
+}
+
+/// Checks a permission that only the handler can name, such as that of a batch's item.
+///
+/// # Errors
+/// 403 `forbidden`.
+pub(crate) fn require(
+    app: &App,
+    parts: &request::Parts,
+    need: Need<'_>,
+) -> Result<(), Box<Problem>> {
+    match caller(parts) {
+        Some(caller) => check(app, caller, need),
+        None if app.callers.authenticator.is_none() => Ok(()),
+        None => Err(forbidden(app, "", need)),
+    }
+}
+
+/// Whether [`require`] would pass; for leaving things out of a list. It logs nothing.
+pub(crate) fn may(app: &App, parts: &request::Parts, need: Need<'_>) -> bool {
+    caller(parts).map_or(app.callers.authenticator.is_none(), |caller| {
+        caller.may(need)
+    })
+}
+
+/// Counts one request, or one further item of a batch, against the caller's rate limit.
+///
+/// # Errors
+/// 429 `rate-limited`.
+pub(crate) fn count(app: &App, caller: &Caller) -> Result<(), Box<Problem>> {
+    caller.admit().map_err(|(rate, wait)| {
+        denied(
+            app,
+            "rate_limited",
+            caller.principal(),
+            "over the rate limit",
+        );
+        let detail = format!("the caller's roles allow {rate} requests per second on this node");
+        Box::new(Problem::new(Code::RateLimited, detail).retry_after(Some(wait)))
+    })
+}
+
+/// The token of the only `Authorization` header.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    let value = values.next().filter(|_| values.next().is_none())?;
+    let (scheme, token) = value.to_str().ok()?.trim_ascii().split_once(' ')?;
+    let is_bearer = scheme.eq_ignore_ascii_case("bearer");
+    is_bearer.then(|| token.trim_ascii())
+}
+
+fn authorize(
+    app: &App,
+    caller: &Caller,
+    route: Route,
+    parts: &mut request::Parts,
+) -> Result<(), Box<Problem>> {
+    // Decoded as the handlers do. What is not UTF-8 matches only `*`, and the handlers refuse it.
+    let [first, second, third] = route
+        .parameters(parts.uri.path())
+        .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
+    let need = match route.permission() {
+        Permission::Public | Permission::Authenticated => return Ok(()),
+        Permission::Command => Need::Command(&first, &second, &third),
+        Permission::PerCommand => Need::AnyCommand,
+        Permission::State if asks_for_the_past(parts)? => Need::History(&first, Some(&*second)),
+        Permission::Read | Permission::State => Need::Read(&first, &second),
+        Permission::History => Need::History(&first, Some(&*second).filter(|id| !id.is_empty())),
+        Permission::View if caller.may(Need::View(&first)) => return Ok(()),
+        Permission::View => {
+            let view = first.into_owned();
+            return rows::restrict(app, caller, route, &view, parts);
+        }
+        Permission::Events => return check_events(app, caller, parts),
+        Permission::Subscription => Need::Subscription(&first),
+        Permission::Metrics => Need::Metrics,
+        Permission::Operate => Need::Operate,
+    };
+    check(app, caller, need)
+}
+
+fn asks_for_the_past(parts: &request::Parts) -> Result<bool, Problem> {
+    let pairs = query::pairs(parts.uri.query())?;
+    let mut names = pairs.iter().map(|(name, _)| name);
+    Ok(names.any(|name| name == "at_sequence" || name == "as_of"))
+}
+
+/// A stream is refused rather than thinned out, so that no consumer misses events without knowing.
+fn check_events(app: &App, caller: &Caller, parts: &request::Parts) -> Result<(), Box<Problem>> {
+    let pairs = query::pairs(parts.uri.query())?;
+    let lists = pairs.iter().filter(|(name, _)| name == "aggregate_type");
+    let types = lists.flat_map(|(_, list)| list.split(','));
+    let mut types = types.filter(|name| !name.is_empty()).peekable();
+    if types.peek().is_none() {
+        let hint =
+            |problem: Box<Problem>| Box::new(problem.and("or name types in `aggregate_type`"));
+        return check(app, caller, Need::Events(None)).map_err(hint);
+    }
+    types.try_for_each(|name| check(app, caller, Need::Events(Some(name))))
+}
+
+fn check(app: &App, caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
+    if caller.may(need) {
+        return Ok(());
+    }
+    Err(forbidden(app, caller.principal(), need))
+}
+
+fn forbidden(app: &App, principal: &str, need: Need<'_>) -> Box<Problem> {
+    let permission = need.to_string();
+    let detail = format!("the caller needs the permission `{permission}`");
+    denied(app, "forbidden", principal, &detail);
+    Box::new(Problem::new(Code::Forbidden, detail).with("permission", permission))
+}
+
+fn unauthenticated(
+    app: &App,
+    connection: &ConnectionState,
+    route: Route,
+    denial: Denial,
+) -> Box<Problem> {
+    denials("unauthenticated").increment(1);
+    let from = connection.peer.get().map(|peer| peer.ip().to_string());
+    let (from, route) = (from.unwrap_or_default(), route.template());
+    if app.unauthenticated_log.is_news(&format!("{from} {denial}")) {
+        tracing::warn!(%from, route, reason = %denial, "refused an unauthenticated request");
+    }
+    let problem = |code| Problem::new(code, denial.to_string());
+    Box::new(match denial {
+        Denial::KeysUnavailable => problem(Code::NotReady),
+        Denial::NoToken => problem(Code::Unauthenticated).challenge(r#"Bearer realm="phalanx""#),
+        _ => problem(Code::Unauthenticated)
+            .challenge(r#"Bearer realm="phalanx", error="invalid_token""#),
+    })
+}
+
+/// Logs once a minute for each principal and outcome, so that one caller cannot crowd out the others.
+fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
+    denials(outcome).increment(1);
+    if app.denial_log.is_news(&format!("{outcome} {principal}")) {
+        tracing::warn!(principal, outcome, reason, "refused a request");
+    }
+}
+
+/// Ends a stream when its token expires, is revoked or loses a permission. The client reconnects,
+/// and gets 401 or 403 then.
+pub(crate) fn until_revoked(
+    app: &App,
+    parts: &request::Parts,
+    response: Response<Body>,
+) -> Response<Body> {
+    let (Some(authenticator), Some(caller)) = (&app.callers.authenticator, caller(parts)) else {
+        return response;
+    };
+    if !response.status().is_success() {
+        return response;
+    }
+    let revoked = Arc::clone(authenticator).revoked(Arc::clone(caller));
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(revoked)))
+}
+
+/// Keeps caches from giving one caller's answer to another.
+pub(crate) fn keep_private(parts: &request::Parts, reply: &mut Reply) {
+    if caller(parts).is_some() {
+        let headers = reply.headers_mut();
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+        headers.append(VARY, HeaderValue::from_static("Authorization"));
+    }
+}
+
+/// `GET /v1/whoami`.
+pub(crate) fn whoami(app: &App, parts: &request::Parts) -> Answered {
+    let [] = query::parse(parts.uri.query(), [])?;
+    let roles = caller(parts).map(|caller| caller.role_names());
+    let principal = app.callers.principal(parts)?;
+    rendered(&json!({"principal": principal, "roles": roles.unwrap_or_default()}))
+}

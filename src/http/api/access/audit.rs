@@ -1,0 +1,196 @@
+//! Records operator actions, and answers `GET /v1/audit`.
+//!
+//! What is audited follows from the route: every admitted request that needs `operate` and is not a
+//! read. An action does not wait for a quorum, because operators act when there is none. It is logged
+//! before it runs, and stored afterwards as soon as that is possible.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{StatusCode, request};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::caller;
+use crate::auth::audit::{self, AuditWriter, Entry};
+use crate::http::api::app::App;
+use crate::http::api::body;
+use crate::http::metrics::audit_entries;
+use crate::http::request::connection_state::ConnectionState;
+use crate::http::request::query;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered};
+use crate::http::routes::{Permission, Route};
+use crate::util::Backoff;
+
+/// Entries that may wait for a quorum; further ones stay in the log only.
+const MAX_PENDING: usize = 1024;
+/// How long an entry waits for a quorum.
+const STORE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the action's answer waits for its entry.
+const ANSWER_DELAY: Duration = Duration::from_secs(2);
+/// Larger bodies are left out of the entry.
+const MAX_BODY_BYTES: usize = 4096;
+const DEFAULT_LIMIT: u64 = 100;
+const MAX_LIMIT: u64 = 1000;
+
+/// The node's way to the audit trail.
+#[derive(Debug)]
+pub(crate) struct Auditor {
+    writer: AuditWriter,
+    pending: Semaphore,
+}
+
+impl Default for Auditor {
+    fn default() -> Self {
+        Self {
+            writer: AuditWriter::default(),
+            pending: Semaphore::new(MAX_PENDING),
+        }
+    }
+}
+
+/// An action in progress. Dropped unfinished, as when its client leaves, it is recorded without a status.
+#[derive(Debug)]
+pub(crate) struct Action {
+    app: Arc<App>,
+    entry: Option<Entry>,
+    query: Option<String>,
+}
+
+/// Begins the record of a request, if it is an operator action. The body is read and put back.
+///
+/// # Errors
+/// Those of reading the body.
+pub(crate) async fn begin(
+    app: &Arc<App>,
+    connection: &ConnectionState,
+    route: Route,
+    parts: &request::Parts,
+    body: &mut Body,
+) -> Result<Option<Box<Action>>, Box<Problem>> {
+    let method = parts.method.as_str();
+    let is_action = route.permission() == Permission::Operate
+        && !parts.method.is_safe()
+        && route.allow().split(", ").any(|allowed| allowed == method);
+    let Some(caller) = caller(parts).filter(|_| is_action) else {
+        return Ok(None);
+    };
+    let time = Timestamp::now().to_string();
+    let bytes = body::read_for(app, connection, &parts.headers, body).await?;
+    let text = std::str::from_utf8(&bytes).ok();
+    let text = text.filter(|text| (1..=MAX_BODY_BYTES).contains(&text.len()));
+    let (principal, path) = (caller.principal(), parts.uri.path());
+    tracing::info!(principal, method, path, "operator action");
+    let entry = Entry {
+        time,
+        principal: principal.to_owned(),
+        node: app.node_id,
+        method: method.to_owned(),
+        path: path.to_owned(),
+        body: text.map(str::to_owned),
+        status: None,
+    };
+    *body = Body::from(bytes);
+    Ok(Some(Box::new(Action {
+        app: Arc::clone(app),
+        entry: Some(entry),
+        query: parts.uri.query().map(str::to_owned),
+    })))
+}
+
+impl Action {
+    /// Records the outcome, and waits a moment so that the client finds the entry.
+    pub(crate) async fn finish(mut self: Box<Self>, status: StatusCode) {
+        if let Some(task) = self.record(Some(status)) {
+            let _elapsed = tokio::time::timeout(ANSWER_DELAY, task).await;
+        }
+    }
+
+    fn record(&mut self, status: Option<StatusCode>) -> Option<JoinHandle<()>> {
+        let mut entry = self.entry.take()?;
+        entry.status = status.map(|status| status.as_u16());
+        // What a handler has refused may hold anything, such as a secret in the wrong place.
+        if status.is_some_and(|status| status.is_client_error()) {
+            entry.body = None;
+        } else if let Some(query) = &self.query {
+            entry.path = format!("{}?{query}", entry.path);
+        }
+        let runtime = tokio::runtime::Handle::try_current().ok()?;
+        Some(runtime.spawn(store(Arc::clone(&self.app), entry)))
+    }
+}
+
+impl Drop for Action {
+    fn drop(&mut self) {
+        drop(self.record(None));
+    }
+}
+
+async fn store(app: Arc<App>, entry: Entry) {
+    let key = uuid::Uuid::new_v4().to_string();
+    let deadline = Instant::now() + STORE_TIMEOUT;
+    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+    let mut farewell = app.farewell.subscribe();
+    let Auditor { writer, pending } = &app.auditor;
+    let slot = pending.try_acquire();
+    let mut reason = "too many entries are waiting".to_owned();
+    while slot.is_ok() && Instant::now() < deadline {
+        let append = writer.append(&app.router, &entry, &key, app.limits.answer_within());
+        match Box::pin(append).await {
+            Ok(()) => return audit_entries("stored").increment(1),
+            Err(failure) => reason = failure.detail,
+        }
+        let stops = async { farewell.wait_for(|over| *over).await.is_ok() };
+        if tokio::time::timeout(backoff.next(), stops).await.is_ok() {
+            break;
+        }
+    }
+    audit_entries("logged").increment(1);
+    let Entry {
+        time,
+        principal,
+        method,
+        path,
+        status,
+        ..
+    } = entry;
+    tracing::error!(
+        time,
+        principal,
+        method,
+        path,
+        status,
+        reason,
+        "failed to store an audit entry"
+    );
+}
+
+/// Answers with a page of the trail, oldest entry first.
+pub(crate) async fn list(app: &App, parts: &request::Parts) -> Answered {
+    let [cursor, limit] = query::parse(parts.uri.query(), ["cursor", "limit"])?;
+    let most = i64::MAX.unsigned_abs();
+    let after = cursor.map_or(Ok(0), |text| query::number("cursor", &text, 0..=most))?;
+    let limit = limit.map_or(Ok(DEFAULT_LIMIT), |text| {
+        query::number("limit", &text, 1..=MAX_LIMIT)
+    })?;
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let page = audit::read(&app.router, after, limit, app.limits.answer_within());
+    let (entries, has_more) = Box::pin(page).await.map_err(Problem::from)?;
+    let last = entries.last().filter(|_| has_more);
+    let next_cursor = last.map(|(number, _)| number.to_string());
+    let show = |(number, entry): (u64, Entry)| {
+        let body = entry.body.as_deref();
+        let body = body.and_then(|text| serde_json::from_str::<Value>(text).ok());
+        let mut shown = json!(entry);
+        shown["number"] = number.into();
+        shown["body"] = body.unwrap_or_default();
+        shown
+    };
+    let entries: Vec<Value> = entries.into_iter().map(show).collect();
+    rendered(&json!({"entries": entries, "next_cursor": next_cursor}))
+}

@@ -1,0 +1,126 @@
+//! Tells whether a read with `after=` comes soon enough after the aggregate's last write.
+//!
+//! A state does not carry the time of its last event, so that is read from the history. A small
+//! table spares that read to the usual client, which has just sent its command through this node,
+//! and to one that polls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::{Accepted, Failure, StateView};
+use tokio::sync::Semaphore;
+
+use crate::cluster::routing::Router;
+use crate::http::metrics::late_reads;
+
+/// What counts as late in the metrics while no window is set.
+const DEFAULT_WINDOW: Duration = Duration::from_secs(60);
+const SLOTS: u64 = 8192;
+/// Lookups that serve only the metrics and run beside the reads. Beyond it, reads go uncounted.
+const MAX_BACKGROUND_LOOKUPS: usize = 16;
+
+type Slot = Mutex<Option<(Position, Timestamp)>>;
+
+/// The window, and the times of recently seen writes by position.
+#[derive(Debug)]
+pub(crate) struct AfterWrite {
+    window: Option<Duration>,
+    slots: Box<[Slot]>,
+    lookups: Arc<Semaphore>,
+}
+
+impl AfterWrite {
+    pub(crate) fn new(window: Option<Duration>) -> Arc<Self> {
+        Arc::new(Self {
+            window,
+            slots: (0..SLOTS).map(|_| Slot::default()).collect(),
+            lookups: Arc::new(Semaphore::new(MAX_BACKGROUND_LOOKUPS)),
+        })
+    }
+
+    /// `http.after_write_window_s`, if it is set.
+    pub(crate) fn window(&self) -> Option<Duration> {
+        self.window
+    }
+
+    /// Notes a command that has just been answered, and was no dry run.
+    pub(crate) fn note(&self, accepted: &Accepted) {
+        if !accepted.replayed && !accepted.events.is_empty() {
+            self.remember(accepted.position, Timestamp::now());
+        }
+    }
+
+    /// Whether `after=` justifies showing this state. Without a window it always does, and never waits.
+    pub(crate) async fn admits(
+        self: &Arc<Self>,
+        router: &Router,
+        view: &StateView,
+        within: Duration,
+    ) -> Result<bool, Failure> {
+        let (stream, sequence, position) = (&view.stream, view.sequence_number, view.position);
+        let known = self.slot(position).and_then(|slot| *slot.lock());
+        let written = match known.filter(|(known, _)| *known == position) {
+            Some((_, time)) => time,
+            None if self.window.is_some() => {
+                Box::pin(self.look_up(router, stream, sequence, position, within)).await?
+            }
+            None => {
+                if let Ok(permit) = Arc::clone(&self.lookups).try_acquire_owned() {
+                    let (this, router, stream) = (Arc::clone(self), router.clone(), stream.clone());
+                    tokio::spawn(async move {
+                        let found = this.look_up(&router, &stream, sequence, position, within);
+                        if let Ok(written) = Box::pin(found).await {
+                            this.count_if_late(&stream, written);
+                        }
+                        drop(permit);
+                    });
+                }
+                return Ok(true);
+            }
+        };
+        Ok(!self.count_if_late(stream, written) || self.window.is_none())
+    }
+
+    fn count_if_late(&self, stream: &StreamName, written: Timestamp) -> bool {
+        let age = Duration::try_from(Timestamp::now().duration_since(written));
+        let is_late = age.is_ok_and(|age| age > self.window.unwrap_or(DEFAULT_WINDOW));
+        if is_late {
+            late_reads(stream.aggregate_type()).increment(1);
+        }
+        is_late
+    }
+
+    async fn look_up(
+        &self,
+        router: &Router,
+        stream: &StreamName,
+        sequence: u64,
+        position: Position,
+        within: Duration,
+    ) -> Result<Timestamp, Failure> {
+        let page = router.history(stream, sequence, 1, 1, within).await?;
+        // An event that an upcaster drops was written by an earlier release.
+        let written = page
+            .events
+            .first()
+            .map_or(Timestamp::UNIX_EPOCH, |event| event.time);
+        self.remember(position, written);
+        Ok(written)
+    }
+
+    fn remember(&self, position: Position, written: Timestamp) {
+        if let Some(slot) = self.slot(position) {
+            *slot.lock() = Some((position, written));
+        }
+    }
+
+    fn slot(&self, position: Position) -> Option<&Slot> {
+        // Consecutive positions of one shard fill consecutive slots, from a scattered start.
+        let start = u64::from(position.shard).wrapping_mul(0x9e37_79b9);
+        let index = start.wrapping_add(position.number) % SLOTS;
+        self.slots.get(usize::try_from(index).ok()?)
+    }
+}

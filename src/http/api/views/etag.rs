@@ -1,0 +1,42 @@
+//! Entity tags of view rows and pages, and 304 for a client that has the same ones.
+//!
+//! A tag is a hash of the answer without its `lag`, so it is weak, and the same on every member.
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use xxhash_rust::xxh3::Xxh3Default;
+
+use crate::http::response::Reply;
+
+/// Tags a row or a page, and empties it if `If-None-Match` has that tag.
+pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
+    if reply.status() != StatusCode::OK {
+        return reply;
+    }
+    let tag = format!("\"{:032x}\"", hash(reply.body()));
+    let lines = request.get_all(IF_NONE_MATCH).iter();
+    let known = lines.filter_map(|line| line.to_str().ok());
+    let mut known = known.flat_map(|line| line.split(',')).map(str::trim);
+    if known.any(|known| known == "*" || known.trim_start_matches("W/") == tag) {
+        *reply.status_mut() = StatusCode::NOT_MODIFIED;
+        *reply.body_mut() = Bytes::new();
+        reply.headers_mut().remove(CONTENT_TYPE);
+    }
+    if let Ok(tag) = HeaderValue::try_from(format!("W/{tag}")) {
+        reply.headers_mut().insert(ETAG, tag);
+    }
+    reply
+}
+
+/// `lag` is a flat object near the end. No column has its name, and quotes in texts are escaped.
+fn hash(body: &[u8]) -> u128 {
+    const LAG: &[u8] = b"\"lag\":{";
+    let start = body.windows(LAG.len()).rposition(|window| window == LAG);
+    let (before, rest) = body.split_at(start.unwrap_or(body.len()));
+    let end = rest.iter().position(|byte| *byte == b'}');
+    let mut hasher = Xxh3Default::new();
+    hasher.update(before);
+    hasher.update(rest.split_at(end.unwrap_or(0)).1);
+    hasher.digest128()
+}

@@ -1,0 +1,77 @@
+//! The checks of a client's request before it is dispatched: its head, its origin and its token.
+
+use http::header::HOST;
+use http::{HeaderName, HeaderValue, Version, request};
+
+use crate::http::api::access;
+use crate::http::api::app::App;
+use crate::http::request::connection_state::ConnectionState;
+use crate::http::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::routes::Route;
+
+/// What every request must pass first.
+pub(super) async fn admit(
+    app: &App,
+    connection: &ConnectionState,
+    route: Route,
+    parts: &mut request::Parts,
+) -> Result<(), Box<Problem>> {
+    check_http2(app, parts)?;
+    app.callers.browsers.check(route, parts)?;
+    access::admit(app, connection, route, parts).await
+}
+
+/// What the guard sees to for HTTP/1.1.
+fn check_http2(app: &App, parts: &request::Parts) -> Result<(), Box<Problem>> {
+    if parts.version != Version::HTTP_2 {
+        return Ok(());
+    }
+    let target = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
+    if target > MAX_TARGET_BYTES {
+        return Err(Box::new(violation(Violation::UriTooLong)));
+    }
+    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
+    let head: usize = target + parts.headers.iter().map(bytes).sum::<usize>();
+    if parts.headers.len() > MAX_FIELDS || head > app.limits.max_header_bytes {
+        return Err(Box::new(violation(Violation::HeadTooLarge)));
+    }
+    check_authority(parts).map_err(|reason| Box::new(violation(Violation::Malformed(reason))))
+}
+
+/// The authority has a field of its own; one of the two must be there, and both must say the same.
+fn check_authority(parts: &request::Parts) -> Result<(), &'static str> {
+    let authority = parts.uri.authority().map(|a| a.as_str().as_bytes());
+    let mut hosts = parts.headers.get_all(HOST).iter();
+    let host = hosts.next().map(HeaderValue::as_bytes);
+    if hosts.next().is_some() {
+        return Err("Host appears twice");
+    }
+    match (authority, host) {
+        (None, None) => Err("the request names no authority"),
+        (Some(one), Some(other)) if !one.eq_ignore_ascii_case(other) => {
+            Err("Host and :authority differ")
+        }
+        (Some(named), _) | (None, Some(named)) if is_authority(named) => Ok(()),
+        _ => Err("the authority is not a host and a port"),
+    }
+}
+
+/// What a refused head is answered with.
+pub(super) fn violation(violation: Violation) -> Problem {
+    match violation {
+        Violation::Malformed(reason) => Problem::new(Code::MalformedRequest, reason),
+        Violation::HeadTooLarge => Problem::new(
+            Code::HeaderTooLarge,
+            "the head has too many bytes or too many fields",
+        ),
+        Violation::UriTooLong => {
+            Problem::new(Code::UriTooLong, "the request line is longer than 8 KiB")
+        }
+        Violation::Timeout => Problem::new(
+            Code::RequestTimeout,
+            "the head of the request was not complete in time",
+        ),
+    }
+}

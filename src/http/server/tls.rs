@@ -1,0 +1,113 @@
+//! The TLS handshake of a client's connection, and the socket that it yields.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+
+use super::guard::Socket;
+use crate::http::request::timer::Stall;
+use crate::net::tls::{HttpsCertificate, TLS_HANDSHAKE};
+
+/// What a client of the HTTPS port turned out to speak.
+pub(super) enum Spoken {
+    Tls(Box<TlsSocket>),
+    /// Nothing of it has been read.
+    Plaintext(TcpStream),
+}
+
+/// Makes the handshake. The caller limits its time; `stall_limit` is for later writes.
+pub(super) async fn handshake(
+    socket: TcpStream,
+    certificate: &HttpsCertificate,
+    stall_limit: Duration,
+) -> io::Result<Spoken> {
+    let mut first = [0];
+    if socket.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if first != [TLS_HANDSHAKE] {
+        return Ok(Spoken::Plaintext(socket));
+    }
+    let stream = Box::pin(certificate.acceptor().accept(socket)).await?;
+    Ok(Spoken::Tls(Box::new(TlsSocket {
+        stream,
+        stall: Stall::default(),
+        stall_limit,
+    })))
+}
+
+/// A TLS connection. Unlike TCP it buffers, so a flush or a shutdown can also stall on a client that
+/// does not read; the guards watch only writes.
+pub(super) struct TlsSocket {
+    stream: TlsStream<TcpStream>,
+    stall: Stall,
+    stall_limit: Duration,
+}
+
+impl TlsSocket {
+    pub(super) fn is_http2(&self) -> bool {
+        self.stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice())
+    }
+}
+
+impl Socket for Box<TlsSocket> {
+    fn poll_left(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match ready!(Pin::new(&mut self.stream).poll_fill_buf(cx)) {
+            Ok([_, ..]) => Poll::Pending,
+            Ok([]) | Err(_) => Poll::Ready(()),
+        }
+    }
+}
+
+impl AsyncRead for TlsSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for TlsSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let written = Pin::new(&mut this.stream).poll_write(cx, buf);
+        this.stall.watch(this.stall_limit, cx, written)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let written = Pin::new(&mut this.stream).poll_write_vectored(cx, bufs);
+        this.stall.watch(this.stall_limit, cx, written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let flushed = Pin::new(&mut this.stream).poll_flush(cx);
+        this.stall.watch(this.stall_limit, cx, flushed)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let closed = Pin::new(&mut this.stream).poll_shutdown(cx);
+        this.stall.watch(this.stall_limit, cx, closed)
+    }
+}

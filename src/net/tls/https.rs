@@ -1,0 +1,143 @@
+//! The certificate of the client port, reloaded when its files change.
+
+use std::sync::Arc;
+
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use parking_lot::RwLock;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::{Error, ServerConfig};
+
+use super::files::{TlsError, certificates, malformed, read};
+use crate::settings::{HttpSettings, HttpTlsSettings};
+use crate::util::file_watch::FileWatch;
+
+const CERTIFICATE: &str = "http.tls.certificate_file";
+const KEY: &str = "http.tls.private_key_file";
+
+const LOADS: &str = "phalanx_http_certificate_loads_total";
+const EXPIRY: &str = "phalanx_http_certificate_expiry_timestamp_seconds";
+
+/// The TLS configuration for new connections of clients.
+#[derive(Debug)]
+pub(crate) struct HttpsCertificate {
+    files: HttpTlsSettings,
+    allow_http2: bool,
+    watch: FileWatch,
+    current: RwLock<Loaded>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    /// Seconds since 1970.
+    not_after: Option<u64>,
+}
+
+impl HttpsCertificate {
+    /// Loads the files; `None` when the settings ask for plain HTTP.
+    pub(crate) fn load(settings: &HttpSettings) -> Result<Option<Self>, TlsError> {
+        let files = settings.tls.clone();
+        if !files.is_on() {
+            return Ok(None);
+        }
+        let paths = [&files.certificate_file, &files.private_key_file];
+        let watch = FileWatch::new(paths.map(Clone::clone).into());
+        Ok(Some(Self {
+            current: RwLock::new(load(&files, settings.allow_http2)?),
+            allow_http2: settings.allow_http2,
+            files,
+            watch,
+        }))
+    }
+
+    /// Makes handshakes with the present certificate.
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(Arc::clone(&self.current.read().config))
+    }
+
+    /// Reloads changed files, until the future is dropped.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        describe_counter!(LOADS, "Changed HTTPS certificates, loaded or refused");
+        describe_gauge!(EXPIRY, "When the HTTPS certificate expires");
+        let [loaded, refused] = ["loaded", "refused"].map(|is| counter!(LOADS, "outcome" => is));
+        let mut watch = self.watch.clone();
+        loop {
+            let not_after = self.current.read().not_after;
+            if let Some(not_after) = not_after {
+                gauge!(EXPIRY).set(not_after as f64);
+                if not_after < UnixTime::now().as_secs() {
+                    tracing::error!("the certificate in `{CERTIFICATE}` has expired");
+                }
+            }
+            watch.changed().await;
+            match load(&self.files, self.allow_http2) {
+                Ok(new) => {
+                    *self.current.write() = new;
+                    loaded.increment(1);
+                    tracing::info!("new client connections use the new certificate");
+                }
+                Err(error) => {
+                    refused.increment(1);
+                    tracing::error!(%error, "failed to reload the HTTPS certificate; the previous one stays in use");
+                }
+            }
+        }
+    }
+}
+
+fn load(files: &HttpTlsSettings, allow_http2: bool) -> Result<Loaded, TlsError> {
+    let (certificate_file, key_file) = (&files.certificate_file, &files.private_key_file);
+    let pem = read(CERTIFICATE, certificate_file)?;
+    let chain = certificates(CERTIFICATE, certificate_file, without_bom(&pem))?;
+    let key = PrivateKeyDer::from_pem_slice(without_bom(&read(KEY, key_file)?))
+        .map_err(|error| malformed(KEY, key_file, &error))?;
+    let not_after = chain.first().and_then(not_after);
+    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+        .map_err(|error| match error {
+            Error::InconsistentKeys(_) => TlsError::Malformed {
+                key: KEY,
+                file: key_file.clone(),
+                what: "is not the key of the first certificate in `http.tls.certificate_file`",
+            },
+            Error::InvalidCertificate(_) => TlsError::Unusable {
+                key: CERTIFICATE,
+                file: certificate_file.clone(),
+                source: Box::new(error),
+            },
+            _ => TlsError::Unusable {
+                key: KEY,
+                file: key_file.clone(),
+                source: Box::new(error),
+            },
+        })?;
+    if allow_http2 {
+        config.alpn_protocols.push(b"h2".to_vec());
+    }
+    let http1 = [b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+    config.alpn_protocols.extend(http1);
+    Ok(Loaded {
+        config: Arc::new(config),
+        not_after,
+    })
+}
+
+fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
+}
+
+/// webpki shows a certificate's dates only in the error of a verification outside of them.
+fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let end_of_time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(u64::MAX));
+    let usage = webpki::KeyUsage::server_auth();
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let verified = parsed.verify_for_usage(&[], &[], &[], end_of_time, usage, None, None);
+    match verified.err()? {
+        webpki::Error::CertExpired { not_after, .. } => Some(not_after.as_secs()),
+        _ => None,
+    }
+}

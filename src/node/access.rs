@@ -1,0 +1,80 @@
+//! Loads what protects the client port, keeps it current, and warns of what is left unprotected.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+
+use super::NodeError;
+use crate::auth::{Authenticator, Catalog};
+use crate::http::Callers;
+use crate::net::tls::HttpsCertificate;
+use crate::settings::Settings;
+
+/// The certificate and the policy, as far as the settings ask for them.
+pub(super) struct Access {
+    certificate: Option<Arc<HttpsCertificate>>,
+    authenticator: Option<Arc<Authenticator>>,
+    catalog: Catalog,
+}
+
+impl Access {
+    /// Reads the files, before anything is opened or bound.
+    pub(super) fn load(settings: &Settings, catalog: Catalog) -> Result<Self, NodeError> {
+        let authenticator = Authenticator::load(&settings.auth).map_err(|error| {
+            let (address, source) = (settings.http.listen, io::Error::other(error));
+            NodeError::Listen { address, source }
+        })?;
+        let certificate = HttpsCertificate::load(&settings.http)?;
+        warn_of_gaps(settings);
+        Ok(Self {
+            certificate: certificate.map(Arc::new),
+            authenticator: authenticator.map(Arc::new),
+            catalog,
+        })
+    }
+
+    /// Puts them to use, and returns the tasks that reload them.
+    pub(super) fn start(self, callers: &mut Callers) -> Vec<JoinHandle<()>> {
+        let mut tasks = Vec::new();
+        if let Some(certificate) = self.certificate {
+            callers.certificate = Some(Arc::clone(&certificate));
+            tasks.push(tokio::spawn(certificate.watch()));
+        }
+        if let Some(authenticator) = self.authenticator {
+            callers.authenticate_with(Arc::clone(&authenticator));
+            tasks.push(tokio::spawn(authenticator.run(self.catalog)));
+        }
+        tasks
+    }
+}
+
+fn warn_of_gaps(settings: &Settings) {
+    let Settings {
+        http,
+        auth,
+        cluster,
+        transport,
+        ..
+    } = settings;
+    let is_exposed = !http.listen.ip().to_canonical().is_loopback();
+    if !auth.is_on() {
+        if is_exposed {
+            tracing::warn!(
+                address = %http.listen,
+                "listening beyond loopback without authentication: whoever reaches this port may \
+                 read, write and operate everything; set auth.policy_file"
+            );
+        }
+        return;
+    }
+    if is_exposed && !http.tls.is_on() {
+        tracing::warn!("tokens cross the network in plain text; set [http.tls]");
+    }
+    if !cluster.listen.ip().to_canonical().is_loopback() && !transport.tls.is_on() {
+        tracing::warn!("whoever reaches cluster.listen bypasses [auth]; set [transport.tls]");
+    }
+    if !http.principal_header.is_empty() {
+        tracing::warn!("http.principal_header is ignored, because tokens name the caller");
+    }
+}

@@ -1,0 +1,57 @@
+//! Notices when small local files change, by polling their contents.
+//!
+//! Unlike notifications and timestamps, this also works for the swapped symbolic links of mounted
+//! secrets and for network file systems.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A change counts once it has lasted this long, so that a half-written file is not taken.
+const SETTLE_TIME: Duration = Duration::from_millis(250);
+
+/// The files, and a hash of what they held when a change was last reported.
+#[derive(Debug, Clone)]
+pub(crate) struct FileWatch {
+    files: Vec<PathBuf>,
+    reported: u64,
+}
+
+impl FileWatch {
+    /// Starts from the present contents. Call it before the first load, so that no change is missed.
+    pub(crate) fn new(files: Vec<PathBuf>) -> Self {
+        let reported = hash(&files);
+        Self { files, reported }
+    }
+
+    /// Returns when a file has other contents, or has become unreadable or readable.
+    pub(crate) async fn changed(&mut self) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let seen = self.look().await;
+            if seen == self.reported {
+                continue;
+            }
+            tokio::time::sleep(SETTLE_TIME).await;
+            if self.look().await == seen {
+                self.reported = seen;
+                return;
+            }
+        }
+    }
+
+    async fn look(&self) -> u64 {
+        let files = self.files.clone();
+        let hashed = tokio::task::spawn_blocking(move || hash(&files));
+        hashed.await.unwrap_or(self.reported)
+    }
+}
+
+fn hash(files: &[PathBuf]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for file in files {
+        std::fs::read(file).ok().hash(&mut hasher);
+    }
+    hasher.finish()
+}

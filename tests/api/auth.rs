@@ -1,0 +1,148 @@
+//! Tokens, roles, limits, the audit trail and HTTPS.
+
+mod cli;
+mod cluster;
+mod https;
+mod jwt;
+mod reads;
+mod roles;
+mod tokens;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use harness::http::{Request, Response};
+use harness::node::{Node, NodeSetup};
+use harness::{client, temp_dir};
+use serde_json::json;
+
+const SOON: Duration = Duration::from_secs(60);
+
+const ROLES: &str = r#"
+[roles.admin]
+allow = ["*"]
+[roles.nothing]
+allow = []
+[roles.operator]
+allow = ["operate"]
+[roles.teller]
+allow = ["command:account/*/Deposit", "read:account/*", "view:accounts"]
+[roles.customer]
+allow = ["command:account/{subject}/*", "read:account/{subject}", "view:accounts?id={subject}"]
+[roles.owner]
+allow = ["view:accounts?owner={subject}"]
+[roles.auditor]
+allow = ["history:account/*", "events:account", "metrics"]
+[roles.slow]
+rate_limit_per_second = 1
+"#;
+
+/// Principals and their roles.
+const CALLERS: [(&str, &str); 12] = [
+    ("root", "admin"),
+    ("nobody", "nothing"),
+    ("ops", "operator"),
+    ("till-1", "teller"),
+    ("till-2", "teller"),
+    ("ada", "customer"),
+    ("*", "customer"),
+    ("a&b=c d+", "owner"),
+    ("grace", "owner"),
+    ("audit", "auditor"),
+    ("slow-1", "slow"),
+    ("slow-2", "slow"),
+];
+
+fn sha256(text: &str) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    digest.as_ref().iter().map(|b| format!("{b:02x}")).collect()
+}
+
+fn token(principal: &str) -> String {
+    format!("secret-{}", sha256(principal))
+}
+
+/// The block of the policy for a principal's [`token`].
+fn block(principal: &str, role: &str) -> String {
+    let hash = sha256(&token(principal));
+    format!("[[tokens]]\nname = \"{principal}\"\nsha256 = \"{hash}\"\nroles = [\"{role}\"]\n")
+}
+
+fn policy() -> String {
+    let blocks = CALLERS.map(|(principal, role)| block(principal, role));
+    format!("{ROLES}{}", blocks.concat())
+}
+
+fn write_policy(directory: &Path) -> PathBuf {
+    let file = directory.join("policy.toml");
+    fs::write(&file, policy()).unwrap();
+    file
+}
+
+fn bearing(token: &str, request: Request) -> Request {
+    request.header("Authorization", &format!("Bearer {token}"))
+}
+
+fn by(principal: &str, request: Request) -> Request {
+    bearing(&token(principal), request)
+}
+
+fn open_account(id: &str, owner: &str) -> Request {
+    let body = json!({"owner": owner, "currency": "EUR"}).to_string();
+    by(
+        "root",
+        Request::command("account", id, "OpenAccount", body).key("open"),
+    )
+}
+
+/// A node with [`policy`].
+struct Secured {
+    node: Node,
+    policy: PathBuf,
+    _directory: tempfile::TempDir,
+}
+
+impl Secured {
+    fn new() -> Self {
+        Self::with(|setup| setup)
+    }
+
+    fn with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Self {
+        let directory = temp_dir();
+        let policy = write_policy(directory.path());
+        let setup = NodeSetup::new(directory.path()).set("AUTH__POLICY_FILE", policy.display());
+        Self {
+            node: change(setup).start(),
+            policy,
+            _directory: directory,
+        }
+    }
+
+    fn send(&self, principal: &str, request: Request) -> Response {
+        self.node.send(&by(principal, request))
+    }
+
+    fn get(&self, principal: &str, target: &str) -> Response {
+        self.send(principal, Request::get(target))
+    }
+
+    /// Opens an account and waits until the view shows it.
+    fn open(&self, id: &str, owner: &str) {
+        let position = client::store(&mut self.node.client(), &open_account(id, owner));
+        let row = format!("/v1/views/accounts/{id}?after={position}&wait=5s");
+        client::expect_success(&mut self.node.client(), &by("root", Request::get(&row)));
+    }
+
+    fn metrics(&self) -> String {
+        self.get("root", "/metrics").text()
+    }
+}
+
+/// The ids of a page of accounts.
+fn ids(page: &Response) -> Vec<String> {
+    assert_eq!(page.status, 200, "{}", page.text());
+    let rows = page.json()["rows"].as_array().unwrap().clone();
+    let id = |row: &serde_json::Value| row["id"].as_str().unwrap().to_owned();
+    rows.iter().map(id).collect()
+}

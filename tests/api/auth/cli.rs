@@ -1,0 +1,163 @@
+//! `phalanx token new`, and what `check-config` says of a policy.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use harness::http::Request;
+use harness::node::binary;
+use harness::{temp_dir, wait};
+
+use super::{SOON, Secured, bearing, sha256};
+
+/// The binary, without a token or a CA from the environment.
+pub(super) fn phalanx(directory: &Path) -> Command {
+    let mut command = Command::new(binary());
+    for variable in ["PHALANX_TOKEN", "PHALANX_TOKEN_FILE", "PHALANX_CA"] {
+        command.env_remove(variable);
+    }
+    command.current_dir(directory);
+    command
+}
+
+/// The exit code, standard output and standard error.
+pub(super) fn outcome(command: &mut Command) -> (i32, String, String) {
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = command.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (status.code().unwrap(), text(stdout), text(stderr))
+}
+
+#[test]
+fn a_new_token_works_without_a_restart_and_only_its_hash_is_kept() {
+    let secured = Secured::new();
+    let directory = secured.policy.parent().unwrap();
+    let new = |more: &[&str]| outcome(phalanx(directory).args(["token", "new"]).args(more));
+
+    let (code, printed, block) = new(&["--name", "o'brien \"jr\"", "--expires", "2099-01-01"]);
+    assert_eq!(code, 0, "{block}");
+    assert!(block.contains(&sha256(printed.trim())) && !block.contains(printed.trim()));
+    fs::write(&secured.policy, super::policy() + &block).unwrap();
+
+    let before = fs::read_to_string(&secured.policy).unwrap();
+    let (code, printed, said) = new(&["--role", "telller", "--policy", "policy.toml"]);
+    assert_eq!((code, printed.as_str()), (2, ""));
+    assert!(said.contains("\"telller\" is not defined"), "{said}");
+    assert_eq!(fs::read_to_string(&secured.policy).unwrap(), before);
+
+    let (code, token, said) = new(&[
+        "--name",
+        "till-9",
+        "--role",
+        "teller,owner",
+        "--policy",
+        "policy.toml",
+    ]);
+    assert_eq!(code, 0, "{said}");
+    assert!(
+        !fs::read_to_string(&secured.policy)
+            .unwrap()
+            .contains(token.trim())
+    );
+    let caller = wait::until("the token works", SOON, || {
+        let answer = secured
+            .node
+            .send(&bearing(token.trim(), Request::get("/v1/whoami")));
+        (answer.status == 200).then(|| answer.json())
+    });
+    assert_eq!(
+        caller,
+        serde_json::json!({"principal": "till-9", "roles": ["teller", "owner"]})
+    );
+}
+
+#[test]
+fn check_config_names_the_line_of_each_mistake() {
+    let directory = temp_dir();
+    let check = |settings: &str, policy: &str| {
+        fs::write(directory.path().join("node.toml"), settings).unwrap();
+        fs::write(directory.path().join("policy.toml"), policy).unwrap();
+        let (code, _, said) =
+            outcome(phalanx(directory.path()).args(["check-config", "node.toml"]));
+        (code, said)
+    };
+    let auth = "[auth]\npolicy_file = \"policy.toml\"\n";
+    assert_eq!(check(auth, &super::policy()), (0, String::new()));
+
+    let policy = r#"[roles.a]
+allow = [
+  "raed:account/*",
+  "read:account",
+  "read:account/a-*",
+  "view:accounts?limit={subject}",
+  "view:accounts?id=ada",
+]
+rate_limit_per_second = 0
+deny = []
+[[tokens]]
+name = ""
+sha256 = "phx_pasted-secret"
+roles = ["b"]
+expires = 2030-01-01T00:00:00
+[[tokens]]
+"#;
+    let (code, said) = check(auth, policy);
+    assert_eq!(code, 2);
+    for line in [3, 4, 5, 6, 7, 9, 10, 12, 13, 14, 15, 16] {
+        assert!(
+            said.contains(&format!("policy.toml:{line}: ")),
+            "{line}: {said}"
+        );
+    }
+    assert!(!said.contains("pasted-secret"), "{said}");
+    assert!(check(auth, "\n[roles.a\n").1.contains("policy.toml:2: "));
+
+    let misspelt =
+        "[roles.a]\nallow = [\"command:account/*/Depositt\",\n\"view:accounts?ownr={subject}\"]";
+    let (code, said) = check(auth, misspelt);
+    assert_eq!(code, 0);
+    assert!(
+        said.contains("policy.toml:2: this node has no command `Depositt`"),
+        "{said}"
+    );
+    assert!(
+        said.contains("policy.toml:3: this node has no column `ownr`"),
+        "{said}"
+    );
+
+    let issuer = |keys: &str| format!("{auth}[[auth.issuers]]\n{keys}");
+    let complete = "url = \"https://id.invalid\"\naudience = \"a\"\n";
+    assert_eq!(check(&issuer(complete), "").0, 0);
+    for (settings, expected) in [
+        (
+            "[auth]\npolicy_file = \"none.toml\"".to_owned(),
+            "failed to read none.toml",
+        ),
+        (
+            format!("[[auth.issuers]]\n{complete}"),
+            "needs `auth.policy_file`",
+        ),
+        (
+            issuer("url = \"https://id.invalid\""),
+            "audience` is missing",
+        ),
+        (
+            issuer(&complete.replace("https", "http")),
+            "must be an https:// URL",
+        ),
+        (
+            issuer(&format!("{complete}jwks_file = \"node.toml\"")),
+            "not a JSON Web Key Set",
+        ),
+        (
+            "[http.tls]\ncertificate_file = \"a\"".to_owned(),
+            "must be set together",
+        ),
+    ] {
+        let (code, said) = check(&settings, "");
+        assert!(code == 2 && said.contains(expected), "{settings}: {said}");
+    }
+}

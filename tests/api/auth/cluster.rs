@@ -1,0 +1,200 @@
+//! Three nodes: every route on a node that leads nothing, forwarded requests, and the audit trail.
+
+use std::collections::BTreeSet;
+
+use harness::cluster::Cluster;
+use harness::http::{Client, Request};
+use harness::{client, temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::{SOON, bearing, by, ids, open_account, token, write_policy};
+use crate::cases::assert_problem;
+
+const PUBLIC: [&str; 4] = ["/", "/livez", "/readyz", "/startupz"];
+/// What any authenticated caller may read.
+const DESCRIPTIONS: [&str; 5] = [
+    "/v1/types",
+    "/v1/whoami",
+    "/openapi.json",
+    "/docs",
+    "/problems",
+];
+
+/// A path of the document with values for its parameters.
+fn filled(template: &str) -> String {
+    let value = |segment| match segment {
+        "{type}" => "account",
+        "{id}" | "{key}" => "ada",
+        "{command}" => "Deposit",
+        "{view}" | "{projection}" => "accounts",
+        "{event}" => "AccountOpened",
+        "{code}" => "forbidden",
+        other if other.starts_with('{') => "1",
+        other => other,
+    };
+    template.split('/').map(value).collect::<Vec<_>>().join("/")
+}
+
+fn walk_every_route(http: &mut Client) {
+    let document = http
+        .send(&by("nobody", Request::get("/openapi.json")))
+        .json();
+    assert_eq!(
+        document["components"]["securitySchemes"]["bearer"]["scheme"],
+        "bearer"
+    );
+    let mut walked = 0;
+    for (template, item) in document["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            let what = format!("{method} {template}");
+            let request = match method.as_str() {
+                "get" | "delete" => Request::new(&method.to_uppercase(), &filled(template)),
+                _ => Request::new(&method.to_uppercase(), &filled(template)).body("{}"),
+            };
+            let anonymous = http.send(&request);
+            if PUBLIC.contains(&template.as_str()) {
+                assert_eq!(
+                    (anonymous.status, &operation["security"]),
+                    (200, &json!([])),
+                    "{what}"
+                );
+                continue;
+            }
+            assert_eq!(operation["security"], json!([{"bearer": []}]), "{what}");
+            for answer in [anonymous, http.send(&bearing("wrong", request.clone()))] {
+                assert_eq!(answer.status, 401, "{what}");
+                assert_problem(&answer, 401, "unauthenticated");
+                assert!(
+                    answer
+                        .header("WWW-Authenticate")
+                        .unwrap()
+                        .starts_with("Bearer")
+                );
+            }
+            let powerless = http.send(&by("nobody", request));
+            if DESCRIPTIONS.iter().any(|path| template.starts_with(path)) {
+                assert_eq!((method.as_str(), powerless.status), ("get", 200), "{what}");
+            } else {
+                assert_eq!(powerless.status, 403, "{what}");
+                assert_problem(&powerless, 403, "forbidden");
+            }
+            let options = http.send(&Request::new("OPTIONS", &filled(template)));
+            assert_eq!((options.status, options.body.len()), (204, 0), "{what}");
+            walked += 1;
+        }
+    }
+    assert!(walked > 80, "{walked}");
+}
+
+fn trail(http: &mut Client, query: &str) -> Value {
+    let request = by("ops", Request::get(&format!("/v1/audit{query}")));
+    client::expect_success(http, &request).json()
+}
+
+#[test]
+fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
+    let directory = temp_dir();
+    let policy = write_policy(directory.path());
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        let setup = setup.set("AUTH__POLICY_FILE", policy.display());
+        setup.set("CLUSTER__SHARDS", 2)
+    });
+    // It keeps no views either, so it hands queries on.
+    cluster.setups[2] = cluster.setups[2]
+        .clone()
+        .set("NODE__ROLES", "command,gateway");
+    cluster.start_ready();
+    let mut http = Client::new(cluster.address(3));
+    let drain = by("ops", Request::new("POST", "/v1/nodes/3/drain"));
+    wait::until("node 3 leads nothing", SOON, || {
+        let answer = client::expect_success(&mut http, &drain).json();
+        answer["kept"].as_array()?.is_empty().then_some(())
+    });
+
+    let positions = [("ada", "ada"), ("g-1", "grace")]
+        .map(|(id, owner)| client::store(&mut http, &open_account(id, owner)));
+    walk_every_route(&mut http);
+
+    for position in positions {
+        let caught_up = Request::get(&format!("/v1/views/accounts?after={position}&wait=5s"));
+        for node in 1..=2 {
+            let mut there = Client::new(cluster.address(node));
+            client::expect_success(&mut there, &by("root", caught_up.clone()));
+        }
+    }
+    let get = |target: &str| by("grace", Request::get(target));
+    let page = http.send_until_answered(&get("/v1/views/accounts"));
+    assert_eq!(ids(&page), ["g-1"]);
+    let known = get("/v1/views/accounts").header("If-None-Match", page.header("ETag").unwrap());
+    assert_eq!(http.send_until_answered(&known).status, 304);
+    assert_eq!(
+        http.send_until_answered(&get("/v1/views/accounts/ada"))
+            .status,
+        404
+    );
+
+    let deposit = client::deposit("ada", 5).key("k");
+    client::store(&mut http, &by("till-1", deposit.clone()));
+    let replayed = http.send_until_answered(&by("till-2", deposit));
+    assert_problem(&replayed, 422, "idempotency-key-reused");
+    let history = by("audit", Request::get("/v1/aggregates/account/ada/events"));
+    assert_eq!(
+        http.send_until_answered(&history).json()[1]["authid"],
+        "till-1"
+    );
+
+    // One that another member carries out, and one with a body.
+    let pause = Request::new("POST", "/v1/projections/accounts/pause?node=1");
+    client::expect_success(&mut http, &by("root", pause));
+    let transfer = Request::post("/v1/shards/0/transfer", r#"{"to":1}"#);
+    wait::until("the shard is moved", SOON, || {
+        (http.send(&by("ops", transfer.clone())).status == 200).then_some(())
+    });
+    let mut other = Client::new(cluster.address(1));
+    let entries = wait::until("all actions are stored", SOON, || {
+        let entries = trail(&mut other, "")["entries"].as_array()?.clone();
+        let done = entries.iter().filter(|entry| entry["status"] == 200);
+        let done: BTreeSet<_> = done.map(|entry| entry["path"].as_str()).collect();
+        (done.len() == 3).then(|| entries.clone())
+    });
+    let of = |part: &str| {
+        let mut done = entries.iter().filter(|entry| entry["status"] == 200);
+        done.find(|entry| entry["path"].as_str().unwrap().contains(part))
+            .unwrap()
+    };
+    assert_eq!(of("/drain")["principal"], "ops");
+    assert_eq!(of("/pause?node=1")["principal"], "root");
+    assert_eq!(of("/transfer")["body"], json!({"to": 1}));
+    for entry in &entries {
+        assert_eq!(entry["node"], 3, "{entry}");
+        assert_ne!(entry["principal"], "nobody");
+        entry["time"]
+            .as_str()
+            .unwrap()
+            .parse::<jiff::Timestamp>()
+            .unwrap();
+    }
+    assert_eq!(trail(&mut other, "?limit=1")["next_cursor"], "1");
+    assert_eq!(
+        trail(&mut other, "?limit=1&cursor=1")["entries"][0],
+        entries[1]
+    );
+
+    // Without a quorum an operator still gets in, and the entry is stored when there is one again.
+    cluster.kill(2);
+    cluster.kill(3);
+    let resume = Request::new("POST", "/v1/projections/accounts/resume");
+    assert_eq!(other.send(&by("ops", resume)).status, 200);
+    cluster.wait_log(1, "/v1/projections/accounts/resume");
+    cluster.start(2);
+    wait::until("the entry is stored", SOON, || {
+        trail(&mut other, "")
+            .to_string()
+            .contains("/resume")
+            .then_some(())
+    });
+    for node in 1..=2 {
+        assert!(!cluster.node(node).log().contains(&token("ops")));
+    }
+}

@@ -1,0 +1,75 @@
+//! Fuzz targets for the hand-written parsers that face a network.
+//!
+//! The parsers' source files are included by path under their own module names, so that RocksDB,
+//! openraft and sqlx need not be compiled with instrumentation. `stand_ins` replaces the few types
+//! that they import from heavier modules and do not parse.
+
+#![allow(
+    dead_code,
+    unused_imports,
+    reason = "only the parsers of the included files are called"
+)]
+
+pub mod member_frames;
+pub mod request_framing;
+pub mod request_values;
+mod stand_ins;
+
+#[path = "../../../src/cluster"]
+mod cluster {
+    pub(crate) mod protocol;
+    pub(crate) mod membership {
+        pub(crate) use crate::stand_ins as cache;
+    }
+}
+
+#[path = "../../../src/http"]
+mod http {
+    pub(crate) mod request {
+        pub(crate) mod conditions;
+        pub(crate) mod connection_state;
+        pub(crate) mod framing;
+        pub(crate) mod h2_streams;
+        pub(crate) mod headers;
+        pub(crate) mod limits;
+        pub(crate) mod query;
+        pub(crate) mod time;
+        pub(crate) mod timer;
+        pub(crate) mod trace;
+    }
+    pub(crate) mod response {
+        pub(crate) mod code;
+        pub(crate) mod problem;
+    }
+    pub(crate) mod server {
+        pub(crate) mod chunks;
+        pub(crate) mod frames;
+    }
+}
+
+#[path = "../../../src/net"]
+mod net {
+    pub(crate) type NodeId = u64;
+    pub(crate) use crate::stand_ins as leader_cache;
+    pub(crate) mod status;
+    pub(crate) mod handshake {
+        pub(crate) mod frame;
+        pub(crate) const PROTOCOL_MIN: u32 = 5;
+    }
+    pub(crate) mod rpc {
+        pub(crate) use crate::stand_ins as transport;
+    }
+}
+
+#[path = "../../../src/settings"]
+mod settings {
+    pub(crate) use self::sections::http::HttpSettings;
+    mod sections {
+        pub(crate) mod http;
+    }
+    pub(crate) mod values {
+        pub(crate) mod public_url;
+        pub(crate) mod roles;
+        pub(crate) mod web_origin;
+    }
+}
