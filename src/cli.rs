@@ -21,6 +21,7 @@ mod projections;
 mod refusal;
 mod serve;
 mod settings;
+mod subscriptions;
 mod table;
 mod token;
 mod verify;
@@ -78,6 +79,8 @@ enum Command {
     Cluster(cluster::Arguments),
     /// Ask a running node about its projections, or operate them
     Projections(projections::Arguments),
+    /// Create, inspect and operate the subscriptions that deliver public events
+    Subscriptions(subscriptions::Arguments),
     /// Ask a running node about one aggregate: its state, its history, what would have been
     Entity(entity::Arguments),
     /// Make API tokens for the policy file
@@ -122,6 +125,7 @@ where
         Command::Verify(arguments) => arguments.run(node()),
         Command::Cluster(arguments) => arguments.run(),
         Command::Projections(arguments) => arguments.run(),
+        Command::Subscriptions(arguments) => arguments.run(),
         Command::Entity(arguments) => arguments.run(),
         Command::Token(arguments) => arguments.run(),
         Command::Bench(arguments) => bench::run(*arguments),

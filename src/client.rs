@@ -130,6 +130,16 @@ pub(crate) fn post(
     Ok(ask(url, &format!("POST {path}"), &[], Some(json), patience)?.body)
 }
 
+/// The same for `PUT path`.
+pub(crate) fn put(
+    url: &str,
+    path: &str,
+    json: &str,
+    patience: Duration,
+) -> Result<Vec<u8>, AskError> {
+    Ok(ask(url, &format!("PUT {path}"), &[], Some(json), patience)?.body)
+}
+
 /// The body of the answer to `DELETE path`, each step within `patience`.
 pub(crate) fn delete(url: &str, path: &str, patience: Duration) -> Result<Vec<u8>, AskError> {
     Ok(ask(url, &format!("DELETE {path}"), &[], None, patience)?.body)

@@ -12,6 +12,7 @@ pub mod account;
 pub mod customer;
 pub mod order;
 pub mod prescription;
+pub mod publications;
 pub mod standing_order;
 pub mod transfer;
 pub mod views;

@@ -18,10 +18,12 @@ mod response;
 mod routes;
 mod server;
 
+pub(crate) use self::api::app::App;
 pub use self::api::app::HttpApp;
 pub use self::request::callers::Callers;
 pub use self::request::limits::HttpLimits;
 pub use self::server::accept::serve;
+pub(crate) use self::server::accept::serve_app;
 #[doc(hidden)]
 pub use crate::compat::http::PublicUrl;
 

@@ -78,6 +78,7 @@ pub mod journal;
 #[doc(hidden)]
 pub mod net;
 pub mod node;
+mod outbox;
 pub mod projection;
 #[doc(hidden)]
 pub mod replication;
@@ -116,3 +117,8 @@ mod your_own_aggregate {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/evolution.md")]
 mod evolution {}
+
+/// And the publication in this one.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/outbox.md")]
+mod public_events {}

@@ -13,6 +13,7 @@ mod groups;
 mod hidden_types;
 mod members;
 mod open_files;
+mod outbox;
 mod read_side;
 mod repair;
 mod replicas;
@@ -37,6 +38,7 @@ use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::Router;
 use crate::journal::Journal;
 use crate::net::rpc::peers::Peers;
+use crate::outbox::Outbox;
 use crate::projection::{Projections, Views};
 use crate::replication::group::service::RaftCalls;
 
@@ -60,6 +62,7 @@ pub struct Node {
     shards: Vec<ShardHandle>,
     groups: Arc<RaftCalls>,
     projections: Option<Projections>,
+    outbox: Arc<Outbox>,
     journal: Journal,
     grace: Duration,
     linger: Duration,
@@ -128,6 +131,9 @@ impl Node {
         let end = Instant::now() + self.grace;
         let deadline = end - CLOSE_TIMEOUT.min(self.grace / 4);
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
+        // While this node still leads. If there is no time for it, the cost is duplicates.
+        let stopped = self.outbox.stop_delivery();
+        let _late = tokio::time::timeout(CLOSE_TIMEOUT.min(self.grace / 4), stopped).await;
         if self.router.has_peers() {
             // Still admitting: until another node leads, nobody else can answer.
             // What is in flight needs some of the time as well.

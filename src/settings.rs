@@ -19,6 +19,8 @@ mod sections;
 mod tree;
 pub mod values;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::error::{Problem, ProblemKind, SettingsError};
@@ -35,6 +37,7 @@ pub use self::sections::log::{LogFormat, LogSettings};
 pub use self::sections::node::NodeSettings;
 pub use self::sections::projections::{ProjectionSettings, StoreText};
 pub use self::sections::raft::RaftSettings;
+pub use self::sections::sinks::{SaslMechanism, SinkKind, SinkSettings};
 pub use self::sections::transport::{TlsSettings, TransportSettings};
 pub use self::values::public_url::PublicUrl;
 
@@ -65,6 +68,8 @@ pub struct Settings {
     pub effects: EffectSettings,
     /// `[projections]`: the read models of this node.
     pub projections: ProjectionSettings,
+    /// `[sinks.NAME]`: the webhooks and brokers that subscriptions deliver to, by name.
+    pub sinks: BTreeMap<String, SinkSettings>,
     /// `[log]`: what is logged and in which form.
     pub log: LogSettings,
 }

@@ -5,4 +5,5 @@ pub mod effects;
 pub mod evolution;
 pub mod names;
 pub mod projection;
+pub mod publication;
 pub mod request;

@@ -75,7 +75,7 @@ pub mod runtime;
 pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
-pub use crate::api::{aggregate, effects, evolution, names, projection, request};
+pub use crate::api::{aggregate, effects, evolution, names, projection, publication, request};
 #[doc(hidden)]
 pub use crate::compat::{
     activations, admission, codec, fold, history, idempotency, incarnation, json_patch, metrics,
@@ -118,6 +118,7 @@ pub mod prelude {
         projection::{
             self, EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
         },
+        publication::{Mappings, Publication},
         testkit,
     };
 }

@@ -8,6 +8,7 @@ pub mod leadership;
 pub mod metrics;
 pub mod model;
 pub mod passivation;
+pub mod publications;
 pub mod sequencer;
 pub mod shard;
 pub mod shard_term;

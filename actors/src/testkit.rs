@@ -7,6 +7,7 @@
 //! recorded does not change it.
 
 mod projection;
+mod publication;
 mod what_if;
 
 use std::fmt::Debug;
@@ -19,6 +20,7 @@ use crate::api::evolution::schema_of;
 use crate::format::payload::{self, Encoding};
 
 pub use self::projection::{Projecting, projecting};
+pub use self::publication::{Publishing, publishing};
 pub use self::what_if::{WhatIf, what_if};
 
 /// Starts a test with the events that happened before.

@@ -15,6 +15,8 @@ use crate::client::AskError;
 pub(crate) enum Asked<'a> {
     /// Something of the node at this address.
     Node(&'a str),
+    /// Subscriptions, at this address.
+    Subscriptions(&'a str),
     /// Projections, at this address with these options.
     Projections { url: &'a str, again: &'a str },
 }
@@ -85,12 +87,20 @@ fn choices(problem: &Value) -> String {
 
 fn advice(code: &str, rejection: &str, asked: Asked<'_>) -> String {
     let (url, again) = match asked {
-        Asked::Node(url) => (url, format!("--url {url}")),
+        Asked::Node(url) | Asked::Subscriptions(url) => (url, format!("--url {url}")),
         Asked::Projections { url, again } => (url, again.to_owned()),
     };
     let status = format!("`phalanx cluster status --url {url}`");
     let projections = format!("`phalanx projections list {again}`");
     match (code, rejection) {
+        ("unknown-subscription" | "not-found" | "outcome-unknown", _)
+            if matches!(asked, Asked::Subscriptions(_)) =>
+        {
+            format!(
+                "`phalanx subscriptions list {again}` shows the subscriptions, `phalanx \
+                 subscriptions dead-letters NAME {again}` their dead letters."
+            )
+        }
         ("outcome-unknown", _) if matches!(asked, Asked::Projections { .. }) => {
             format!("{projections} shows the outcome.")
         }

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use crate::auth::Authenticator;
 use crate::net::tls::{HttpsCertificate, TlsFiles};
+use crate::outbox::Sinks;
 use crate::settings::{LoadedSettings, Settings, SettingsError};
 
 /// Loads the settings and looks whether the certificates, the policy and the key files can be used.
@@ -20,6 +21,8 @@ pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError>
     let of_tls = found.iter().map(|error| (error.key(), error.to_string()));
     let of_auth = Authenticator::load(&loaded.settings.auth).err();
     loaded.refuse_for(of_tls.chain(of_auth.map(|error| (error.key(), error.to_string()))))?;
+    let of_sinks = Sinks::new(&loaded.settings.sinks).err();
+    loaded.refuse_for_key(of_sinks.map(|error| (error.key(), error.to_string())))?;
     Ok(loaded)
 }
 

@@ -12,4 +12,5 @@ pub(super) mod roles;
 pub(super) mod segments;
 mod sse;
 pub(super) mod streams;
+pub(super) mod subscriptions;
 pub(super) mod views;

@@ -1,5 +1,6 @@
 //! The OpenAPI document and the HTML pages.
 
+pub(super) mod asyncapi;
 pub(super) mod openapi;
 pub(super) mod pages;
 mod schema;

@@ -78,6 +78,32 @@ pub(crate) enum Route {
     WhoAmI,
     /// The audit trail.
     Audit,
+    /// Describes the public events.
+    Publications,
+    /// The JSON Schema of a public event.
+    PublicEventSchema,
+    /// The AsyncAPI document.
+    AsyncApi,
+    /// Lists the subscriptions.
+    Subscriptions,
+    /// Creates, shows or deletes a subscription.
+    Subscription,
+    /// Stops its delivery.
+    PauseSubscription,
+    /// Continues its delivery.
+    ResumeSubscription,
+    /// Moves its checkpoints.
+    SeekSubscription,
+    /// Lists its parked aggregates.
+    SubscriptionLetters,
+    /// Delivers a parked aggregate again.
+    RetrySubscriptionLetter,
+    /// The same without the message that failed.
+    SkipSubscriptionLetter,
+    /// Leases a batch of public events.
+    Pull,
+    /// Commits a batch.
+    Ack,
     /// Is the process alive?
     Live,
     /// Can it take requests?
@@ -111,7 +137,7 @@ const POST_DELETE: &str = "POST, DELETE, OPTIONS";
 
 impl Route {
     /// Every route, in the order of the variants.
-    pub(crate) const ALL: [Self; 39] = [
+    pub(crate) const ALL: [Self; 52] = [
         Self::Command,
         Self::State,
         Self::History,
@@ -141,6 +167,19 @@ impl Route {
         Self::Events,
         Self::WhoAmI,
         Self::Audit,
+        Self::Publications,
+        Self::PublicEventSchema,
+        Self::AsyncApi,
+        Self::Subscriptions,
+        Self::Subscription,
+        Self::PauseSubscription,
+        Self::ResumeSubscription,
+        Self::SeekSubscription,
+        Self::SubscriptionLetters,
+        Self::RetrySubscriptionLetter,
+        Self::SkipSubscriptionLetter,
+        Self::Pull,
+        Self::Ack,
         Self::Live,
         Self::Ready,
         Self::Started,
@@ -185,6 +224,25 @@ impl Route {
             Self::Events => "/v1/events",
             Self::WhoAmI => "/v1/whoami",
             Self::Audit => "/v1/audit",
+            Self::Publications => "/v1/publications",
+            Self::PublicEventSchema => {
+                "/v1/publications/{publication}/events/{event_type}/{version}"
+            }
+            Self::AsyncApi => "/asyncapi.json",
+            Self::Subscriptions => "/v1/subscriptions",
+            Self::Subscription => "/v1/subscriptions/{subscription}",
+            Self::PauseSubscription => "/v1/subscriptions/{subscription}/pause",
+            Self::ResumeSubscription => "/v1/subscriptions/{subscription}/resume",
+            Self::SeekSubscription => "/v1/subscriptions/{subscription}/seek",
+            Self::SubscriptionLetters => "/v1/subscriptions/{subscription}/dead-letters",
+            Self::RetrySubscriptionLetter => {
+                "/v1/subscriptions/{subscription}/dead-letters/{letter}/retry"
+            }
+            Self::SkipSubscriptionLetter => {
+                "/v1/subscriptions/{subscription}/dead-letters/{letter}/skip"
+            }
+            Self::Pull => "/v1/subscriptions/{subscription}/pull",
+            Self::Ack => "/v1/subscriptions/{subscription}/ack",
             Self::Live => "/livez",
             Self::Ready => "/readyz",
             Self::Started => "/startupz",
@@ -204,6 +262,11 @@ impl Route {
             self,
             Self::Command | Self::State | Self::History | Self::Watch | Self::Diff | Self::WhatIf
         )
+    }
+
+    /// Whether it is about publications or subscriptions.
+    pub(crate) fn is_of_outbox(self) -> bool {
+        (Self::Publications as usize..=Self::Ack as usize).contains(&(self as usize))
     }
 
     /// The parameters in a path that it matched, in their order.
@@ -229,6 +292,19 @@ impl Route {
             | Self::RebuildProjection
             | Self::RetryLetter
             | Self::SkipLetter => POST,
+            Self::PauseSubscription
+            | Self::ResumeSubscription
+            | Self::SeekSubscription
+            | Self::RetrySubscriptionLetter
+            | Self::SkipSubscriptionLetter
+            | Self::Pull
+            | Self::Ack => POST,
+            Self::Publications
+            | Self::PublicEventSchema
+            | Self::AsyncApi
+            | Self::Subscriptions
+            | Self::SubscriptionLetters => GET,
+            Self::Subscription => "GET, HEAD, PUT, DELETE, OPTIONS",
             Self::Node => DELETE,
             Self::Drain => POST_DELETE,
             Self::State

@@ -10,7 +10,9 @@ use std::time::Duration;
 use phalanx_actors::Aggregate;
 use phalanx_actors::effects::Effects;
 use phalanx_actors::projection::{Projection, ProjectionError, ProjectionRegistry};
+use phalanx_actors::publication::Publication;
 use phalanx_actors::replay::ports::{Clock, SystemClock};
+use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistry};
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
@@ -18,8 +20,9 @@ use tokio::sync::watch;
 use super::access::Access;
 use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
-use super::{Node, NodeError, hidden_types, members, open_files, read_side};
+use super::{Node, NodeError, hidden_types, members, open_files, outbox, read_side};
 use crate::auth::Catalog;
+use crate::domain::publications::{Payments, Shipping};
 use crate::domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
     Transfers,
@@ -27,6 +30,7 @@ use crate::domain::views::{
 use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay};
 use crate::http::{self, Callers, HttpApp, HttpLimits};
 use crate::journal::{Identity, Journal, JournalOptions, Storage};
+use crate::outbox::Sinks;
 use crate::projection::ProjectionDeps;
 use crate::settings::Settings;
 use crate::settings::values::public_url::PublicUrl;
@@ -49,6 +53,8 @@ pub struct NodeBuilder {
     refused: Option<RegistrationError>,
     projections: ProjectionRegistry,
     refused_projection: Option<ProjectionError>,
+    publications: PublicationRegistry,
+    refused_publication: Option<PublicationError>,
 }
 
 impl NodeBuilder {
@@ -85,7 +91,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds the sample aggregates of the stock node and the views over them.
+    /// Adds a publication, which subscriptions can then deliver.
+    #[must_use]
+    pub fn publication<P: Publication>(mut self) -> Self {
+        if let Err(error) = self.publications.register::<P>() {
+            self.refused_publication.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Adds the sample aggregates of the stock node, with their views and publications.
     #[must_use]
     pub fn samples(self) -> Self {
         self.aggregate::<Account>()
@@ -95,6 +110,8 @@ impl NodeBuilder {
             .aggregate::<Transfer>()
             .aggregate::<StandingOrder>()
             .aggregate::<Customer>()
+            .publication::<Payments>()
+            .publication::<Shipping>()
             .projection::<Accounts>()
             .projection::<AccountTotals>()
             .projection::<Orders>()
@@ -197,6 +214,10 @@ impl NodeBuilder {
             return Err(error.into());
         }
         self.projections.check(&self.types)?;
+        if let Some(error) = self.refused_publication {
+            return Err(unusable(error));
+        }
+        self.publications.check(&self.types).map_err(unusable)?;
         if self.types.iter().next().is_none() {
             return Err(NodeError::NoTypes);
         }
@@ -210,8 +231,12 @@ impl NodeBuilder {
     /// See [`NodeError`].
     pub async fn start(self, settings: Settings) -> Result<Node, NodeError> {
         let Self {
-            types, projections, ..
+            types,
+            projections,
+            publications,
+            ..
         } = self.checked()?;
+        let sinks = Sinks::new(&settings.sinks).map_err(unusable)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         crate::cluster::metrics::describe_replica_repairs();
         let access = Access::load(&settings, Catalog::new(&types, &projections))?;
@@ -229,7 +254,7 @@ impl NodeBuilder {
             key_seed: rand::random(),
         };
         let peers = Arc::clone(&ground.peers);
-        let core = Core::start(&settings, ground).await?;
+        let mut core = Core::start(&settings, ground).await?;
         let feed = read_side::feed(&core, &journal);
         let missing_shards = Arc::new(AtomicUsize::new(feed.unreadable_shards().len()));
         let definitions = read_side::described(&settings, &projections);
@@ -243,6 +268,7 @@ impl NodeBuilder {
             };
             read_side::start(&settings, &projections, &journal, missing, ground).await?
         };
+        let outbox = outbox::start(&settings, &mut core, &journal, publications, sinks);
         let services = core.services();
         let mut background = core.background;
         background.extend(members.listen(services));
@@ -265,12 +291,14 @@ impl NodeBuilder {
         background.extend(access.start(&mut app.callers));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
-        let http = tokio::spawn(http::serve(listener, app, limits, stopped(stopping)));
         let scheme = if settings.http.tls.is_on() {
             "https"
         } else {
             "http"
         };
+        let mut app = http::App::new(app, limits);
+        app.outbox = Some(Arc::clone(&outbox));
+        let http = tokio::spawn(http::serve_app(listener, app, stopped(stopping)));
         tracing::info!(
             node = settings.node.id,
             shards = settings.cluster.shards,
@@ -289,11 +317,17 @@ impl NodeBuilder {
             shards: core.shards,
             groups: core.groups,
             projections: running,
+            outbox,
             journal,
             grace: Duration::from_millis(settings.node.shutdown_grace_ms),
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
         })
     }
+}
+
+/// [`NodeError`] is exhaustive, so newer reasons not to start share a variant.
+fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> NodeError {
+    NodeError::Runtime(io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
 /// What the interface needs to know of the settings.

@@ -7,6 +7,7 @@ use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use crate::auth::audit::Audit;
 use crate::cluster::membership::members::Members;
 use crate::effects::schedule::Schedule;
+use crate::outbox::OutboxLog;
 
 pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError> {
     types.register_hidden::<Members>()?;
@@ -14,5 +15,6 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<Bookkeeping>()?;
     types.register_hidden::<Claim>()?;
     types.register_hidden::<Schedule>()?;
+    types.register_hidden::<OutboxLog>()?;
     Ok(())
 }

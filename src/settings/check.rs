@@ -13,7 +13,7 @@ use super::Settings;
 use super::error::{Problem, ProblemKind};
 use super::origin::Origin;
 use super::rules;
-use super::schema::{HIDDEN, SECRET, Schema, Sort, join};
+use super::schema::{ANY_NAME, HIDDEN, SECRET, Schema, Sort, join};
 use super::sections::auth::IssuerSettings;
 use super::tree::{Node, Tree, to_toml};
 
@@ -56,7 +56,7 @@ impl Layer {
         let mut accepted = Dict::new();
         for (name, tree) in entries {
             let key = join(path, &name);
-            let Some(known) = known.get(&name) else {
+            let Some(known) = known.get(&name).or_else(|| known.get(ANY_NAME)) else {
                 let sort = if matches!(tree.node, Node::Leaf(_)) {
                     Sort::Value
                 } else {

@@ -79,6 +79,17 @@ impl LoadedSettings {
         refuse_if_any(problems)
     }
 
+    /// The same for a key of a section that the user has named.
+    pub(crate) fn refuse_for_key(
+        &self,
+        found: Option<(String, String)>,
+    ) -> Result<(), SettingsError> {
+        let problem = |(key, rule): (String, String)| {
+            Violation::new(&[&key], rule).into_problem(|key| self.origin(key))
+        };
+        refuse_if_any(found.into_iter().map(problem).collect())
+    }
+
     /// Every key with its value and origin, sorted by key; a list is one entry.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
@@ -188,6 +199,11 @@ fn merge(
             &format!("auth.issuers[{index}].ca_file"),
             &mut issuer.ca_file,
         );
+    }
+    for (name, sink) in &mut settings.sinks {
+        for (key, path) in sink.paths() {
+            resolve(&format!("sinks.{name}.{key}"), path);
+        }
     }
     violations.extend(rules::violations(&settings));
     problems.extend(

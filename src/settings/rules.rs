@@ -6,6 +6,7 @@
 mod auth;
 mod cluster;
 mod level;
+mod sinks;
 mod tls;
 
 pub(crate) use self::auth::is_protected_url;
@@ -130,6 +131,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     messages(settings, &mut found);
     admission(settings, &mut found);
     cluster::check(settings, &mut found);
+    sinks::check(settings, &mut found);
     tls::check(settings, &mut found);
     auth::check(settings, &mut found);
     found

@@ -8,13 +8,16 @@ use figment::value::{Dict, Value};
 use super::error::SettingsError;
 use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
-use super::{Settings, tree};
+use super::{Settings, SinkSettings, tree};
 
 /// What the name of a variable starts with when it overrides a key.
 pub(crate) const VARIABLE_PREFIX: &str = "PHALANX__";
 
 /// The key whose value may hold a password: no message and no report shows it as it is.
 pub(crate) const SECRET: &str = "projections.store";
+
+/// In the example, the section that stands for all whose names the user chooses.
+pub(crate) const ANY_NAME: &str = "NAME";
 
 /// What stands for a value that is not shown.
 pub(crate) const HIDDEN: &str = "(not shown)";
@@ -47,6 +50,9 @@ impl Schema {
         example.http.allowed_origins.push(String::new());
         example.http.allowed_hosts.push(String::new());
         example.auth.issuers.push(IssuerSettings::default());
+        example
+            .sinks
+            .insert(ANY_NAME.to_owned(), SinkSettings::example());
         Ok(Self {
             defaults: to_dict(&defaults)?,
             example: to_dict(&example)?,
@@ -80,7 +86,12 @@ impl Schema {
         names
             .into_iter()
             .filter(|(known, sort)| admits(known, *sort))
-            .map(|(known, _)| known)
+            .filter_map(|(known, _)| match section.strip_prefix("sinks.") {
+                Some(sink) => known
+                    .contains(ANY_NAME)
+                    .then(|| known.replace(ANY_NAME, sink)),
+                None => (!known.contains(ANY_NAME)).then_some(known),
+            })
             .min_by_key(|known| {
                 let (known_section, known_name) = split(known);
                 let section_distance = strsim::osa_distance(section, known_section);

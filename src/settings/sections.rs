@@ -10,4 +10,5 @@ pub(super) mod log;
 pub(super) mod node;
 pub(super) mod projections;
 pub(super) mod raft;
+pub(super) mod sinks;
 pub(super) mod transport;

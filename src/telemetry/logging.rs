@@ -20,7 +20,9 @@ use crate::settings::{LogFormat, LogSettings};
 
 /// Libraries that hold request lines, headers or bodies in their hands and show them at fine
 /// levels.
-const SEES_REQUESTS: [&str; 8] = [
+const SEES_REQUESTS: [&str; 10] = [
+    "async_nats",
+    "rskafka",
     "axum",
     "axum_core",
     "h2",
@@ -71,7 +73,8 @@ pub fn init(settings: &LogSettings) -> Result<(), LoggingError> {
 /// Every shard's raft group tells each step of an election at `info`, and each message to a node
 /// that is away at `warn`; what matters of both is logged by this crate. At `info`, ractor keeps a span for
 /// each aggregate in memory and enters it for each message, to say nothing but the actor's number.
-const QUIET: &str = "openraft=error,ractor=warn";
+/// The brokers' clients log every retry; the outbox reports their failures.
+const QUIET: &str = "openraft=error,ractor=warn,rskafka=off,async_nats=off";
 /// What holds where only directives for modules are set: whoever wants to see more of one part still has
 /// to hear why the node stops.
 const BASE_LEVEL: &str = "error";

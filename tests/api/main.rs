@@ -16,6 +16,8 @@ mod cli;
 mod commands;
 mod description;
 mod docs;
+#[cfg(all(feature = "kafka", feature = "nats"))]
+mod outbox;
 mod probe;
 mod protocol;
 mod raw;

@@ -14,7 +14,7 @@ const MAX_FILES_PER_FOLDER: usize = 20;
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "util timeline settings telemetry journal net replication cluster effects projection auth http domain node verify testkit client cli",
+        "util timeline settings telemetry journal net replication cluster effects projection outbox auth http domain node verify testkit client cli",
     ),
     ("actors/src", "api+format+replay runtime testkit"),
     ("src/journal", "format disk write read open"),
@@ -26,6 +26,10 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "src/cluster",
         "membership protocol routing remote manager dispatch",
+    ),
+    (
+        "src/outbox",
+        "error model store restore message sink calls context metrics delivery registry shard operations",
     ),
     ("src/projection", "state store pipeline query control"),
     (

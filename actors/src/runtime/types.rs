@@ -303,7 +303,7 @@ fn describe<A: Aggregate>() -> Result<TypeDescription, RegistrationError> {
 }
 
 /// Takes an externally tagged enum's schema apart.
-fn variants<T: JsonSchema>() -> Option<Vec<VariantDescription>> {
+pub(super) fn variants<T: JsonSchema>() -> Option<Vec<VariantDescription>> {
     let root = schemars::schema_for!(T).to_value();
     let definitions = root.get("$defs").cloned();
     let Some(alternatives) = root.get("oneOf").and_then(Value::as_array) else {

@@ -26,6 +26,7 @@ use crate::http::request::callers::Callers;
 use crate::http::request::limits::HttpLimits;
 use crate::http::request::reasons::Reasons;
 use crate::http::response::{Reply, json};
+use crate::outbox::Outbox;
 use crate::projection::Views;
 use crate::settings::values::public_url::PublicUrl;
 use crate::settings::values::roles::{self, Role};
@@ -86,6 +87,8 @@ pub(crate) struct App {
     pub(crate) manager: Arc<ClusterManager>,
     pub(crate) views: Option<Views>,
     pub(crate) queries: Option<Queries>,
+    /// `None` in a server that no node has started.
+    pub(crate) outbox: Option<Arc<Outbox>>,
     pub(crate) max_wait: Duration,
     pub(crate) node_id: u64,
     pub(crate) prometheus: PrometheusHandle,
@@ -143,6 +146,7 @@ impl App {
             manager: app.steward,
             views: app.views,
             queries: app.queries,
+            outbox: None,
             max_wait: app.max_wait,
             prometheus: app.metrics,
             buffers: Buffers::new(limits.max_buffered_bytes),

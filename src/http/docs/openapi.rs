@@ -8,6 +8,7 @@ mod access;
 mod cluster;
 mod parts;
 mod schemas;
+mod subscriptions;
 mod variants;
 mod views;
 
@@ -37,11 +38,13 @@ pub(crate) fn document(
     public_url: &PublicUrl,
 ) -> Value {
     let mut schemas = fixed_schemas();
+    subscriptions::add_schemas(&mut schemas);
     let mut paths = Map::new();
     let mut tags = vec![
         json!({"name": "aggregates", "description": "Commands, states and histories of any type."}),
         json!({"name": "events", "description": "What happens, as it happens."}),
         json!({"name": "views", "description": "Read models: rows that follow the events."}),
+        json!({"name": "subscriptions", "description": "Public events, delivered to other systems."}),
         json!({"name": "description", "description": "What this node knows and what can go wrong."}),
         json!({"name": "operation", "description": "Health and metrics."}),
     ];
@@ -156,6 +159,19 @@ fn general(route: Route) -> Value {
         }}),
         Route::WhoAmI => access::whoami(),
         Route::Audit => access::audit(),
+        Route::Publications
+        | Route::PublicEventSchema
+        | Route::AsyncApi
+        | Route::Subscriptions
+        | Route::Subscription
+        | Route::PauseSubscription
+        | Route::ResumeSubscription
+        | Route::SeekSubscription
+        | Route::SubscriptionLetters
+        | Route::RetrySubscriptionLetter
+        | Route::SkipSubscriptionLetter
+        | Route::Pull
+        | Route::Ack => subscriptions::item(route),
         Route::Transfer => cluster::transfer(),
         Route::Nodes => cluster::add_node(),
         Route::Node => cluster::remove_node(),
@@ -323,6 +339,19 @@ fn shown(route: Route) -> Option<Shown> {
         | Route::DeadLetters
         | Route::RetryLetter
         | Route::SkipLetter
+        | Route::Publications
+        | Route::PublicEventSchema
+        | Route::AsyncApi
+        | Route::Subscriptions
+        | Route::Subscription
+        | Route::PauseSubscription
+        | Route::ResumeSubscription
+        | Route::SeekSubscription
+        | Route::SubscriptionLetters
+        | Route::RetrySubscriptionLetter
+        | Route::SkipSubscriptionLetter
+        | Route::Pull
+        | Route::Ack
         | Route::None => return None,
     })
 }

@@ -125,7 +125,7 @@ pub(crate) fn needs_principal(route: Route) -> bool {
         route,
         Route::View | Route::ViewRow | Route::ViewChanges | Route::Events
     );
-    route.is_of_aggregate() || followers
+    route.is_of_aggregate() || followers || matches!(route, Route::Pull | Route::Ack)
 }
 
 #[cfg(test)]

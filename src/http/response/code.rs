@@ -164,6 +164,10 @@ codes! {
         "Shards are numbered from 0; how many there are was settled when the cluster was founded. \
          `shards` says it."
         "Use a smaller number. /v1/shards lists the shards.";
+    UnknownSubscription "unknown-subscription" NOT_FOUND false NotApplied
+        "There is no such subscription"
+        "No subscription has the name in the path: it was never created, or it was deleted."
+        "GET /v1/subscriptions lists them, and PUT creates one. Names are case-sensitive.";
     SequenceNotReached "sequence-not-reached" NOT_FOUND true NotApplied
         "The aggregate has not reached this sequence number"
         "`at_sequence` is larger than the number of the aggregate's last event. \
@@ -193,6 +197,18 @@ codes! {
          would skip events."
         "Discard the position and what was derived from it. Read the current state again, or restart \
          the stream from `start` or `now`.";
+    SubscriptionConflict "subscription-conflict" CONFLICT false NotApplied
+        "The request does not fit the subscription"
+        "The name is taken by a subscription with another publication or sink, the cluster has its \
+         100 subscriptions, the subscription has a sink and cannot be pulled, or the dead letter is \
+         being retried. `detail` says which."
+        "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
+    StaleAckToken "stale-ack-token" CONFLICT false NotApplied
+        "The token names no current lease"
+        "The lease of the batch ran out or was acknowledged before, its shard has a new leader, or the \
+         subscription was moved."
+        "Pull again: what was not acknowledged comes again with the same ids. If batches take longer \
+         than their lease, pull with a smaller `limit` or a longer `lease`.";
     TransferRefused "transfer-refused" CONFLICT true NotApplied
         "The shard cannot be handed to this member now"
         "The member in `to` cannot lead the shard now: it is not one of its voters, is draining, \

@@ -40,6 +40,9 @@ impl Route {
             Self::Types
             | Self::Type
             | Self::EventSchema
+            | Self::Publications
+            | Self::PublicEventSchema
+            | Self::AsyncApi
             | Self::OpenApi
             | Self::Docs
             | Self::Problems
@@ -52,6 +55,7 @@ impl Route {
             Self::History | Self::Diff | Self::WhatIf => Permission::History,
             Self::View | Self::ViewRow | Self::ViewChanges => Permission::View,
             Self::Events => Permission::Events,
+            Self::Pull | Self::Ack => Permission::Subscription,
             Self::Metrics => Permission::Metrics,
             Self::Cluster
             | Self::Shards
@@ -67,6 +71,14 @@ impl Route {
             | Self::DeadLetters
             | Self::RetryLetter
             | Self::SkipLetter
+            | Self::Subscriptions
+            | Self::Subscription
+            | Self::PauseSubscription
+            | Self::ResumeSubscription
+            | Self::SeekSubscription
+            | Self::SubscriptionLetters
+            | Self::RetrySubscriptionLetter
+            | Self::SkipSubscriptionLetter
             | Self::Audit => Permission::Operate,
         }
     }

@@ -29,14 +29,14 @@ use crate::http::api::app::App;
 use crate::http::api::problem_reply::problem_reply_under;
 use crate::http::api::streams::{events, watch};
 use crate::http::api::views::{self, changes, etag};
-use crate::http::api::{body, query_proxy, roles};
-use crate::http::docs::pages;
+use crate::http::api::{body, query_proxy, roles, subscriptions};
+use crate::http::docs::{asyncapi, pages};
 use crate::http::request::buffers::SMALL_ANSWER_BYTES;
 use crate::http::request::conditions;
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, reply};
+use crate::http::response::{Answered, Reply, rendered, reply};
 use crate::http::routes::{self, Route, Target};
 
 /// What a request is answered with: what is complete in memory, or whatever axum streams.
@@ -409,6 +409,16 @@ async fn other(
     let [first, second, third] = route.parameters(parts.uri.path());
     let reads = is_get(&parts.method);
     let posts = parts.method == Method::POST;
+    if route.is_of_outbox() && route != Route::AsyncApi {
+        if !route
+            .allow()
+            .split(", ")
+            .any(|it| it == parts.method.as_str())
+        {
+            return other_method(route, parts);
+        }
+        return Box::pin(subscriptions::answer(app, connection, parts, route, body)).await;
+    }
     let acts =
         (posts || parts.method == Method::DELETE) && route.allow().contains(parts.method.as_str());
     if acts && !matches!(route, Route::Transfer | Route::Nodes) {
@@ -463,12 +473,15 @@ async fn other(
         Route::Started if reads => health::started(app, parts),
         Route::Metrics if reads => Ok(health::metrics(app)),
         Route::OpenApi if reads => Ok(app.documents.openapi()),
+        Route::AsyncApi if reads => rendered(&asyncapi::document(
+            subscriptions::operations(app)?.publications(),
+        )),
         Route::Docs if reads => Ok(pages::docs(app)),
         Route::Problems if reads => Ok(pages::problems(app, parts)),
         Route::Problem if reads => pages::problem(app, parts, first),
         Route::Console if reads => Ok(pages::console(app)),
         Route::None if parts.method == Method::OPTIONS && parts.uri.path() == "*" => {
-            Ok(options("GET, HEAD, POST, DELETE, OPTIONS"))
+            Ok(options("GET, HEAD, POST, PUT, DELETE, OPTIONS"))
         }
         Route::None => Err(Box::new(Problem::new(
             Code::NotFound,

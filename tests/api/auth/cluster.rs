@@ -12,9 +12,11 @@ use crate::cases::assert_problem;
 
 const PUBLIC: [&str; 4] = ["/", "/livez", "/readyz", "/startupz"];
 /// What any authenticated caller may read.
-const DESCRIPTIONS: [&str; 5] = [
+const DESCRIPTIONS: [&str; 7] = [
     "/v1/types",
     "/v1/whoami",
+    "/v1/publications",
+    "/asyncapi.json",
     "/openapi.json",
     "/docs",
     "/problems",
@@ -28,6 +30,8 @@ fn filled(template: &str) -> String {
         "{command}" => "Deposit",
         "{view}" | "{projection}" => "accounts",
         "{event}" => "AccountOpened",
+        "{publication}" => "payments",
+        "{event_type}" => "payment.received",
         "{code}" => "forbidden",
         other if other.starts_with('{') => "1",
         other => other,

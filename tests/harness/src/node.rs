@@ -102,6 +102,13 @@ impl NodeSetup {
         fs::write(&self.config_file, config).expect("it can be written");
     }
 
+    /// Appends sections to its configuration file.
+    pub fn with_config(self, sections: &str) -> Self {
+        let config = fs::read_to_string(&self.config_file).expect("it was written");
+        fs::write(&self.config_file, config + sections).expect("it can be written");
+        self
+    }
+
     /// Overrides a setting: `set("HTTP__MAX_BODY_BYTES", 1024)`.
     pub fn set(self, key: &str, value: impl ToString) -> Self {
         self.variable(&format!("PHALANX__{key}"), &value.to_string())

@@ -54,6 +54,9 @@ pub(crate) fn started(app: &App, parts: &request::Parts) -> Answered {
 
 /// All metrics in Prometheus' text format.
 pub(crate) fn metrics(app: &App) -> Reply {
+    if let Some(outbox) = &app.outbox {
+        outbox.measure();
+    }
     let media_type = "text/plain; version=0.0.4; charset=utf-8";
     typed(StatusCode::OK, media_type, app.prometheus.render())
 }

@@ -113,7 +113,13 @@ pub(crate) fn name_callers(paths: &mut Map<String, Value>, callers: &Callers) {
     let Some((name, required)) = callers.header() else {
         return;
     };
-    let of_data = ["/v1/aggregates/", "/v1/views/", "/v1/events"];
+    let of_data = [
+        "/v1/aggregates/",
+        "/v1/views/",
+        "/v1/events",
+        Route::Pull.template(),
+        Route::Ack.template(),
+    ];
     let operations = paths
         .iter_mut()
         .filter(|(path, _)| of_data.iter().any(|prefix| path.starts_with(prefix)))

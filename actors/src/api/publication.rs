@@ -1,0 +1,252 @@
+//! Publications map internal events to the public events that other systems receive.
+//!
+//! A mapping is a pure function, so an event that is delivered again has the same content.
+
+use std::any::Any;
+use std::fmt::{self, Debug};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::aggregate::Aggregate;
+use super::names::{Position, ShardId};
+use super::projection::EventMeta;
+use crate::format::record::{Record, RecordView};
+use crate::replay::fold::{self, Bound, Folded, LoadError, guarded};
+use crate::replay::ports::{BoxFuture, Journal};
+
+/// A versioned set of public events, and how internal events become them.
+///
+/// ```
+/// use phalanx_actors::prelude::*;
+/// # #[derive(Debug)] struct Counter;
+/// # #[derive(Debug, Deserialize, JsonSchema)] enum CounterCommand { Count { by: i64 } }
+/// # #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)] enum CounterEvent { Counted { by: i64 } }
+/// # #[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)] #[error("no")] enum Never { Never }
+/// # impl Aggregate for Counter {
+/// #     const TYPE: &'static str = "counter"; const DESCRIPTION: &'static str = "Counts.";
+/// #     type State = i64; type Command = CounterCommand; type Event = CounterEvent; type Rejection = Never;
+/// #     fn decide(_: &i64, _: CounterCommand, _: &Context<'_>) -> Result<Vec<CounterEvent>, Never> { Ok(vec![]) }
+/// #     fn evolve(total: &mut i64, CounterEvent::Counted { by }: &CounterEvent) { *total += by }
+/// # }
+///
+/// #[derive(Debug, PartialEq, Serialize, JsonSchema)]
+/// enum TotalEvent {
+///     /// A counter went up.
+///     #[serde(rename = "total.raised")]
+///     Raised { total: i64 },
+/// }
+///
+/// #[derive(Debug)]
+/// struct Totals;
+///
+/// impl Publication for Totals {
+///     const NAME: &'static str = "totals";
+///     const VERSION: u16 = 1;
+///     const DESCRIPTION: &'static str = "Counters that went up.";
+///
+///     type Event = TotalEvent;
+///
+///     fn mappings() -> Mappings<TotalEvent> {
+///         Mappings::default().on_with_state::<Counter>(|event, total, _meta| {
+///             let CounterEvent::Counted { by } = event;
+///             (*by > 0).then_some(TotalEvent::Raised { total: *total })
+///         })
+///     }
+/// }
+///
+/// testkit::publishing::<Totals>()
+///     .given::<Counter>("c-1", [CounterEvent::Counted { by: 2 }])
+///     .when::<Counter>("c-1", CounterEvent::Counted { by: 3 })
+///     .then([TotalEvent::Raised { total: 5 }])
+///     .when::<Counter>("c-1", CounterEvent::Counted { by: -1 })
+///     .then([]);
+/// ```
+pub trait Publication: Debug + Send + Sync + 'static {
+    /// The name that subscriptions refer to, in `snake_case`.
+    const NAME: &'static str;
+
+    /// The version of the public events, from 1. It is the last part of their `dataschema`.
+    const VERSION: u16;
+
+    /// One sentence for those who subscribe.
+    const DESCRIPTION: &'static str;
+
+    /// The public events: an enum with named fields. A variant's serde name is the CloudEvents
+    /// `type`, and its fields are the `data`.
+    type Event: Debug + JsonSchema + Send + Serialize + 'static;
+
+    /// The aggregate types whose events it maps. Events of other types are never published.
+    fn mappings() -> Mappings<Self::Event>;
+}
+
+type StatelessFn<A, E> = fn(&<A as Aggregate>::Event, &EventMeta<'_>) -> Option<E>;
+type StatefulFn<A, E> =
+    fn(&<A as Aggregate>::Event, &<A as Aggregate>::State, &EventMeta<'_>) -> Option<E>;
+
+/// One function per aggregate type, from an internal event to a public one or to `None`.
+pub struct Mappings<E> {
+    pub(crate) by_type: Vec<(&'static str, Arc<dyn Mapping<E>>)>,
+}
+
+impl<E> Default for Mappings<E> {
+    fn default() -> Self {
+        Self {
+            by_type: Vec::new(),
+        }
+    }
+}
+
+impl<E> Debug for Mappings<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let types = self.by_type.iter().map(|(name, _)| name);
+        f.debug_list().entries(types).finish()
+    }
+}
+
+impl<E: 'static> Mappings<E> {
+    /// Maps the events of an aggregate type.
+    #[must_use]
+    pub fn on<A: Aggregate>(mut self, map: StatelessFn<A, E>) -> Self {
+        let mapping = Typed::<A, E>::Stateless(map);
+        self.by_type.push((A::TYPE, Arc::new(mapping)));
+        self
+    }
+
+    /// Maps the events of an aggregate type, each with the state right after it, however late it is
+    /// delivered.
+    #[must_use]
+    pub fn on_with_state<A: Aggregate>(mut self, map: StatefulFn<A, E>) -> Self {
+        let mapping = Typed::<A, E>::Stateful(map);
+        self.by_type.push((A::TYPE, Arc::new(mapping)));
+        self
+    }
+}
+
+/// A [`Folded`] of the mapping's aggregate type.
+pub(crate) type AnyState = Box<dyn Any + Send + Sync>;
+
+/// A public event and its place in the stream.
+pub(crate) struct Mapped<E> {
+    pub(crate) sequence_number: u64,
+    /// Above 0 for the later parts of a stored event that an upcaster splits.
+    pub(crate) part: usize,
+    pub(crate) event: E,
+}
+
+/// The mapping of one aggregate type.
+pub(crate) trait Mapping<E>: Send + Sync {
+    /// The state before `record`, if the mapping needs one: `cached` if that fits, else from the journal.
+    fn state_before<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a Record,
+        cached: Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Option<AnyState>, LoadError>>;
+
+    /// Maps the events of a record, and advances `state` past them. `None` is the initial state.
+    fn map(
+        &self,
+        shard: ShardId,
+        record: &Record,
+        state: &mut Option<AnyState>,
+    ) -> Result<Vec<Mapped<E>>, LoadError>;
+}
+
+enum Typed<A: Aggregate, E> {
+    Stateless(StatelessFn<A, E>),
+    Stateful(StatefulFn<A, E>),
+}
+
+impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
+    fn state_before<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a Record,
+        cached: Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Option<AnyState>, LoadError>> {
+        let sequence = record.first_sequence.saturating_sub(1);
+        let is_needed = matches!(self, Self::Stateful(_)) && sequence > 0;
+        Box::pin(async move {
+            if !is_needed {
+                return Ok(None);
+            }
+            let folded = cached.as_deref().and_then(|state| state.downcast_ref());
+            if folded.is_some_and(|folded: &Folded<A>| folded.sequence == sequence) {
+                return Ok(cached);
+            }
+            let bound = Bound {
+                sequence,
+                ..Bound::NEWEST
+            };
+            let (mut folded, _) = fold::load::<A>(journal, shard, &record.stream, bound).await?;
+            if folded.sequence < sequence {
+                // The index lags behind the feed. Waiting forces an index write, so it comes second.
+                journal.wait_indexed(shard, record.first_position).await?;
+                (folded, _) = fold::load::<A>(journal, shard, &record.stream, bound).await?;
+            }
+            if folded.sequence != sequence {
+                return Err(LoadError::Fold {
+                    sequence: record.first_sequence,
+                    reason: format!("event {} is missing", folded.sequence + 1),
+                });
+            }
+            Ok(Some(Box::new(folded) as AnyState))
+        })
+    }
+
+    fn map(
+        &self,
+        shard: ShardId,
+        record: &Record,
+        state: &mut Option<AnyState>,
+    ) -> Result<Vec<Mapped<E>>, LoadError> {
+        let before = state.take().and_then(|state| state.downcast().ok());
+        let mapped = guarded(|| {
+            let mut folded: Box<Folded<A>> = before.unwrap_or_default();
+            let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
+            let metadata = view.metadata().map_err(|e| e.to_string())?;
+            let events = fold::decode_events::<A>(&view).map_err(|e| e.to_string())?;
+            let numbers = (record.first_sequence..).zip(record.first_position..);
+            let mut mapped = Vec::new();
+            for ((sequence_number, number), upcast) in numbers.zip(&events) {
+                let meta = EventMeta {
+                    aggregate_type: A::TYPE,
+                    aggregate_id: record.stream.id(),
+                    sequence_number,
+                    position: Position { shard, number },
+                    time: Timestamp::from_microsecond(record.time_us).unwrap_or_default(),
+                    principal: Some(metadata.principal).filter(|name| !name.is_empty()),
+                    occurred_at: metadata.occurred_at(),
+                };
+                for (part, event) in upcast.events().iter().enumerate() {
+                    let public = match self {
+                        Self::Stateless(map) => map(event, &meta),
+                        Self::Stateful(map) => {
+                            A::evolve(&mut folded.state, event);
+                            map(event, &folded.state, &meta)
+                        }
+                    };
+                    mapped.extend(public.map(|event| Mapped {
+                        sequence_number,
+                        part,
+                        event,
+                    }));
+                }
+                folded.sequence = sequence_number;
+            }
+            if matches!(self, Self::Stateful(_)) {
+                *state = Some(folded as AnyState);
+            }
+            Ok(mapped)
+        });
+        mapped.map_err(|reason| LoadError::Fold {
+            sequence: record.first_sequence,
+            reason,
+        })
+    }
+}

@@ -1,0 +1,263 @@
+//! The registry of publications, and the publisher that runs one of them over a shard's records.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::{self, Debug};
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::types::{TypeRegistry, VariantDescription, variants};
+use crate::api::names::{ShardId, StreamName};
+use crate::api::publication::{AnyState, Mapping, Publication};
+use crate::format::record::Record;
+use crate::format::variant;
+use crate::replay::fold::{LoadError, guarded};
+use crate::replay::ports::{BoxFuture, Journal};
+
+/// Why a publication was not accepted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PublicationError {
+    /// Not a usable name.
+    #[error("`{0}` is not a publication name: use 1 to 64 of a-z, 0-9 and _")]
+    Name(&'static str),
+    /// Two publications of one name.
+    #[error("there are two publications called `{0}`")]
+    Taken(&'static str),
+    /// It has no mapping, or the version 0.
+    #[error("the publication `{0}` needs a mapping and a version of at least 1")]
+    Empty(&'static str),
+    /// Its events are not an enum.
+    #[error("the events of the publication `{0}` must be an externally tagged enum")]
+    NotAnEnum(&'static str),
+    /// The name of an event cannot stand in a URL.
+    #[error("the publication `{0}` has an event `{1}`: use only A-Z, a-z, 0-9, `.`, `_` and `-`")]
+    EventName(&'static str, String),
+    /// Two mappings for one aggregate type.
+    #[error("the publication `{0}` maps `{1}` twice")]
+    Twice(&'static str, &'static str),
+    /// It maps a type that is not registered, or a hidden one.
+    #[error("the publication `{0}` maps `{1}`, which is not a registered aggregate type")]
+    UnknownType(&'static str, &'static str),
+}
+
+/// A public event as JSON.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct PublicEvent {
+    /// Its name.
+    pub event_type: &'static str,
+    /// The sequence number of the internal event.
+    pub sequence_number: u64,
+    /// Above 0 for the later parts of a stored event that an upcaster splits.
+    pub part: usize,
+    /// Its fields.
+    pub data: Box<RawValue>,
+}
+
+/// A mapping whose output is JSON.
+trait JsonMapping: Send + Sync {
+    fn publish<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a Record,
+        state: &'a mut Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Vec<PublicEvent>, LoadError>>;
+}
+
+impl<E: Serialize + 'static> JsonMapping for Arc<dyn Mapping<E>> {
+    fn publish<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a Record,
+        state: &'a mut Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Vec<PublicEvent>, LoadError>> {
+        Box::pin(async move {
+            let cached = state.take();
+            *state = self.state_before(journal, shard, record, cached).await?;
+            let mut events = Vec::new();
+            for mapped in self.map(shard, record, state)? {
+                events.push(to_json(&mapped.event, mapped.sequence_number, mapped.part)?);
+            }
+            Ok(events)
+        })
+    }
+}
+
+pub(crate) fn to_json(
+    event: &impl Serialize,
+    sequence_number: u64,
+    part: usize,
+) -> Result<PublicEvent, LoadError> {
+    let rendered = guarded(|| {
+        let event_type = variant::variant_name(event).ok_or("a public event must be an enum")?;
+        let data = variant::variant_fields(event, event_type).map_err(|e| e.to_string())?;
+        Ok(PublicEvent {
+            event_type,
+            sequence_number,
+            part,
+            data,
+        })
+    });
+    rendered.map_err(|reason| LoadError::Fold {
+        sequence: sequence_number,
+        reason,
+    })
+}
+
+/// A registered publication.
+pub struct PublicationDefinition {
+    /// Its name.
+    pub name: &'static str,
+    /// The version of its events.
+    pub version: u16,
+    /// What it is for.
+    pub description: &'static str,
+    /// Its events with their JSON Schemas.
+    pub events: Vec<VariantDescription>,
+    mappings: BTreeMap<&'static str, Box<dyn JsonMapping>>,
+}
+
+impl Debug for PublicationDefinition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "publication {} version {}", self.name, self.version)
+    }
+}
+
+impl PublicationDefinition {
+    pub(crate) fn of<P: Publication>() -> Result<Self, PublicationError> {
+        let name = P::NAME;
+        let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+        if !(1..=64).contains(&name.len()) || !name.bytes().all(in_name) {
+            return Err(PublicationError::Name(name));
+        }
+        let events = variants::<P::Event>().ok_or(PublicationError::NotAnEnum(name))?;
+        let in_event = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+        for event in &events {
+            if event.name.is_empty() || !event.name.bytes().all(in_event) {
+                return Err(PublicationError::EventName(name, event.name.clone()));
+            }
+        }
+        let mut mappings = BTreeMap::new();
+        for (aggregate_type, mapping) in P::mappings().by_type {
+            let mapping: Box<dyn JsonMapping> = Box::new(mapping);
+            if mappings.insert(aggregate_type, mapping).is_some() {
+                return Err(PublicationError::Twice(name, aggregate_type));
+            }
+        }
+        if mappings.is_empty() || P::VERSION == 0 {
+            return Err(PublicationError::Empty(name));
+        }
+        Ok(Self {
+            name,
+            version: P::VERSION,
+            description: P::DESCRIPTION,
+            events,
+            mappings,
+        })
+    }
+
+    /// The aggregate types whose events it maps.
+    pub fn aggregate_types(&self) -> impl Iterator<Item = &'static str> {
+        self.mappings.keys().copied()
+    }
+}
+
+/// Every publication of a node.
+#[derive(Debug, Clone, Default)]
+pub struct PublicationRegistry(BTreeMap<&'static str, Arc<PublicationDefinition>>);
+
+impl PublicationRegistry {
+    /// Adds a publication.
+    ///
+    /// # Errors
+    /// See [`PublicationError`].
+    pub fn register<P: Publication>(&mut self) -> Result<(), PublicationError> {
+        let definition = Arc::new(PublicationDefinition::of::<P>()?);
+        match self.0.insert(P::NAME, definition) {
+            Some(_) => Err(PublicationError::Taken(P::NAME)),
+            None => Ok(()),
+        }
+    }
+
+    /// The publication of this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Arc<PublicationDefinition>> {
+        self.0.get(name)
+    }
+
+    /// All of them, by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<PublicationDefinition>> {
+        self.0.values()
+    }
+
+    /// Checks that every mapped type is registered and not hidden.
+    ///
+    /// # Errors
+    /// [`PublicationError::UnknownType`].
+    pub fn check(&self, types: &TypeRegistry) -> Result<(), PublicationError> {
+        for publication in self.iter() {
+            let mut mapped = publication.aggregate_types();
+            if let Some(unknown) = mapped.find(|name| types.get(name).is_none()) {
+                return Err(PublicationError::UnknownType(publication.name, unknown));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Maps the records of one shard, and caches the states that mappings ask for.
+#[derive(Debug)]
+pub struct Publisher {
+    definition: Arc<PublicationDefinition>,
+    shard: ShardId,
+    /// When `recent` is full, it replaces `older`.
+    recent: HashMap<StreamName, AnyState>,
+    older: HashMap<StreamName, AnyState>,
+    max_states: usize,
+}
+
+impl Publisher {
+    /// A publisher that caches at most `max_states` states.
+    #[must_use]
+    pub fn new(definition: Arc<PublicationDefinition>, shard: ShardId, max_states: usize) -> Self {
+        Self {
+            definition,
+            shard,
+            recent: HashMap::new(),
+            older: HashMap::new(),
+            max_states,
+        }
+    }
+
+    /// The public events of a committed record, in order.
+    ///
+    /// # Errors
+    /// [`LoadError::Fold`] when the record cannot be decoded or the domain's code panics;
+    /// [`LoadError::Journal`] when earlier events cannot be read.
+    pub async fn publish(
+        &mut self,
+        journal: &dyn Journal,
+        record: &Record,
+    ) -> Result<Vec<PublicEvent>, LoadError> {
+        let stream = &record.stream;
+        let Some(mapping) = self.definition.mappings.get(stream.aggregate_type()) else {
+            return Ok(Vec::new());
+        };
+        let recent = self.recent.remove(stream);
+        let mut state = recent.or_else(|| self.older.remove(stream));
+        let events = mapping
+            .publish(journal, self.shard, record, &mut state)
+            .await?;
+        if let Some(state) = state {
+            if self.recent.len() >= self.max_states / 2 {
+                self.older = std::mem::take(&mut self.recent);
+            }
+            self.recent.insert(stream.clone(), state);
+        }
+        Ok(events)
+    }
+}

@@ -1,0 +1,143 @@
+//! Given/when/then tests for publications: given past events, when an event happens, then expect
+//! these public events.
+//!
+//! Events pass through their stored form, and every public event must be writable as JSON.
+
+use std::collections::HashMap;
+
+use jiff::Timestamp;
+
+use crate::api::aggregate::Aggregate;
+use crate::api::evolution::schema_of;
+use crate::api::names::StreamName;
+use crate::api::publication::{AnyState, Mappings, Publication};
+use crate::format::record::{CommandMetadata, Draft, Record, RecordHead, RecordTrailer};
+use crate::runtime::publications::{PublicationDefinition, to_json};
+
+/// Starts a test of a publication without any events.
+///
+/// # Panics
+/// When the publication's definition is refused.
+#[must_use]
+#[track_caller]
+pub fn publishing<P: Publication>() -> Publishing<P> {
+    passed(PublicationDefinition::of::<P>());
+    Publishing {
+        mappings: P::mappings(),
+        streams: HashMap::new(),
+        position: 0,
+        now: Timestamp::UNIX_EPOCH,
+        principal: String::new(),
+        published: Vec::new(),
+    }
+}
+
+/// A publication and what has happened.
+#[derive(Debug)]
+pub struct Publishing<P: Publication> {
+    mappings: Mappings<P::Event>,
+    /// The sequence number and state of each aggregate.
+    streams: HashMap<StreamName, (u64, Option<AnyState>)>,
+    position: u64,
+    now: Timestamp,
+    principal: String,
+    published: Vec<P::Event>,
+}
+
+impl<P: Publication> Publishing<P> {
+    /// Sets the time of the next events, as mappings see it.
+    #[must_use]
+    pub fn at(mut self, now: Timestamp) -> Self {
+        self.now = now;
+        self
+    }
+
+    /// Sets who sends the commands that lead to the next events, as mappings see it.
+    #[must_use]
+    pub fn by(mut self, principal: &str) -> Self {
+        principal.clone_into(&mut self.principal);
+        self
+    }
+
+    /// These events happened to an aggregate before.
+    ///
+    /// # Panics
+    /// See [`Self::when`].
+    #[must_use]
+    #[track_caller]
+    pub fn given<A: Aggregate>(
+        mut self,
+        id: &str,
+        events: impl IntoIterator<Item = A::Event>,
+    ) -> Self {
+        for event in events {
+            self = self.when::<A>(id, event);
+        }
+        self.published.clear();
+        self
+    }
+
+    /// This event happens to an aggregate.
+    ///
+    /// # Panics
+    /// When the event has no stored form, the mapping panics, or its result has no JSON form.
+    #[must_use]
+    #[track_caller]
+    pub fn when<A: Aggregate>(mut self, id: &str, event: A::Event) -> Self {
+        let stream = passed(StreamName::new(A::TYPE, id));
+        let (sequence, state) = self.streams.entry(stream.clone()).or_default();
+        *sequence += 1;
+        self.position += 1;
+        let trailer = RecordTrailer {
+            circumstances: CommandMetadata {
+                principal: &self.principal,
+                ..CommandMetadata::default()
+            },
+            ..RecordTrailer::default()
+        };
+        let head = RecordHead {
+            stream: stream.as_str(),
+            first_sequence: *sequence,
+            event_count: 1,
+            time_us: self.now.as_microsecond(),
+            command: "Test",
+            key: "test",
+            fingerprint: [0; 16],
+            flags: trailer.flags(),
+            traceparent: "",
+        };
+        let draft = passed(Draft::of::<A>(&head, schema_of::<A>(), &[event], trailer));
+        let record = passed(Record::from_stored(draft.finish(self.position)));
+        self.published.clear();
+        let mut mappings = self.mappings.by_type.iter();
+        if let Some((_, mapping)) = mappings.find(|(name, _)| *name == A::TYPE) {
+            for mapped in passed(mapping.map(0, &record, state)) {
+                passed(to_json(&mapped.event, mapped.sequence_number, mapped.part));
+                self.published.push(mapped.event);
+            }
+        }
+        self
+    }
+
+    /// Asserts that the last event was published as exactly these; `[]` if it stays internal.
+    ///
+    /// # Panics
+    /// When something else was published.
+    #[track_caller]
+    pub fn then<const N: usize>(self, expected: [P::Event; N]) -> Self
+    where
+        P::Event: PartialEq,
+    {
+        assert_eq!(self.published, expected);
+        self
+    }
+}
+
+#[track_caller]
+#[expect(clippy::panic, reason = "a test kit reports by panicking")]
+fn passed<T>(result: Result<T, impl std::fmt::Display>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
+}

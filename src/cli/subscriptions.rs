@@ -1,0 +1,239 @@
+//! `phalanx subscriptions ...`: defines, inspects and operates the subscriptions of a cluster.
+//!
+//! It only renders the responses of `/v1/subscriptions`; `--json` prints them verbatim.
+
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::table::table;
+use super::{output, refusal};
+use crate::client::{self, AskError};
+
+/// What is percent-encoded in a path segment.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
+/// A request may have to wait for an election.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    /// Any node of the cluster
+    #[arg(long, global = true, default_value = "http://127.0.0.1:8080")]
+    url: String,
+    /// Print the node's answer instead of words
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show every subscription: its state, lag, breaker and parked aggregates
+    List,
+    /// Show one subscription
+    Show { name: String },
+    /// Create a subscription
+    Create {
+        name: String,
+        /// The publication to deliver
+        #[arg(long)]
+        publication: String,
+        /// A sink of the nodes' settings; without it, consumers pull
+        #[arg(long)]
+        sink: Option<String>,
+        /// `now`, `start`, or positions such as 0:17,3:908
+        #[arg(long, default_value = "now")]
+        start: String,
+    },
+    /// Delete a subscription with its checkpoints and dead letters
+    Delete { name: String },
+    /// Stop delivering; nothing is lost
+    Pause { name: String },
+    /// Deliver again
+    Resume { name: String },
+    /// Move the checkpoints, and forget the dead letters of those shards
+    Seek {
+        name: String,
+        /// `now`, `start`, or positions such as 0:17,3:908
+        to: String,
+    },
+    /// Show the parked aggregates, and why they are parked
+    DeadLetters { name: String },
+    /// Deliver a parked aggregate again
+    Retry {
+        name: String,
+        /// The first column of `dead-letters`
+        letter: String,
+    },
+    /// Deliver a parked aggregate without the message that failed
+    Skip {
+        name: String,
+        /// The first column of `dead-letters`
+        letter: String,
+    },
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        let answer = match self.ask() {
+            Ok(answer) => answer,
+            Err(error) => {
+                let asked = refusal::Asked::Subscriptions(&self.url);
+                return refusal::show(&error, asked, self.json);
+            }
+        };
+        match serde_json::from_slice::<Value>(&answer) {
+            Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
+            Ok(answer) => output::result(self.words(&answer).as_bytes()),
+            Err(error) => output::failed(&format_args!(
+                "{} sent an answer that this program cannot read: {error}",
+                self.url
+            )),
+        }
+    }
+
+    fn ask(&self) -> Result<Vec<u8>, AskError> {
+        let get = |segments: &[&str]| client::get(&self.url, &path(segments), REQUEST_TIMEOUT);
+        let post = |segments: &[&str], body: &str| {
+            client::post(&self.url, &path(segments), body, REQUEST_TIMEOUT)
+        };
+        match &self.command {
+            Command::List => get(&[]),
+            Command::Show { name } => get(&[name]),
+            Command::Create {
+                name,
+                publication,
+                sink,
+                start,
+            } => {
+                let body = json!({"publication": publication, "sink": sink, "start": start});
+                client::put(
+                    &self.url,
+                    &path(&[name]),
+                    &body.to_string(),
+                    REQUEST_TIMEOUT,
+                )
+            }
+            Command::Delete { name } => client::delete(&self.url, &path(&[name]), REQUEST_TIMEOUT),
+            Command::Pause { name } => post(&[name, "pause"], ""),
+            Command::Resume { name } => post(&[name, "resume"], ""),
+            Command::Seek { name, to } => post(&[name, "seek"], &json!({"to": to}).to_string()),
+            Command::DeadLetters { name } => get(&[name, "dead-letters"]),
+            Command::Retry { name, letter } => post(&[name, "dead-letters", letter, "retry"], ""),
+            Command::Skip { name, letter } => post(&[name, "dead-letters", letter, "skip"], ""),
+        }
+    }
+
+    fn words(&self, answer: &Value) -> String {
+        let list = |name: &str| answer[name].as_array().cloned().unwrap_or_default();
+        match &self.command {
+            Command::List => subscriptions(&list("subscriptions")),
+            Command::Delete { name } => format!("deleted {}\n", output::printable(name)),
+            Command::DeadLetters { .. } => dead_letters(&list("dead_letters")),
+            Command::Retry { .. } | Command::Skip { .. } => format!(
+                "delivering {} again; its dead letter goes away once it has caught up\n",
+                output::printable(&aggregate(answer))
+            ),
+            _ => subscriptions(std::slice::from_ref(answer)),
+        }
+    }
+}
+
+fn path(segments: &[&str]) -> String {
+    let mut path = "/v1/subscriptions".to_owned();
+    for segment in segments {
+        path.push('/');
+        path.extend(utf8_percent_encode(segment, ENCODED));
+    }
+    path
+}
+
+fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => "-".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn aggregate(letter: &Value) -> String {
+    let (kind, id) = (&letter["aggregate_type"], &letter["aggregate_id"]);
+    format!("{}/{}", cell(kind), cell(id))
+}
+
+fn subscriptions(all: &[Value]) -> String {
+    if all.is_empty() {
+        return "no subscriptions\n".to_owned();
+    }
+    let row = |it: &Value| {
+        let seconds = it["lag"]["seconds"].as_f64().unwrap_or(0.0);
+        vec![
+            cell(&it["name"]),
+            cell(&it["publication"]),
+            it["sink"].as_str().unwrap_or("(pull)").to_owned(),
+            cell(&it["state"]),
+            format!("{} events, {seconds:.1} s", it["lag"]["events"]),
+            cell(&it["parked"]),
+            cell(&it["breaker"]),
+        ]
+    };
+    let header = [
+        "NAME",
+        "PUBLICATION",
+        "SINK",
+        "STATE",
+        "LAG",
+        "PARKED",
+        "BREAKER",
+    ];
+    let mut text = String::new();
+    table(&mut text, &header, all.iter().map(row).collect());
+    for subscription in all {
+        for field in ["paused_reason", "last_error", "unavailable_shards"] {
+            let value = &subscription[field];
+            if !value.is_null() && *value != json!([]) {
+                let (name, label) = (cell(&subscription["name"]), field.replace('_', " "));
+                let note = output::printable(&format!("{name}: {label}: {}", cell(value)));
+                // Writing to a string cannot fail.
+                writeln!(text, "{note}").ok();
+            }
+        }
+    }
+    text
+}
+
+fn dead_letters(all: &[Value]) -> String {
+    if all.is_empty() {
+        return "no dead letters\n".to_owned();
+    }
+    let row = |it: &Value| {
+        let rest = [
+            "sequence_number",
+            "event_type",
+            "state",
+            "parked_at",
+            "reason",
+        ];
+        let mut row = vec![cell(&it["id"]), aggregate(it)];
+        row.extend(rest.map(|field| cell(&it[field])));
+        row
+    };
+    let header = [
+        "LETTER",
+        "AGGREGATE",
+        "SEQUENCE",
+        "EVENT",
+        "STATE",
+        "SINCE",
+        "REASON",
+    ];
+    let mut text = String::new();
+    table(&mut text, &header, all.iter().map(row).collect());
+    text
+}

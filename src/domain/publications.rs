@@ -1,0 +1,108 @@
+//! The sample publications: `payments` and `shipping`.
+//!
+//! Public events have types of their own, so the aggregates can change without their receivers.
+
+use phalanx_actors::publication::{Mappings, Publication};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{Account, AccountEvent, Order, OrderEvent};
+
+/// Money that arrives in accounts.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Payments;
+
+/// The public events of [`Payments`].
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum PaymentEvent {
+    /// Money was paid into an account.
+    #[serde(rename = "payment.received")]
+    Received {
+        /// The account's id.
+        account: String,
+        /// How much, in cents.
+        amount_cents: i64,
+        /// The balance right after this payment, in cents.
+        balance_cents: i64,
+    },
+}
+
+impl Publication for Payments {
+    const NAME: &'static str = "payments";
+    const VERSION: u16 = 1;
+    const DESCRIPTION: &'static str = "Every deposit, with the balance that it led to.";
+
+    type Event = PaymentEvent;
+
+    fn mappings() -> Mappings<PaymentEvent> {
+        Mappings::default().on_with_state::<Account>(|event, state, meta| match event {
+            AccountEvent::MoneyDeposited { amount_cents, .. } => Some(PaymentEvent::Received {
+                account: meta.aggregate_id.to_owned(),
+                amount_cents: *amount_cents,
+                balance_cents: state.balance_cents,
+            }),
+            _ => None,
+        })
+    }
+}
+
+/// Orders that leave the house.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Shipping;
+
+/// The public events of [`Shipping`].
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum ShippingEvent {
+    /// An order was handed to the carrier.
+    #[serde(rename = "order.shipped")]
+    Shipped {
+        /// The order's id.
+        order: String,
+        /// Who ordered.
+        customer: String,
+        /// What is in it.
+        lines: Vec<ShippedLine>,
+        /// What was paid, in cents.
+        total_cents: i64,
+    },
+}
+
+/// One product of a shipped order.
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ShippedLine {
+    /// The product.
+    pub product: String,
+    /// How many of it.
+    pub quantity: i64,
+    /// What one of it costs, in cents.
+    pub unit_price_cents: i64,
+}
+
+impl Publication for Shipping {
+    const NAME: &'static str = "shipping";
+    const VERSION: u16 = 1;
+    const DESCRIPTION: &'static str = "Every order that is shipped, with its lines.";
+
+    type Event = ShippingEvent;
+
+    fn mappings() -> Mappings<ShippingEvent> {
+        Mappings::default().on_with_state::<Order>(|event, state, meta| {
+            let lines = state.lines.iter().map(|line| ShippedLine {
+                product: line.product.clone(),
+                quantity: line.quantity,
+                unit_price_cents: line.unit_price_cents,
+            });
+            matches!(event, OrderEvent::OrderShipped {}).then(|| ShippingEvent::Shipped {
+                order: meta.aggregate_id.to_owned(),
+                customer: state.customer.clone(),
+                lines: lines.collect(),
+                total_cents: state.total_cents,
+            })
+        })
+    }
+}

@@ -1,0 +1,32 @@
+//! Builds a node's outbox.
+
+use std::sync::Arc;
+
+use phalanx_actors::runtime::publications::PublicationRegistry;
+
+use super::core::Core;
+use crate::journal::Journal;
+use crate::outbox::{Context, Outbox, Sinks};
+use crate::settings::{PublicUrl, Settings};
+
+/// Starts it, and adds its tasks to the core's.
+pub(super) fn start(
+    settings: &Settings,
+    core: &mut Core,
+    journal: &Journal,
+    publications: PublicationRegistry,
+    sinks: Sinks,
+) -> Arc<Outbox> {
+    let public_url = PublicUrl::parse(&settings.http.public_url).unwrap_or_default();
+    let (outbox, tasks) = Outbox::start(Context {
+        router: core.router.clone(),
+        model: core.model.clone(),
+        journal: Arc::new(journal.clone()),
+        feed: Arc::new(journal.clone()),
+        publications,
+        sinks,
+        base_url: public_url.as_str().to_owned(),
+    });
+    core.background.extend(tasks);
+    outbox
+}

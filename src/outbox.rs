@@ -1,0 +1,173 @@
+//! The outbox: delivers the public events of publications to webhooks, Kafka, NATS and pull
+//! consumers, at least once and in order for each aggregate.
+//!
+//! The log itself is the outbox, so nothing is queued anywhere else. Without subscriptions this
+//! module writes nothing and runs no timer.
+//!
+//! ```text
+//! operations (any node) -> registry (leader of shard 0) -> shard (each leader) -> worker -> sink
+//! ```
+
+mod calls;
+mod context;
+mod delivery;
+mod error;
+mod message;
+mod metrics;
+mod model;
+mod operations;
+mod registry;
+pub(crate) mod restore;
+mod shard;
+mod sink;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use self::calls::{SERVICE, ShardStatus};
+pub(crate) use self::context::Context;
+pub(crate) use self::error::{OutboxError, Refusal};
+pub(crate) use self::model::Parked;
+pub(crate) use self::operations::{AckToken, Operations, Pull, StartAt};
+use self::shard::{Breakers, LedShard};
+pub(crate) use self::sink::Sinks;
+pub(crate) use self::store::OutboxLog;
+use crate::cluster::routing::LeaderService;
+use crate::util::Backoff;
+
+/// How long a call waits for a new leader to load its store.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+const LOAD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// The loaded shards, by shard and term.
+type LedShards = watch::Sender<BTreeMap<(ShardId, u64), Arc<LedShard>>>;
+
+/// The outbox of one node.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    pub(crate) operations: Operations,
+    context: Arc<Context>,
+    breakers: Breakers,
+    led: LedShards,
+    /// Subscriptions that have gauges. Those that leave this node are set to zero.
+    measured: Mutex<BTreeSet<String>>,
+}
+
+impl Outbox {
+    /// Also returns the tasks, which run until they are aborted.
+    pub(crate) fn start(context: Context) -> (Arc<Self>, Vec<JoinHandle<()>>) {
+        let context = Arc::new(context);
+        let outbox = Arc::new(Self {
+            operations: Operations::new(Arc::clone(&context)),
+            context: Arc::clone(&context),
+            breakers: Breakers::default(),
+            led: LedShards::default(),
+            measured: Mutex::default(),
+        });
+        let service: Weak<Self> = Arc::downgrade(&outbox);
+        context.router.serve_leader_calls(SERVICE, service);
+        let follow = |shard| {
+            let outbox = Arc::clone(&outbox);
+            tokio::spawn(async move {
+                let lead = |term: Leadership| Box::pin(outbox.lead(shard, term.term()));
+                outbox.context.router.while_leading(shard, lead).await;
+            })
+        };
+        let tasks = (0..context.model.shards()).map(follow).collect();
+        (outbox, tasks)
+    }
+
+    async fn lead(&self, shard: ShardId, term: u64) {
+        let mut backoff = LOAD_BACKOFF;
+        let (led, writes, workers) = loop {
+            match LedShard::load(&self.context, &self.breakers, shard, term).await {
+                Ok(loaded) => break loaded,
+                Err(error) => tracing::warn!(shard, %error, "failed to load subscriptions"),
+            }
+            tokio::time::sleep(backoff.next()).await;
+        };
+        let led = Arc::new(led);
+        self.led
+            .send_modify(|all| drop(all.insert((shard, term), Arc::clone(&led))));
+        let _listed = Listed(&self.led, (shard, term));
+        led.run(&self.breakers, writes, workers).await;
+    }
+
+    fn led_shards(&self) -> Vec<Arc<LedShard>> {
+        self.led.borrow().values().cloned().collect()
+    }
+
+    /// Stores the checkpoints of the shards that this node leads, and sends nothing more in their
+    /// terms, so that the next leader repeats nothing.
+    pub(crate) async fn stop_delivery(&self) {
+        let shards = self.led_shards();
+        let mut stops = Vec::new();
+        for shard in &shards {
+            stops.push(shard.stop_workers());
+        }
+        join_all(stops).await;
+    }
+
+    /// Brings the gauges up to date for a scrape.
+    pub(crate) fn measure(&self) {
+        let mut measured = self.measured.lock();
+        let zero = |name: &String| (name.clone(), (ShardStatus::default(), false));
+        let mut totals: BTreeMap<_, _> = measured.iter().map(zero).collect();
+        for shard in self.led_shards() {
+            for (name, status) in shard.statuses() {
+                let is_paused = shard.is_paused(&name);
+                let total = totals.entry(name).or_default();
+                total.0.add(&status);
+                total.1 |= is_paused;
+            }
+        }
+        for (name, (status, is_paused)) in totals {
+            metrics::set_gauges(&name, &status, is_paused);
+            measured.insert(name);
+        }
+    }
+}
+
+impl LeaderService for Outbox {
+    fn call(
+        self: Arc<Self>,
+        leadership: Leadership,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            let request = serde_json::from_slice(&request)
+                .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+            let key = (leadership.shard(), leadership.term());
+            let mut all = self.led.subscribe();
+            let loaded = all.wait_for(|all| all.contains_key(&key));
+            drop(tokio::time::timeout(LOAD_TIMEOUT, loaded).await);
+            let led = all.borrow().get(&key).cloned();
+            let Some(led) = led else {
+                let detail = format!("shard {} has not loaded its subscriptions", key.0);
+                return Err(Failure::new(FailureKind::NotReady, detail));
+            };
+            led.answer(request).await
+        })
+    }
+}
+
+/// Takes a shard off the list when its term ends.
+struct Listed<'a>(&'a LedShards, (ShardId, u64));
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|all| drop(all.remove(&self.1)));
+    }
+}

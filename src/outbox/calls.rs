@@ -1,0 +1,127 @@
+//! The calls to a shard's leader, in JSON. Each is safe to repeat.
+//!
+//! A response is `Result<T, Refusal>`, with the `T` that the request names.
+
+use std::collections::BTreeMap;
+
+use phalanx_actors::names::ShardId;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::model::{Assignment, Definition, Start};
+
+/// The name under which leaders serve these calls.
+pub(super) const SERVICE: &str = "outbox";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// The registry shard's definitions by name, or only one of them.
+    Definitions {
+        name: Option<String>,
+    },
+    /// Changes a definition in the registry shard; returns whether this created it.
+    Change {
+        name: String,
+        change: Change,
+    },
+    /// Copies the definitions of a revision to a shard.
+    Assign {
+        revision: u64,
+        assignments: BTreeMap<String, Assignment>,
+    },
+    /// The position of the last event that a client may have been told of.
+    Head,
+    /// Each subscription's [`ShardStatus`] by name.
+    Status,
+    /// Waits for something to pull; returns the time of its first event, if there is one.
+    Ready {
+        name: String,
+        wait_ms: u64,
+    },
+    /// Leases a [`Batch`], if there is one. A batch whose response is lost comes again.
+    Lease {
+        name: String,
+        limit: usize,
+        lease_ms: u64,
+    },
+    Acknowledge {
+        name: String,
+        ack: Ack,
+    },
+    /// The dead letters.
+    Letters {
+        name: String,
+    },
+    /// Starts the retry of a dead letter, and returns it.
+    Retry {
+        name: String,
+        id: String,
+        skips: bool,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Change {
+    Create(Definition),
+    Delete,
+    /// With the reason.
+    Pause(String),
+    Resume,
+    Seek(Vec<(ShardId, Start)>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Ack {
+    pub(super) lease: u64,
+    /// Random. It tells a repeated call from a client that uses a token twice.
+    pub(super) request_id: u64,
+    /// The ids of events that the consumer cannot handle.
+    pub(super) refused: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Batch {
+    pub(super) lease: u64,
+    /// An array of CloudEvents.
+    pub(super) events: Box<RawValue>,
+}
+
+/// Whether the circuit breaker lets requests pass. Later variants are worse.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum BreakerState {
+    #[default]
+    Closed,
+    /// The next request is a probe.
+    HalfOpen,
+    Open,
+}
+
+/// How a subscription is doing in one shard, or in several.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct ShardStatus {
+    pub(super) lag: Lag,
+    pub(super) parked: u64,
+    pub(super) breaker: BreakerState,
+    pub(super) last_error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Lag {
+    /// Messages that are not acknowledged, plus events of any type that were not read yet.
+    pub(super) events: u64,
+    /// The age of the oldest message that is not acknowledged.
+    pub(super) seconds: f64,
+}
+
+impl ShardStatus {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.lag.events += other.lag.events;
+        self.lag.seconds = self.lag.seconds.max(other.lag.seconds);
+        self.parked += other.parked;
+        self.breaker = self.breaker.max(other.breaker);
+        if self.last_error.is_none() {
+            self.last_error.clone_from(&other.last_error);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! What all parts of the outbox on one node share, and the way to the shards' leaders.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::CommandModel;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{Feed, Journal};
+use phalanx_actors::runtime::publications::PublicationRegistry;
+use serde::de::DeserializeOwned;
+
+use super::calls::{Change, Request, SERVICE};
+use super::error::{OutboxError, Refusal};
+use super::model::REGISTRY_SHARD;
+use super::sink::Sinks;
+use crate::cluster::routing::Router;
+
+/// Time for a call to a leader, an election included.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) router: Router,
+    pub(crate) model: CommandModel,
+    /// The local replicas, which only the leader of a shard reads.
+    pub(crate) journal: Arc<dyn Journal>,
+    pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) publications: PublicationRegistry,
+    pub(crate) sinks: Sinks,
+    /// What the path of a `dataschema` is appended to.
+    pub(crate) base_url: String,
+}
+
+impl Context {
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        shard: ShardId,
+        request: &Request,
+        within: Duration,
+    ) -> Result<T, OutboxError> {
+        let request = serde_json::to_vec(request).map_err(OutboxError::internal)?;
+        let call = self
+            .router
+            .call_leader(shard, SERVICE, request.into(), within);
+        let response = Box::pin(call).await?;
+        let response: Result<T, Refusal> =
+            serde_json::from_slice(&response).map_err(OutboxError::internal)?;
+        Ok(response?)
+    }
+
+    /// Changes a definition. Returns whether this created it.
+    pub(super) async fn change(&self, name: &str, change: Change) -> Result<bool, OutboxError> {
+        let name = name.to_owned();
+        let request = Request::Change { name, change };
+        self.call(REGISTRY_SHARD, &request, CALL_TIMEOUT).await
+    }
+}

@@ -1,0 +1,56 @@
+//! Why an operation on a subscription did not happen.
+
+use phalanx_actors::request::{Failure, FailureKind};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OutboxError {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// A leader could not be asked, or could not store.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+impl OutboxError {
+    /// Something that a retry is likely to find ready.
+    pub(super) fn not_ready(detail: impl Into<String>) -> Self {
+        Failure::new(FailureKind::NotReady, detail).into()
+    }
+
+    pub(super) fn internal(error: impl std::fmt::Display) -> Self {
+        Failure::new(FailureKind::Internal, error.to_string()).into()
+    }
+}
+
+/// The request cannot be granted as it is.
+#[derive(Debug, Clone, thiserror::Error, Serialize, Deserialize)]
+pub(crate) enum Refusal {
+    #[error("there is no such subscription; GET /v1/subscriptions lists them")]
+    UnknownSubscription,
+    #[error("there is no such publication; this node has: {}", listed(.0))]
+    UnknownPublication(Vec<String>),
+    #[error("there is no such sink; the settings of this node have: {}", listed(.0))]
+    UnknownSink(Vec<String>),
+    #[error("the subscription has no such dead letter")]
+    UnknownLetter,
+    #[error("the subscription exists with another publication or sink; delete it first")]
+    Exists,
+    #[error("a cluster has at most {0} subscriptions")]
+    TooMany(usize),
+    #[error("the subscription delivers to a sink; only one without a sink can be pulled")]
+    NotPulled,
+    #[error("the dead letter is being retried; skip it if it is parked again")]
+    Retrying,
+    #[error("the lease of this token has ended; what was not acknowledged is delivered again")]
+    StaleToken,
+    #[error("the log has no position {0}:{1}")]
+    UnknownPosition(u32, u64),
+}
+
+fn listed(names: &[String]) -> String {
+    match names {
+        [] => "none".to_owned(),
+        names => names.join(", "),
+    }
+}

@@ -1,0 +1,211 @@
+//! Turns committed records into messages: public events as CloudEvents 1.0 in JSON.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_actors::CommandModel;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::fold::LoadError;
+use phalanx_actors::replay::history::RecordedEvent;
+use phalanx_actors::replay::ports::{Journal, JournalError};
+use phalanx_actors::runtime::publications::{PublicEvent, PublicationDefinition, Publisher};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::model::Place;
+use crate::settings::values::public_url::id_in_url;
+
+/// The media type of a message.
+pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
+/// A pulled batch must fit the smallest `transport.max_message_bytes`.
+const MAX_MESSAGE_BYTES: usize = 2 << 20;
+/// Aggregate states that one subscription caches, over all shards.
+const MAX_CACHED_STATES: usize = 131_072;
+
+/// A public event on its way to a sink, or a record that could not be mapped.
+#[derive(Debug)]
+pub(super) struct Message {
+    pub(super) stream: StreamName,
+    pub(super) place: Place,
+    /// The first place after this message.
+    pub(super) next_place: Place,
+    pub(super) position: u64,
+    pub(super) time_us: i64,
+    /// The CloudEvents `id`.
+    pub(super) id: String,
+    pub(super) event_type: Option<&'static str>,
+    pub(super) body: Bytes,
+    /// Why it cannot be sent. It parks its aggregate when its turn comes.
+    pub(super) defect: Option<String>,
+}
+
+/// Consecutive messages of one aggregate.
+pub(super) type Run = Vec<Arc<Message>>;
+
+#[derive(Serialize)]
+struct CloudEvent<'a> {
+    specversion: &'static str,
+    id: &'a str,
+    source: String,
+    r#type: &'static str,
+    subject: &'a str,
+    time: jiff::Timestamp,
+    datacontenttype: &'static str,
+    dataschema: String,
+    /// It must sort as text, so it has the 20 digits of the largest number.
+    sequence: String,
+    position: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    part: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    occurredat: Option<jiff::Timestamp>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    causationid: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    correlationid: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    traceparent: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    authtype: &'static str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    authid: &'a str,
+    data: &'a RawValue,
+}
+
+/// Makes the messages of one publication in one shard.
+#[derive(Debug)]
+pub(super) struct Mapper {
+    publication: Arc<PublicationDefinition>,
+    publisher: Publisher,
+    model: CommandModel,
+    shard: ShardId,
+    /// Where clients reach the nodes.
+    base_url: String,
+}
+
+impl Mapper {
+    pub(super) fn new(
+        publication: Arc<PublicationDefinition>,
+        model: CommandModel,
+        shard: ShardId,
+        base_url: String,
+    ) -> Self {
+        let max_states = MAX_CACHED_STATES / model.shards().max(1) as usize;
+        Self {
+            publisher: Publisher::new(Arc::clone(&publication), shard, max_states),
+            publication,
+            model,
+            shard,
+            base_url,
+        }
+    }
+
+    /// The messages of a record, from the place `from` on.
+    pub(super) async fn messages(
+        &mut self,
+        journal: &dyn Journal,
+        record: &Record,
+        from: Place,
+    ) -> Result<Vec<Message>, JournalError> {
+        let unmappable = |reason| Ok(vec![unmappable(record, from.0, reason)]);
+        let mut events = match self.publisher.publish(journal, record).await {
+            Ok(events) => events,
+            Err(LoadError::Journal(error)) => return Err(error),
+            Err(LoadError::Fold { reason, .. }) => return unmappable(reason),
+        };
+        events.retain(|event| (event.sequence_number, event.part) >= from);
+        if events.is_empty() {
+            return Ok(Vec::new());
+        }
+        // The events of a record share their metadata.
+        let internal = match self.model.types().events(self.shard, record) {
+            Ok(internal) => internal,
+            Err(reason) => return unmappable(reason),
+        };
+        let Some(metadata) = internal.first() else {
+            return unmappable("the record has no events".to_owned());
+        };
+        let message = |event| self.message(record, metadata, event);
+        Ok(events.iter().map(message).collect())
+    }
+
+    fn message(&self, record: &Record, metadata: &RecordedEvent, event: &PublicEvent) -> Message {
+        let (stream, publication) = (&record.stream, self.publication.name);
+        let (sequence, part) = (event.sequence_number, event.part);
+        let position = record.first_position + (sequence - record.first_sequence);
+        let id = message_id(publication, stream, (sequence, part), record.time_us);
+        let (kind, segment) = (stream.aggregate_type(), id_in_url(stream.id()));
+        let cloud_event = CloudEvent {
+            specversion: "1.0",
+            id: &id,
+            source: format!("/v1/aggregates/{kind}/{segment}"),
+            r#type: event.event_type,
+            subject: stream.id(),
+            time: metadata.time,
+            datacontenttype: "application/json",
+            dataschema: format!(
+                "{}/v1/publications/{publication}/events/{}/{}",
+                self.base_url, event.event_type, self.publication.version
+            ),
+            sequence: format!("{sequence:020}"),
+            position: format!("{}:{position}", self.shard),
+            part: (part > 0).then(|| (part + 1).to_string()),
+            occurredat: metadata.occurred_at,
+            causationid: &metadata.causation_id,
+            correlationid: &metadata.correlation_id,
+            traceparent: &metadata.traceparent,
+            authtype: match metadata.principal.is_empty() {
+                true => "",
+                false => "unknown",
+            },
+            authid: &metadata.principal,
+            data: &event.data,
+        };
+        let (body, defect) = match serde_json::to_vec(&cloud_event) {
+            Ok(body) if body.len() <= MAX_MESSAGE_BYTES => (body.into(), None),
+            Ok(body) => {
+                let bytes = body.len();
+                let reason = format!("it has {bytes} bytes, and the limit is {MAX_MESSAGE_BYTES}");
+                (Bytes::new(), Some(reason))
+            }
+            Err(error) => (Bytes::new(), Some(error.to_string())),
+        };
+        Message {
+            stream: stream.clone(),
+            place: (sequence, part),
+            next_place: (sequence, part + 1),
+            position,
+            time_us: record.time_us,
+            id,
+            event_type: Some(event.event_type),
+            body,
+            defect,
+        }
+    }
+}
+
+/// One message that stands for the rest of a record.
+fn unmappable(record: &Record, from_sequence: u64, reason: String) -> Message {
+    let sequence = record.first_sequence.max(from_sequence);
+    Message {
+        stream: record.stream.clone(),
+        place: (sequence, 0),
+        next_place: (record.first_sequence + u64::from(record.event_count), 0),
+        position: record.first_position + (sequence - record.first_sequence),
+        time_us: record.time_us,
+        id: String::new(),
+        event_type: None,
+        body: Bytes::new(),
+        defect: Some(format!("the event cannot be mapped: {reason}")),
+    }
+}
+
+/// A hash, because Standard Webhooks allows no dots in ids and aggregate ids may have them. The time
+/// keeps ids distinct when a restored cluster reuses a sequence number. Receivers store these ids, so
+/// the input must never change.
+fn message_id(publication: &str, stream: &StreamName, place: Place, time_us: i64) -> String {
+    let (sequence, part) = place;
+    let input = format!("{publication} {stream} {sequence} {part} {time_us}");
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(input.as_bytes()))
+}

@@ -1,0 +1,106 @@
+//! What is stored about subscriptions, and under which keys of a shard's [store](super::store).
+//!
+//! Values are JSON. A later release may add fields that have defaults, and must rename none.
+
+use jiff::Timestamp;
+use phalanx_actors::names::ShardId;
+use serde::{Deserialize, Serialize};
+
+/// The shard whose store holds the definitions. Every shard has its own copy of what concerns it.
+pub(super) const REGISTRY_SHARD: ShardId = 0;
+
+/// In the registry shard: `definition/<name>` is a [`Definition`].
+pub(super) const DEFINITION: &str = "definition/";
+/// In the registry shard: the number of changes to definitions so far.
+pub(super) const REVISION: &str = "revision";
+/// `assignment/<name>` is an [`Assignment`].
+pub(super) const ASSIGNMENT: &str = "assignment/";
+/// The revision that the shard's assignments were copied from.
+pub(super) const ASSIGNED_REVISION: &str = "assigned-revision";
+/// `checkpoint/<name>` is a position number. Without it, delivery begins at the assignment's start.
+pub(super) const CHECKPOINT: &str = "checkpoint/";
+/// `parked/<name>` is a list of [`Parked`].
+pub(super) const PARKED: &str = "parked/";
+
+/// A subscription as the operator defined it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Definition {
+    /// Random. It tells a subscription from an earlier one of the same name.
+    pub(super) id: u64,
+    pub(super) publication: String,
+    /// `None` for a pull consumer.
+    pub(super) sink: Option<String>,
+    /// Why it is paused, if it is.
+    pub(super) paused: Option<String>,
+    /// By shard.
+    pub(super) starts: Vec<Start>,
+}
+
+impl Definition {
+    pub(super) fn assignment(&self, shard: ShardId) -> Assignment {
+        Assignment {
+            id: self.id,
+            publication: self.publication.clone(),
+            sink: self.sink.clone(),
+            is_paused: self.paused.is_some(),
+            start: self.starts.get(shard as usize).copied().unwrap_or_default(),
+        }
+    }
+}
+
+/// Where delivery begins in one shard, as set by the creation or the last seek.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Start {
+    /// Random. It makes a second seek to the same position a change.
+    pub(super) id: u64,
+    /// The last position that is not delivered.
+    pub(super) after: u64,
+}
+
+/// One shard's copy of a definition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Assignment {
+    pub(super) id: u64,
+    pub(super) publication: String,
+    pub(super) sink: Option<String>,
+    pub(super) is_paused: bool,
+    pub(super) start: Start,
+}
+
+impl Assignment {
+    /// Whether a checkpoint and dead letters of `earlier` still apply.
+    pub(super) fn continues(&self, earlier: &Self) -> bool {
+        self.id == earlier.id && self.start == earlier.start
+    }
+}
+
+/// A sequence number, and the part of a stored event that an upcaster splits.
+pub(super) type Place = (u64, usize);
+
+/// A dead letter: an aggregate whose events are held back from one message on. It points into the
+/// journal, so a retry maps the events with today's code.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Parked {
+    /// `<shard>-<position>-<part>` of the message that failed.
+    pub(crate) id: String,
+    pub(crate) aggregate_type: String,
+    pub(crate) aggregate_id: String,
+    pub(crate) sequence_number: u64,
+    /// `None` when the mapping failed.
+    pub(crate) event_type: Option<String>,
+    pub(crate) attempts: u32,
+    pub(crate) reason: String,
+    pub(crate) parked_at: Timestamp,
+    /// Whether an operator has asked for a retry or a skip that is not finished.
+    pub(crate) is_retrying: bool,
+    pub(super) position: u64,
+    /// The first message that is still owed.
+    pub(super) resume_at: Place,
+    /// Where a skip resumes.
+    pub(super) skip_to: Place,
+}
+
+/// The key of a subscription's value.
+pub(super) fn key(prefix: &str, name: &str) -> String {
+    format!("{prefix}{name}")
+}

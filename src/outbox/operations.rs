@@ -1,0 +1,341 @@
+//! The operations of the API. They run on any node, and call the leaders that are concerned.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::publications::PublicationRegistry;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::calls::{Ack, Batch, Change, Request, ShardStatus};
+use super::context::{CALL_TIMEOUT, Context};
+use super::error::{OutboxError, Refusal};
+use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
+
+/// How long a status or a pull waits for one shard before it goes on without it.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait of one call. A leader goes on waiting after the pull has been served elsewhere.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Calls that the waiting pulls of a node may have in flight, one per shard each.
+const MAX_PULL_CALLS: usize = 2048;
+
+/// Where delivery begins.
+#[derive(Debug)]
+pub(crate) enum StartAt {
+    Beginning,
+    Now,
+    /// After these positions. Other shards are left alone by a seek, and begin now at a creation.
+    After(Vec<Position>),
+}
+
+/// A subscription as the API shows it.
+#[derive(Debug, Serialize)]
+pub(crate) struct Subscription {
+    name: String,
+    publication: String,
+    sink: Option<String>,
+    state: &'static str,
+    paused_reason: Option<String>,
+    #[serde(flatten)]
+    status: ShardStatus,
+    /// Shards that the figures leave out.
+    unavailable_shards: Vec<ShardId>,
+}
+
+/// What a pull asks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pull {
+    pub(crate) wait: Duration,
+    pub(crate) limit: usize,
+    pub(crate) lease: Duration,
+}
+
+/// Names a lease: `<shard>.<id in hex>`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AckToken(ShardId, u64);
+
+impl AckToken {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (shard, lease) = text.trim().split_once('.')?;
+        Some(Self(
+            shard.parse().ok()?,
+            u64::from_str_radix(lease, 16).ok()?,
+        ))
+    }
+}
+
+impl std::fmt::Display for AckToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{:016x}", self.0, self.1)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Operations {
+    context: Arc<Context>,
+    pulls: Semaphore,
+}
+
+impl Operations {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        let pulls = MAX_PULL_CALLS / context.model.shards().max(1) as usize;
+        Self {
+            context,
+            pulls: Semaphore::new(pulls.max(2)),
+        }
+    }
+
+    pub(crate) fn publications(&self) -> &PublicationRegistry {
+        &self.context.publications
+    }
+
+    fn shards(&self) -> u32 {
+        self.context.model.shards()
+    }
+
+    /// Returns whether it was created; `false` if it existed with this publication and sink.
+    pub(crate) async fn create(
+        &self,
+        name: &str,
+        publication: String,
+        sink: Option<String>,
+        start: &StartAt,
+    ) -> Result<bool, OutboxError> {
+        let (publications, sinks) = (self.publications(), &self.context.sinks);
+        if publications.get(&publication).is_none() {
+            let known = publications.iter().map(|known| known.name.to_owned());
+            return Err(Refusal::UnknownPublication(known.collect()).into());
+        }
+        if sink.as_ref().is_some_and(|sink| sinks.get(sink).is_none()) {
+            return Err(Refusal::UnknownSink(sinks.names().map(str::to_owned).collect()).into());
+        }
+        let definition = Definition {
+            id: rand::random(),
+            publication,
+            sink,
+            paused: None,
+            starts: self.starts(start).await?,
+        };
+        self.context.change(name, Change::Create(definition)).await
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), OutboxError> {
+        self.context.change(name, Change::Delete).await.map(drop)
+    }
+
+    pub(crate) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), OutboxError> {
+        let change = match is_paused {
+            true => Change::Pause("paused by an operator".to_owned()),
+            false => Change::Resume,
+        };
+        self.context.change(name, change).await.map(drop)
+    }
+
+    pub(crate) async fn seek(&self, name: &str, to: &StartAt) -> Result<(), OutboxError> {
+        let mut starts: Vec<(ShardId, Start)> = (0..).zip(self.starts(to).await?).collect();
+        if let StartAt::After(positions) = to {
+            starts.retain(|(shard, _)| positions.iter().any(|it| it.shard == *shard));
+        }
+        self.context
+            .change(name, Change::Seek(starts))
+            .await
+            .map(drop)
+    }
+
+    /// By shard.
+    async fn starts(&self, at: &StartAt) -> Result<Vec<Start>, OutboxError> {
+        let mut after: Vec<u64> = match at {
+            StartAt::Beginning => vec![0; self.shards() as usize],
+            _ => try_join_all(self.call_all(&Request::Head, CALL_TIMEOUT)).await?,
+        };
+        if let StartAt::After(positions) = at {
+            for &Position { shard, number } in positions {
+                let head = after
+                    .get_mut(shard as usize)
+                    .filter(|head| number <= **head);
+                *head.ok_or(Refusal::UnknownPosition(shard, number))? = number;
+            }
+        }
+        let id = rand::random();
+        Ok(after.into_iter().map(|after| Start { id, after }).collect())
+    }
+
+    fn call_all<'a, T: DeserializeOwned + 'a>(
+        &'a self,
+        request: &'a Request,
+        within: Duration,
+    ) -> Vec<impl Future<Output = Result<T, OutboxError>> + 'a> {
+        let call = |shard| self.context.call(shard, request, within);
+        (0..self.shards()).map(call).collect()
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Subscription, OutboxError> {
+        let found = self.list(Some(name)).await?.pop();
+        Ok(found.ok_or(Refusal::UnknownSubscription)?)
+    }
+
+    /// All subscriptions, or only the one of this name.
+    pub(crate) async fn list(&self, only: Option<&str>) -> Result<Vec<Subscription>, OutboxError> {
+        let name = only.map(str::to_owned);
+        let request = Request::Definitions { name };
+        let definitions: BTreeMap<String, Definition> =
+            (self.context.call(REGISTRY_SHARD, &request, CALL_TIMEOUT)).await?;
+        if definitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let shards: Vec<Result<BTreeMap<String, ShardStatus>, _>> =
+            join_all(self.call_all(&Request::Status, SHARD_TIMEOUT)).await;
+        let describe = |(name, definition): (String, Definition)| {
+            let (mut status, mut unavailable_shards) = (ShardStatus::default(), Vec::new());
+            for (shard, answer) in (0..).zip(&shards) {
+                match answer.as_ref().ok().and_then(|all| all.get(&name)) {
+                    Some(of_shard) => status.add(of_shard),
+                    None => unavailable_shards.push(shard),
+                }
+            }
+            Subscription {
+                name,
+                publication: definition.publication,
+                sink: definition.sink,
+                state: definition.paused.as_ref().map_or("running", |_| "paused"),
+                paused_reason: definition.paused,
+                status,
+                unavailable_shards,
+            }
+        };
+        Ok(definitions.into_iter().map(describe).collect())
+    }
+
+    pub(crate) async fn dead_letters(&self, name: &str) -> Result<Vec<Parked>, OutboxError> {
+        let name = name.to_owned();
+        let request = Request::Letters { name };
+        let shards: Vec<Vec<Parked>> = try_join_all(self.call_all(&request, CALL_TIMEOUT)).await?;
+        Ok(shards.concat())
+    }
+
+    /// Starts to deliver a parked aggregate again, with or without the message that failed.
+    pub(crate) async fn retry(
+        &self,
+        name: &str,
+        id: &str,
+        skips: bool,
+    ) -> Result<Parked, OutboxError> {
+        let shard = id.split('-').next().and_then(|shard| shard.parse().ok());
+        let shard: Option<ShardId> = shard.filter(|shard| *shard < self.shards());
+        let shard = shard.ok_or(Refusal::UnknownLetter)?;
+        let (name, id) = (name.to_owned(), id.to_owned());
+        let request = Request::Retry { name, id, skips };
+        self.context.call(shard, &request, CALL_TIMEOUT).await
+    }
+
+    /// Leases a batch of one shard: an array of CloudEvents. `None` if there was none in time.
+    pub(crate) async fn pull(
+        &self,
+        name: &str,
+        pull: Pull,
+    ) -> Result<Option<(Box<RawValue>, AckToken)>, OutboxError> {
+        let Ok(_permit) = self.pulls.try_acquire() else {
+            let detail = "too many pulls are waiting on this node";
+            return Err(Failure::new(FailureKind::Overloaded, detail).into());
+        };
+        let deadline = Instant::now() + pull.wait;
+        let lease = Request::Lease {
+            name: name.to_owned(),
+            limit: pull.limit,
+            lease_ms: u64::try_from(pull.lease.as_millis()).unwrap_or(u64::MAX),
+        };
+        loop {
+            let mut shards = self.ready_shards(name).await?;
+            if shards.is_empty() {
+                shards.extend(self.next_ready_shard(name, deadline).await);
+            }
+            for shard in shards {
+                // Another consumer may have been quicker, or the shard may have lost its leader.
+                let leased = self
+                    .context
+                    .call::<Option<Batch>>(shard, &lease, SHARD_TIMEOUT);
+                if let Ok(Some(batch)) = leased.await {
+                    return Ok(Some((batch.events, AckToken(shard, batch.lease))));
+                }
+            }
+            if Instant::now() >= deadline {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// The shards that have something to pull, with the oldest event first. Fails only if all fail.
+    async fn ready_shards(&self, name: &str) -> Result<Vec<ShardId>, OutboxError> {
+        let name = name.to_owned();
+        let request = Request::Ready { name, wait_ms: 0 };
+        let answers = join_all(self.call_all::<Option<i64>>(&request, SHARD_TIMEOUT)).await;
+        let (mut ready, mut errors) = (Vec::new(), Vec::new());
+        for (shard, answer) in (0..).zip(answers) {
+            match answer {
+                Ok(time_us) => ready.extend(time_us.map(|time_us| (time_us, shard))),
+                Err(error) => errors.push(error),
+            }
+        }
+        if errors.len() == self.shards() as usize {
+            errors.sort_by_key(|error| matches!(error, OutboxError::Failed(_)));
+            return Err(errors.swap_remove(0));
+        }
+        ready.sort_unstable();
+        Ok(ready.into_iter().map(|(_, shard)| shard).collect())
+    }
+
+    /// Waits for any shard to have something, for one poll interval at most.
+    async fn next_ready_shard(&self, name: &str, deadline: Instant) -> Option<ShardId> {
+        let wait = POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
+        if wait.is_zero() {
+            return None;
+        }
+        let request = Request::Ready {
+            name: name.to_owned(),
+            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+        };
+        let mut answers = FuturesUnordered::new();
+        for (shard, call) in (0..).zip(self.call_all(&request, wait + SHARD_TIMEOUT)) {
+            answers.push(async move { matches!(call.await, Ok(Some::<i64>(_))).then_some(shard) });
+        }
+        let first = async {
+            loop {
+                match answers.next().await {
+                    Some(Some(shard)) => return shard,
+                    Some(None) => {}
+                    // Shards that fail at once must not make the caller spin.
+                    None => std::future::pending().await,
+                }
+            }
+        };
+        tokio::time::timeout(wait, first).await.ok()
+    }
+
+    /// Commits a batch. Each id in `refused` parks its aggregate from that event on.
+    pub(crate) async fn acknowledge(
+        &self,
+        name: &str,
+        AckToken(shard, lease): AckToken,
+        refused: Vec<String>,
+    ) -> Result<(), OutboxError> {
+        if shard >= self.shards() {
+            return Err(Refusal::StaleToken.into());
+        }
+        let ack = Ack {
+            lease,
+            request_id: rand::random(),
+            refused,
+        };
+        let name = name.to_owned();
+        let request = Request::Acknowledge { name, ack };
+        self.context.call(shard, &request, CALL_TIMEOUT).await
+    }
+}

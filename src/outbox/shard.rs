@@ -1,0 +1,353 @@
+//! The outbox of one shard during one term: it loads the store, runs a worker for each assignment,
+//! and answers the calls to the shard's leader.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::request::Failure;
+use serde::Serialize;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use super::calls::{Change, Lag, Request, ShardStatus};
+use super::context::Context;
+use super::delivery::breaker::Breaker;
+use super::delivery::worker::{self, Control, Progress, Responder, WorkerDeps};
+use super::error::{OutboxError, Refusal};
+use super::model::{
+    ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, PARKED, REGISTRY_SHARD, key,
+};
+use super::registry::Registry;
+use super::store::{Changes, Store, StoreError, encode};
+use crate::timeline::events_between;
+
+/// Requests that may wait for a shard or a worker; further callers wait to be queued.
+const QUEUED_REQUESTS: usize = 64;
+
+/// The breakers of a node, by subscription id.
+#[derive(Debug, Default)]
+pub(super) struct Breakers(Mutex<HashMap<u64, Weak<Breaker>>>);
+
+impl Breakers {
+    fn of(&self, subscription: u64) -> Arc<Breaker> {
+        let mut breakers = self.0.lock();
+        breakers.retain(|_, breaker| breaker.strong_count() > 0);
+        let known = breakers.get(&subscription).and_then(Weak::upgrade);
+        let breaker = known.unwrap_or_else(|| Arc::new(Breaker::new()));
+        breakers.insert(subscription, Arc::downgrade(&breaker));
+        breaker
+    }
+}
+
+/// A write. It runs in the shard's own task, so that a caller who goes away cannot interrupt it.
+#[derive(Debug)]
+pub(super) enum Write {
+    Change(String, Change, Responder<bool>),
+    Assign(u64, BTreeMap<String, Assignment>, Responder<()>),
+}
+
+#[derive(Debug, Clone)]
+struct WorkerHandle {
+    controls: mpsc::Sender<Control>,
+    is_paused: watch::Sender<bool>,
+    progress: watch::Receiver<Progress>,
+    breaker: Arc<Breaker>,
+    is_pulled: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct LedShard {
+    context: Arc<Context>,
+    shard: ShardId,
+    store: Arc<tokio::sync::Mutex<Store>>,
+    /// Only in the registry shard.
+    registry: Option<Registry>,
+    workers: Mutex<BTreeMap<String, WorkerHandle>>,
+    writes: mpsc::Sender<Write>,
+}
+
+/// The task of each worker. Dropping its set aborts it.
+pub(super) type WorkerTasks = BTreeMap<String, JoinSet<()>>;
+
+impl LedShard {
+    /// Reads what earlier terms have stored, and starts the workers.
+    pub(super) async fn load(
+        context: &Arc<Context>,
+        breakers: &Breakers,
+        shard: ShardId,
+        term: u64,
+    ) -> Result<(Self, mpsc::Receiver<Write>, WorkerTasks), StoreError> {
+        let committed = context.feed.committed_position(shard);
+        context.journal.wait_indexed(shard, committed).await?;
+        let store = Store::load(&*context.journal, context.model.clone(), shard, term)?;
+        let shards = context.model.shards();
+        let registry = (shard == REGISTRY_SHARD).then(|| Registry::load(&store.content, shards));
+        let assignments = store.content.all(ASSIGNMENT)?;
+        let (writes, queued) = mpsc::channel(QUEUED_REQUESTS);
+        let led = Self {
+            context: Arc::clone(context),
+            shard,
+            store: Arc::new(tokio::sync::Mutex::new(store)),
+            registry: registry.transpose()?,
+            workers: Mutex::default(),
+            writes,
+        };
+        let mut tasks = WorkerTasks::new();
+        led.start_workers(assignments, breakers, &mut tasks);
+        Ok((led, queued, tasks))
+    }
+
+    /// Serves the shard until it is dropped.
+    pub(super) async fn run(
+        &self,
+        breakers: &Breakers,
+        mut queued: mpsc::Receiver<Write>,
+        mut tasks: WorkerTasks,
+    ) {
+        let write = async {
+            while let Some(write) = queued.recv().await {
+                match write {
+                    Write::Change(name, change, responder) => {
+                        drop(responder.send(self.change(&name, change).await));
+                    }
+                    Write::Assign(revision, assignments, responder) => {
+                        let assigned = self.assign(revision, assignments, breakers, &mut tasks);
+                        drop(responder.send(assigned.await));
+                    }
+                }
+            }
+        };
+        let copy = async {
+            if let Some(registry) = &self.registry {
+                registry.copy_to_shards(&self.context).await;
+            }
+        };
+        join(write, copy).await;
+    }
+
+    fn registry(&self) -> Result<&Registry, OutboxError> {
+        let registry = self.registry.as_ref();
+        registry.ok_or_else(|| OutboxError::internal("this shard keeps no definitions"))
+    }
+
+    async fn change(&self, name: &str, change: Change) -> Result<bool, OutboxError> {
+        let registry = self.registry()?;
+        let mut store = self.store.lock().await;
+        registry.change(&mut store, name, change).await
+    }
+
+    async fn assign(
+        &self,
+        revision: u64,
+        assignments: BTreeMap<String, Assignment>,
+        breakers: &Breakers,
+        tasks: &mut WorkerTasks,
+    ) -> Result<(), OutboxError> {
+        // Held throughout, so that no worker is stopped in the middle of a write.
+        let mut store = self.store.lock().await;
+        let assigned = store.content.get::<u64>(ASSIGNED_REVISION);
+        if assigned.map_err(OutboxError::internal)? >= Some(revision) {
+            return Ok(());
+        }
+        let earlier = store.content.all::<Assignment>(ASSIGNMENT);
+        let mut ended = earlier.map_err(OutboxError::internal)?;
+        ended.retain(|name, old| !assignments.get(name).is_some_and(|new| new.continues(old)));
+        let mut changes = Changes::from([(ASSIGNED_REVISION.to_owned(), encode(&revision))]);
+        for name in ended.keys() {
+            for prefix in [ASSIGNMENT, CHECKPOINT, PARKED] {
+                changes.insert(key(prefix, name), None);
+            }
+        }
+        for (name, assignment) in &assignments {
+            changes.insert(key(ASSIGNMENT, name), encode(assignment));
+        }
+        store.write(changes).await?;
+        for name in ended.keys() {
+            if let Some(mut task) = tasks.remove(name) {
+                task.shutdown().await;
+            }
+        }
+        self.start_workers(assignments, breakers, tasks);
+        Ok(())
+    }
+
+    /// Starts a worker for each assignment that has no task, and tells the others about pauses.
+    fn start_workers(
+        &self,
+        assignments: BTreeMap<String, Assignment>,
+        breakers: &Breakers,
+        tasks: &mut WorkerTasks,
+    ) {
+        let mut workers = self.workers.lock();
+        workers.retain(|name, _| tasks.contains_key(name));
+        for (name, assignment) in assignments {
+            if let Some(worker) = workers.get(&name) {
+                worker.is_paused.send_replace(assignment.is_paused);
+                continue;
+            }
+            let (control_sender, controls) = mpsc::channel(QUEUED_REQUESTS);
+            let (pause_sender, is_paused) = watch::channel(assignment.is_paused);
+            let (progress, progress_receiver) = watch::channel(Progress {
+                read: assignment.start.after,
+                ..Progress::default()
+            });
+            let breaker = breakers.of(assignment.id);
+            let handle = WorkerHandle {
+                controls: control_sender,
+                is_paused: pause_sender,
+                progress: progress_receiver,
+                breaker: Arc::clone(&breaker),
+                is_pulled: assignment.sink.is_none(),
+            };
+            let deps = WorkerDeps {
+                context: Arc::clone(&self.context),
+                shard: self.shard,
+                name: name.clone(),
+                assignment,
+                store: Arc::clone(&self.store),
+                breaker,
+                controls,
+                is_paused,
+                progress,
+            };
+            let task = tasks.entry(name.clone()).or_default();
+            task.spawn(worker::run(deps));
+            workers.insert(name, handle);
+        }
+    }
+
+    pub(super) async fn answer(&self, request: Request) -> Result<Bytes, Failure> {
+        match request {
+            Request::Definitions { name } => {
+                respond(self.registry().map(|it| it.definitions(name.as_deref())))
+            }
+            Request::Change { name, change } => {
+                let changed = ask(&self.writes, |to| Write::Change(name, change, to)).await;
+                if let (Ok(_), Some(registry)) = (&changed, &self.registry) {
+                    registry.wait_copied().await;
+                }
+                respond(changed)
+            }
+            Request::Assign {
+                revision,
+                assignments,
+            } => respond(ask(&self.writes, |to| Write::Assign(revision, assignments, to)).await),
+            Request::Head => respond(Ok(self.head())),
+            Request::Status => respond(Ok(self.statuses())),
+            Request::Ready { name, wait_ms } => {
+                respond(self.ready(&name, Duration::from_millis(wait_ms)).await)
+            }
+            Request::Lease {
+                name,
+                limit,
+                lease_ms,
+            } => {
+                let lease = |to| Control::Lease(limit, Duration::from_millis(lease_ms), to);
+                respond(self.control(&name, lease).await)
+            }
+            Request::Acknowledge { name, ack } => respond(
+                self.control(&name, |to| Control::Acknowledge(ack, to))
+                    .await,
+            ),
+            Request::Letters { name } => respond(self.control(&name, Control::ListLetters).await),
+            Request::Retry { name, id, skips } => respond(
+                self.control(&name, |to| Control::Retry(id, skips, to))
+                    .await,
+            ),
+        }
+    }
+
+    /// A reply is released at the commit, a moment before the feed shows its events.
+    fn head(&self) -> u64 {
+        let released = self.context.model.released_position(self.shard);
+        released.max(self.context.feed.committed_position(self.shard))
+    }
+
+    fn worker(&self, name: &str) -> Result<WorkerHandle, Refusal> {
+        let worker = self.workers.lock().get(name).cloned();
+        worker.ok_or(Refusal::UnknownSubscription)
+    }
+
+    async fn control<T>(
+        &self,
+        name: &str,
+        control: impl FnOnce(Responder<T>) -> Control,
+    ) -> Result<T, OutboxError> {
+        let worker = self.worker(name)?;
+        ask(&worker.controls, control).await
+    }
+
+    async fn ready(&self, name: &str, wait: Duration) -> Result<Option<i64>, OutboxError> {
+        let mut worker = self.worker(name)?;
+        if !worker.is_pulled {
+            return Err(Refusal::NotPulled.into());
+        }
+        let ready = worker.progress.wait_for(|it| it.ready_us.is_some());
+        let ready = tokio::time::timeout(wait, ready).await;
+        Ok(ready.ok().and_then(Result::ok).and_then(|it| it.ready_us))
+    }
+
+    pub(super) fn statuses(&self) -> BTreeMap<String, ShardStatus> {
+        let (head, now_us) = (self.head(), Timestamp::now().as_microsecond());
+        let status = |worker: &WorkerHandle| {
+            let progress = worker.progress.borrow().clone();
+            let (breaker, sink_error) = worker.breaker.status();
+            let unread = events_between(&*self.context.feed, self.shard, progress.read, head);
+            let age_us = progress.oldest_us.map_or(0, |oldest| now_us - oldest);
+            ShardStatus {
+                lag: Lag {
+                    events: progress.pending + unread,
+                    seconds: age_us.max(0) as f64 / 1e6,
+                },
+                parked: progress.parked,
+                breaker,
+                last_error: progress.error.or(sink_error),
+            }
+        };
+        let workers = self.workers.lock();
+        let named = workers.iter().map(|(name, it)| (name.clone(), status(it)));
+        named.collect()
+    }
+
+    pub(super) fn is_paused(&self, name: &str) -> bool {
+        self.worker(name).is_ok_and(|it| *it.is_paused.borrow())
+    }
+
+    /// Makes every worker store its checkpoint and send nothing more in this term.
+    pub(super) async fn stop_workers(&self) {
+        let workers: Vec<WorkerHandle> = self.workers.lock().values().cloned().collect();
+        let mut stops = Vec::new();
+        for worker in &workers {
+            stops.push(ask(&worker.controls, Control::Stop));
+        }
+        join_all(stops).await;
+    }
+}
+
+async fn ask<M, T>(
+    task: &mpsc::Sender<M>,
+    message: impl FnOnce(Responder<T>) -> M,
+) -> Result<T, OutboxError> {
+    let (responder, response) = oneshot::channel();
+    // If the task is gone, the responder is dropped with the message.
+    drop(task.send(message(responder)).await);
+    let stopped =
+        "delivery in this shard has stopped or moved; see the subscription's `last_error`";
+    let response = response.await;
+    response.unwrap_or_else(|_| Err(OutboxError::not_ready(stopped)))
+}
+
+fn respond<T: Serialize>(result: Result<T, OutboxError>) -> Result<Bytes, Failure> {
+    let response = match result {
+        Ok(value) => Ok(value),
+        Err(OutboxError::Refused(refusal)) => Err(refusal),
+        Err(OutboxError::Failed(failure)) => return Err(failure),
+    };
+    Ok(encode(&response).unwrap_or_default().into())
+}

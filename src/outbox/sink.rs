@@ -1,0 +1,182 @@
+//! Sinks: the systems that subscriptions push to. Their addresses and secrets come only from the
+//! settings, and never reach a log or an API response.
+
+#[cfg(any(feature = "kafka", feature = "nats"))]
+mod connection;
+#[cfg(feature = "kafka")]
+mod kafka;
+#[cfg(feature = "nats")]
+mod nats;
+mod webhook;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::replay::ports::BoxFuture;
+
+use super::message::Run;
+use crate::net::http_client::HttpClientError;
+use crate::settings::{SinkKind, SinkSettings};
+
+/// Where messages go.
+pub(super) trait Sink: Debug + Send + Sync {
+    fn limits(&self) -> SinkLimits;
+
+    /// Sends runs of different aggregates, and tells the result of each within the sink's timeout.
+    /// A sink never accepts a message of a run without those before it.
+    fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>>;
+}
+
+/// How much a sink takes from one subscription in one shard.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SinkLimits {
+    /// Messages in one call of [`Sink::deliver`].
+    pub(super) batch_messages: usize,
+    /// Concurrent calls.
+    pub(super) batches_in_flight: usize,
+}
+
+/// What became of a run.
+#[derive(Debug, Clone)]
+pub(super) struct Delivery {
+    /// How many of its first messages were accepted.
+    pub(super) acknowledged: usize,
+    /// Why the next one was not.
+    pub(super) error: Option<DeliveryError>,
+}
+
+impl Delivery {
+    /// Of a run that is accepted as a whole or not at all.
+    pub(super) fn of(messages: usize, result: Result<(), DeliveryError>) -> Self {
+        Self {
+            acknowledged: if result.is_ok() { messages } else { 0 },
+            error: result.err(),
+        }
+    }
+}
+
+/// Why a message was not accepted, by what should happen next.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum DeliveryError {
+    /// The sink is at fault: back off, and park nothing.
+    #[error("{reason}")]
+    Unavailable {
+        reason: String,
+        retry_after: Option<Duration>,
+    },
+    /// The sink or the message is at fault; other messages will tell which.
+    #[error("{0}")]
+    Failed(String),
+    /// The message is at fault.
+    #[error("{0}")]
+    Refused(String),
+    /// The receiver wants no more messages.
+    #[error("the sink answered 410 Gone")]
+    Gone,
+}
+
+impl DeliveryError {
+    fn unavailable(reason: impl Into<String>) -> Self {
+        Self::Unavailable {
+            reason: reason.into(),
+            retry_after: None,
+        }
+    }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    attempt: impl Future<Output = Result<T, DeliveryError>>,
+) -> Result<T, DeliveryError> {
+    let late = |_| {
+        let reason = format!("no answer within {} ms", timeout.as_millis());
+        Err(DeliveryError::unavailable(reason))
+    };
+    let attempt = tokio::time::timeout(timeout, attempt);
+    attempt.await.unwrap_or_else(late)
+}
+
+/// A sink whose settings name a file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("`sinks.{sink}`: {source}")]
+pub(crate) struct SinkError {
+    sink: String,
+    source: SetupError,
+}
+
+impl SinkError {
+    /// A key that every sink has, to tell where this one is defined.
+    pub(crate) fn key(&self) -> String {
+        format!("sinks.{}.kind", self.sink)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error("failed to read {}: {source}", file.display())]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{} is empty", .0.display())]
+    Empty(PathBuf),
+    #[error("{} must hold `whsec_` and then at least 16 bytes in base64", .0.display())]
+    Secret(PathBuf),
+    #[error("`url` is not a URL: {0}")]
+    Url(#[from] http::uri::InvalidUri),
+    #[error(transparent)]
+    Tls(#[from] HttpClientError),
+    #[error("`kind` is missing, or this build lacks the cargo feature of that name")]
+    Kind,
+}
+
+/// The text of a file that holds one secret, without a byte order mark or surrounding white space.
+fn read_secret(file: &Path) -> Result<String, SetupError> {
+    let text = std::fs::read_to_string(file).map_err(|source| SetupError::Unreadable {
+        file: file.to_owned(),
+        source,
+    })?;
+    match text.trim_start_matches('\u{feff}').trim() {
+        "" => Err(SetupError::Empty(file.to_owned())),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
+/// The sinks of a node, by name.
+#[derive(Debug, Default)]
+pub(crate) struct Sinks(BTreeMap<String, Arc<dyn Sink>>);
+
+impl Sinks {
+    /// Reads the files that the settings name. Nothing connects until a message is sent.
+    pub(crate) fn new(settings: &BTreeMap<String, SinkSettings>) -> Result<Self, SinkError> {
+        let mut sinks = BTreeMap::new();
+        for (name, sink) in settings {
+            let sink = build(sink).map_err(|source| SinkError {
+                sink: name.clone(),
+                source,
+            })?;
+            sinks.insert(name.clone(), sink);
+        }
+        Ok(Self(sinks))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Arc<dyn Sink>> {
+        self.0.get(name)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+}
+
+fn build(settings: &SinkSettings) -> Result<Arc<dyn Sink>, SetupError> {
+    match settings.kind {
+        Some(SinkKind::Webhook) => Ok(Arc::new(webhook::Webhook::new(settings)?)),
+        #[cfg(feature = "kafka")]
+        Some(SinkKind::Kafka) => Ok(Arc::new(kafka::Kafka::new(settings)?)),
+        #[cfg(feature = "nats")]
+        Some(SinkKind::Nats) => Ok(Arc::new(nats::Nats::new(settings)?)),
+        _ => Err(SetupError::Kind),
+    }
+}

@@ -1,0 +1,49 @@
+//! A broker connection that is opened on first use and shared by all senders.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::DeliveryError;
+
+/// How long a failed attempt also answers those who waited for it.
+const FAILURE_LIFETIME: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(super) struct Connection<T>(Mutex<Option<Attempt<T>>>);
+
+#[derive(Debug)]
+struct Attempt<T> {
+    result: Result<Arc<T>, DeliveryError>,
+    ended: Instant,
+}
+
+impl<T> Connection<T> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    /// The open connection if it `is_usable`, or else the result of `connect`.
+    pub(super) async fn get(
+        &self,
+        is_usable: impl Fn(&T) -> bool,
+        connect: impl Future<Output = Result<T, DeliveryError>>,
+    ) -> Result<Arc<T>, DeliveryError> {
+        let mut last = self.0.lock().await;
+        let still_holds = |attempt: &&Attempt<T>| match &attempt.result {
+            Ok(connection) => is_usable(connection),
+            Err(_) => attempt.ended.elapsed() < FAILURE_LIFETIME,
+        };
+        if let Some(attempt) = last.as_ref().filter(still_holds) {
+            return attempt.result.clone();
+        }
+        let result = connect.await.map(Arc::new);
+        *last = Some(Attempt {
+            result: result.clone(),
+            ended: Instant::now(),
+        });
+        result
+    }
+}

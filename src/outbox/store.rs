@@ -1,0 +1,274 @@
+//! A small replicated key-value store in each shard, kept as events of the hidden type `_outbox`.
+//!
+//! Only the shard's leader writes it, and only in its own term. A new leader has no snapshots, so
+//! the store moves to a new stream (a *generation*) after a bounded number of records. Each
+//! generation begins with the whole content, and only the newest is ever read.
+
+use std::collections::BTreeMap;
+
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::record::{Record, RecordView};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::fold;
+use phalanx_actors::replay::ports::{self, Journal, JournalError};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::{Aggregate, CommandModel, Context};
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Records after which the store moves to its next generation.
+const GENERATION_RECORDS: u64 = 1000;
+/// Records that are read at once.
+const READ_RECORDS: usize = 256;
+
+/// New values by key; `None` removes one.
+pub(super) type Changes = BTreeMap<String, Option<String>>;
+
+/// The hidden aggregate. It decides nothing and keeps no state: [`Store`] is its only writer.
+#[derive(Debug)]
+pub(crate) struct OutboxLog;
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum LogCommand {
+    Write { replaces: bool, changes: Changes },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum LogEvent {
+    /// With `replaces`, the changes are the whole content.
+    Written { replaces: bool, changes: Changes },
+}
+
+#[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
+#[expect(dead_code, reason = "a rejection type needs a variant")]
+pub(crate) enum LogRejection {
+    #[error("never")]
+    Never,
+}
+
+impl Aggregate for OutboxLog {
+    const TYPE: &'static str = "_outbox";
+    const DESCRIPTION: &'static str = "Subscriptions, their checkpoints and their dead letters.";
+
+    type State = ();
+    type Command = LogCommand;
+    type Event = LogEvent;
+    type Rejection = LogRejection;
+
+    fn decide(_: &(), command: LogCommand, _: &Context<'_>) -> Result<Vec<LogEvent>, LogRejection> {
+        let LogCommand::Write { replaces, changes } = command;
+        Ok(vec![LogEvent::Written { replaces, changes }])
+    }
+
+    fn evolve(_: &mut (), _: &LogEvent) {}
+}
+
+/// Why a store cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoreError {
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error("failed to decode a record of subscriptions: {0}")]
+    Record(#[from] CodecError),
+    #[error("failed to decode the stored `{key}`: {source}")]
+    Value {
+        key: String,
+        source: serde_json::Error,
+    },
+}
+
+/// What a store holds.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Content(BTreeMap<String, String>);
+
+impl Content {
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, StoreError> {
+        self.0.get(key).map(|text| decode(key, text)).transpose()
+    }
+
+    /// The values whose keys begin with `prefix`, by the rest of the key.
+    pub(super) fn all<T: DeserializeOwned>(
+        &self,
+        prefix: &str,
+    ) -> Result<BTreeMap<String, T>, StoreError> {
+        let named = self.0.iter().filter_map(|(key, text)| {
+            let name = key.strip_prefix(prefix)?;
+            Some(decode(key, text).map(|value| (name.to_owned(), value)))
+        });
+        named.collect()
+    }
+
+    pub(super) fn fold(&mut self, record: &Record) -> Result<(), StoreError> {
+        let events = fold::decode_events::<OutboxLog>(&RecordView::open(&record.bytes)?)?;
+        for event in events.into_iter().flat_map(|upcast| upcast.into_events()) {
+            let LogEvent::Written { replaces, changes } = event;
+            if replaces {
+                self.0.clear();
+            }
+            self.apply(changes);
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, changes: Changes) {
+        for (key, value) in changes {
+            match value {
+                Some(value) => self.0.insert(key, value),
+                None => self.0.remove(&key),
+            };
+        }
+    }
+}
+
+fn decode<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, StoreError> {
+    serde_json::from_str(text).map_err(|source| StoreError::Value {
+        key: key.to_owned(),
+        source,
+    })
+}
+
+/// A value as it is stored.
+pub(super) fn encode(value: &impl Serialize) -> Option<String> {
+    Some(serde_json::to_string(value).expect("a value with a JSON form"))
+}
+
+/// The stream of a generation; they count from 1.
+pub(super) fn stream_of(generation: u64, shard: ShardId, shards: u32) -> StreamName {
+    let stream = StreamName::in_shard(OutboxLog::TYPE, &generation.to_string(), shard, shards);
+    stream.expect("a shard of this cluster")
+}
+
+/// The generation that a stream of [`stream_of`] holds.
+pub(super) fn generation_of(stream: &StreamName) -> Option<u64> {
+    stream.id().split('.').next()?.parse().ok()
+}
+
+/// A shard's store during one term.
+#[derive(Debug)]
+pub(super) struct Store {
+    model: CommandModel,
+    shard: ShardId,
+    term: u64,
+    /// 0 until something is stored.
+    generation: u64,
+    /// Records that the generation still takes.
+    room: u64,
+    pub(super) content: Content,
+}
+
+impl Store {
+    /// Reads the newest generation. The index must cover all earlier terms.
+    pub(super) fn load(
+        journal: &dyn Journal,
+        model: CommandModel,
+        shard: ShardId,
+        term: u64,
+    ) -> Result<Self, StoreError> {
+        let stream = |generation| stream_of(generation, shard, model.shards());
+        let generation = last_that(|generation| {
+            let first = journal.read_stream(shard, &stream(generation), 1, 1)?;
+            Ok(!first.is_empty())
+        })?;
+        let mut content = Content::default();
+        let mut room = 0;
+        if generation > 0 {
+            let (stream, mut read) = (stream(generation), 0);
+            loop {
+                let records = journal.read_stream(shard, &stream, read + 1, READ_RECORDS)?;
+                for record in &records {
+                    content.fold(record)?;
+                    read += u64::from(record.event_count);
+                }
+                if ports::reached_end(&records, READ_RECORDS) {
+                    break;
+                }
+            }
+            room = GENERATION_RECORDS.saturating_sub(read);
+        }
+        Ok(Self {
+            model,
+            shard,
+            term,
+            generation,
+            room,
+            content,
+        })
+    }
+
+    /// Commits the changes atomically. Writes nothing if no value differs. Safe to cancel.
+    pub(super) async fn write(&mut self, mut changes: Changes) -> Result<(), Failure> {
+        changes.retain(|key, value| self.content.0.get(key) != value.as_ref());
+        if changes.is_empty() {
+            return Ok(());
+        }
+        // Until the outcome is known there is no room, so the write after a failed or cancelled one
+        // replaces whatever that one left.
+        let room = std::mem::take(&mut self.room);
+        let replaces = room == 0;
+        let mut stored = Changes::new();
+        if replaces {
+            let whole = self.content.0.iter();
+            stored.extend(whole.map(|(key, value)| (key.clone(), Some(value.clone()))));
+        }
+        stored.extend(changes.clone());
+        let generation = self.generation + u64::from(replaces);
+        let stream = stream_of(generation, self.shard, self.model.shards());
+        let body = serde_json::json!({"replaces": replaces, "changes": stored});
+        let request = CommandRequest {
+            command: "Write".to_owned(),
+            body: body.to_string().into(),
+            idempotency_key: None,
+            key_is_new: true,
+            request_id: None,
+            precondition: Precondition::Any,
+            representation: false,
+            dry_run: false,
+            traceparent: None,
+            origin: None,
+        };
+        let answer = self.model.command_in(Some(self.term), stream, request);
+        match Box::pin(answer).await {
+            Answer::Accepted(_) => {}
+            Answer::Failed(failure) => return Err(failure),
+            _ => {
+                let detail = "the store of subscriptions refused a write";
+                return Err(Failure::new(FailureKind::Internal, detail));
+            }
+        }
+        self.generation = generation;
+        self.room = if replaces { GENERATION_RECORDS } else { room } - 1;
+        self.content.apply(changes);
+        Ok(())
+    }
+}
+
+/// The last number for which `exists` holds, given that it holds from 1 up to there; 0 if none.
+fn last_that(exists: impl Fn(u64) -> Result<bool, JournalError>) -> Result<u64, JournalError> {
+    let (mut present, mut absent) = (0, 1);
+    while exists(absent)? {
+        (present, absent) = (absent, absent * 2);
+    }
+    while absent - present > 1 {
+        let middle = present + (absent - present) / 2;
+        if exists(middle)? {
+            present = middle;
+        } else {
+            absent = middle;
+        }
+    }
+    Ok(present)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_generation_is_found() {
+        for newest in 0..70 {
+            assert_eq!(last_that(|n| Ok(n <= newest)).unwrap(), newest);
+        }
+        assert_eq!(generation_of(&stream_of(12, 3, 8)), Some(12));
+    }
+}

@@ -1,0 +1,146 @@
+//! The rules of `[sinks.NAME]`. Messages never repeat an address, which may hold a secret.
+
+use figment::value::Value;
+use http::Uri;
+
+use super::{Violation, is_host_port};
+use crate::settings::{Settings, SinkKind, SinkSettings};
+
+/// Keys that every kind takes.
+const COMMON_KEYS: &[&str] = &["kind", "ca_file", "timeout_ms"];
+
+pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, sink) in &settings.sinks {
+        let keys = Value::serialize(sink).ok().and_then(Value::into_dict);
+        let keys: Vec<String> = keys.unwrap_or_default().into_keys().collect();
+        let mut broken = |key: &str, rule: &str| {
+            // A key that is missing is reported at one of the sink that is there.
+            let places = std::iter::once(key).chain(keys.iter().map(String::as_str));
+            let places: Vec<String> = places.map(|key| format!("sinks.{name}.{key}")).collect();
+            let places: Vec<&str> = places.iter().map(String::as_str).collect();
+            let rule = format!("`sinks.{name}.{key}` {rule}");
+            found.push(Violation::new(&places, rule));
+        };
+        let in_name = |b: u8| b.is_ascii_alphanumeric() || b"_-".contains(&b);
+        if !(1..=64).contains(&name.len()) || !name.bytes().all(in_name) {
+            let rule = "is in a sink whose name is not 1 to 64 characters of A-Z a-z 0-9 _ -";
+            broken("kind", rule);
+        }
+        let Some(kind) = sink.kind else {
+            broken("kind", "must be set: \"webhook\", \"kafka\" or \"nats\"");
+            continue;
+        };
+        let (kind_name, is_built, required, optional): (_, _, &[&str], &[&str]) = match kind {
+            SinkKind::Webhook => (
+                "webhook",
+                true,
+                &["url", "secret_files"],
+                &["max_in_flight"],
+            ),
+            SinkKind::Kafka => (
+                "kafka",
+                cfg!(feature = "kafka"),
+                &["brokers", "topic"],
+                &["tls", "username", "password_file", "sasl_mechanism"],
+            ),
+            SinkKind::Nats => (
+                "nats",
+                cfg!(feature = "nats"),
+                &["servers", "subject"],
+                &["tls", "username", "password_file", "token_file"],
+            ),
+        };
+        if !is_built {
+            let rule = format!("needs a build with the cargo feature `{kind_name}`");
+            broken("kind", &rule);
+        }
+        for key in required {
+            if !keys.iter().any(|set| set == key) {
+                broken(key, &format!("must be set for a {kind_name} sink"));
+            }
+        }
+        let known = [COMMON_KEYS, required, optional].concat();
+        for key in keys.iter().filter(|key| !known.contains(&key.as_str())) {
+            broken(key, &format!("does not apply to a {kind_name} sink"));
+        }
+        for (key, is_valid, rule) in value_rules(sink) {
+            if !is_valid {
+                broken(key, rule);
+            }
+        }
+    }
+}
+
+/// Each key, whether it keeps its rule, and the rule. Keys that are not set keep theirs.
+fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 11] {
+    let in_topic = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+    let is_token = |token: &str| {
+        !token.is_empty() && !token.contains(|c: char| c.is_whitespace() || "*>".contains(c))
+    };
+    let has_user = !sink.username.is_empty();
+    [
+        (
+            "url",
+            sink.url.is_empty() || is_url(sink.url.trim(), &["http", "https"]),
+            "must be an http:// or https:// URL without a user or password",
+        ),
+        (
+            "brokers",
+            sink.brokers.iter().all(|broker| is_host_port(broker)),
+            "must be a list of host:port, such as [\"kafka-1:9092\", \"kafka-2:9092\"]",
+        ),
+        (
+            "topic",
+            sink.topic.len() <= 249 && sink.topic.bytes().all(in_topic),
+            "must be at most 249 characters of A-Z a-z 0-9 . _ -",
+        ),
+        (
+            "servers",
+            (sink.servers.iter()).all(|s| is_url(s, &["nats", "tls"]) || is_host_port(s)),
+            "must be a list of nats://host:port, tls://host:port or host:port, without a user or password",
+        ),
+        (
+            "subject",
+            sink.subject.is_empty() || sink.subject.split('.').all(is_token),
+            "must be words with dots between them, without spaces or wildcards",
+        ),
+        (
+            "password_file",
+            has_user == sink.password_file.is_some(),
+            "and `username` must be set together",
+        ),
+        (
+            "sasl_mechanism",
+            has_user || sink.sasl_mechanism.is_none(),
+            "needs `username` and `password_file`",
+        ),
+        (
+            "token_file",
+            !has_user || sink.token_file.is_none(),
+            "and `username` exclude each other",
+        ),
+        (
+            "ca_file",
+            sink.uses_tls() || sink.ca_file.is_none(),
+            "has no effect with `tls = false`",
+        ),
+        (
+            "timeout_ms",
+            (100..=600_000).contains(&sink.timeout().as_millis()),
+            "must be from 100 to 600000",
+        ),
+        (
+            "max_in_flight",
+            (1..=256).contains(&sink.max_in_flight()),
+            "must be from 1 to 256",
+        ),
+    ]
+}
+
+fn is_url(text: &str, schemes: &[&str]) -> bool {
+    text.parse::<Uri>().is_ok_and(|url| {
+        let authority = url.authority();
+        url.scheme_str().is_some_and(|s| schemes.contains(&s))
+            && authority.is_some_and(|a| !a.host().is_empty() && !a.as_str().contains('@'))
+    })
+}

@@ -1,0 +1,163 @@
+//! Measurements, for an optimised build on a quiet machine:
+//! `.ci/test --test api outbox::aims -- --ignored --test-threads 1`.
+
+use std::collections::HashMap;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use harness::{client, measured, node, number_from_env, ports, wait};
+
+use super::brokers::{Kafka, Nats};
+use super::receiver::Receiver;
+use super::support::{Site, is_caught_up, subscribe, wait_status};
+
+const DELIVERED: &str = "phalanx_subscription_delivered_total";
+const LAG: &str = "phalanx_subscription_lag_events";
+
+fn seconds() -> u64 {
+    number_from_env("PHALANX_OUTBOX_SECONDS", 15)
+}
+
+/// Deposits as fast as the node takes them, until it is dropped.
+struct FullLoad(Child);
+
+impl FullLoad {
+    fn start(site: &Site) -> Self {
+        let mut bench = Command::new(node::binary());
+        bench.args([
+            "bench",
+            "--withdrawals",
+            "0",
+            "--duration",
+            "60m",
+            "--aggregates",
+        ]);
+        bench.arg(number_from_env("PHALANX_OUTBOX_AGGREGATES", 10_000).to_string());
+        bench.arg(format!("http://{}", site.node.address));
+        Self(
+            bench
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
+    }
+}
+
+impl Drop for FullLoad {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn latency_from_the_reply_to_the_webhook() {
+    const CLIENTS: u64 = 20;
+    let rate = number_from_env("PHALANX_OUTBOX_RATE", 1000);
+    let receiver = Receiver::start();
+    let mut site = Site::subscribed(receiver.address);
+    for account in 0..CLIENTS * 10 {
+        site.deposit(&format!("a-{account}"), []);
+    }
+    let (began, count) = (Instant::now(), rate * seconds());
+    let send = |first: u64| {
+        let mut http = site.node.client();
+        let deposit = move |n: u64| {
+            let due = began + Duration::from_secs_f64(n as f64 / rate as f64);
+            wait::let_pass(due.saturating_duration_since(Instant::now()));
+            let request = client::deposit(&format!("a-{}", n % (CLIENTS * 10)), 1);
+            let reply = client::expect_success(&mut http, &request);
+            (
+                reply.header("phalanx-position").unwrap().to_owned(),
+                Instant::now(),
+            )
+        };
+        let mine = (first..count).step_by(CLIENTS as usize);
+        std::thread::spawn(move || mine.map(deposit).collect::<Vec<_>>())
+    };
+    let clients: Vec<_> = (0..CLIENTS).map(send).collect();
+    let replies = clients
+        .into_iter()
+        .flat_map(|client| client.join().unwrap());
+    let replied: HashMap<String, Instant> = replies.collect();
+    let reached = count as f64 / began.elapsed().as_secs_f64();
+    receiver.wait_accepted(replied.len());
+    let mut latencies: Vec<Duration> = (receiver.received().iter())
+        .map(|it| {
+            it.at
+                .saturating_duration_since(replied[it.event["position"].as_str().unwrap()])
+        })
+        .collect();
+    latencies.sort();
+    let [p50, p99, max] = [50, 99, 100].map(|p| latencies[(latencies.len() - 1) * p / 100]);
+    let figures = format!("p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?} at {reached:.0} commands/s");
+    measured("reply to webhook", figures);
+}
+
+fn keep_up(sink: &str, config: String) {
+    let mut site = Site::start(|_| config);
+    subscribe(&mut site.http, "s", Some(sink));
+    let load = FullLoad::start(&site);
+    let metric = |name| site.node.metric(name).unwrap_or(0.0);
+    wait::until("the first delivery", Duration::from_secs(300), || {
+        wait::let_pass(Duration::from_millis(200));
+        (metric(DELIVERED) > 0.0).then_some(())
+    });
+    wait::let_pass(Duration::from_secs(seconds() / 3));
+    let (delivered, lag, began) = (metric(DELIVERED), metric(LAG), Instant::now());
+    wait::let_pass(Duration::from_secs(seconds()));
+    let (delivered, last_lag) = (metric(DELIVERED) - delivered, metric(LAG));
+    let (elapsed, stopped) = (began.elapsed().as_secs_f64(), Instant::now());
+    drop(load);
+    wait_status(&mut site.http, "s", is_caught_up);
+    let stored = delivered + last_lag - lag;
+    let figures = format!(
+        "{:.0} delivered/s of {:.0} stored/s, lag {last_lag} events, caught up {:.1?} after the load",
+        delivered / elapsed,
+        stored / elapsed,
+        stopped.elapsed()
+    );
+    measured(&format!("{sink} at full load"), figures);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn nats_at_full_load() {
+    if let Some(nats) = Nats::start("nats_at_full_load") {
+        keep_up("nats", nats.sink.clone());
+    }
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn kafka_at_full_load() {
+    if let Some(kafka) = Kafka::start("kafka_at_full_load", "") {
+        keep_up("kafka", kafka.sink("kafka", "plain"));
+    }
+}
+
+/// The journal's caches grow under any load, so a node without a subscription is measured too.
+#[test]
+#[ignore = "a measurement"]
+fn memory_while_a_sink_is_away() {
+    let events = number_from_env("PHALANX_OUTBOX_EVENTS", 1_000_000) as f64;
+    let away = Site::subscribed(ports::free_address());
+    for (what, site) in [
+        ("a sink away", away),
+        ("no subscription", Site::start(|_| String::new())),
+    ] {
+        let _load = FullLoad::start(&site);
+        let resident = [0.25, 0.5, 0.75, 1.0].map(|share| {
+            wait::until("the events", Duration::from_secs(1800), || {
+                wait::let_pass(Duration::from_millis(200));
+                let stored = site.node.metric("phalanx_commands_total");
+                (stored >= Some(events * share)).then_some(())
+            });
+            site.node.resident_bytes() >> 20
+        });
+        let figures = format!("{resident:?} MiB after each quarter of {events} events");
+        measured(&format!("memory with {what}"), figures);
+    }
+}

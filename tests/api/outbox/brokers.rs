@@ -1,0 +1,244 @@
+//! Real brokers on loopback: Debian's `nats-server`, and Kafka from Maven Central.
+
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use async_nats::jetstream::{self, stream};
+use harness::authority::{Authority, Files, Wish};
+use harness::{ports, skipped, temp_dir, wait};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::support::SOON;
+use crate::third_party::generated_clients::tools;
+
+const PASSWORD: &str = "correct-horse";
+const KAFKA_PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/kafka");
+
+/// A server process that can be killed and started again on the same files.
+pub(super) struct Server {
+    command: Command,
+    child: Option<Child>,
+    address: SocketAddr,
+    directory: TempDir,
+}
+
+impl Server {
+    pub(super) fn start(&mut self) {
+        let path = self.directory.path().join("log");
+        let log = File::create(&path).unwrap();
+        self.command.stdout(log.try_clone().unwrap()).stderr(log);
+        self.child = Some(self.command.spawn().unwrap());
+        let listens = wait::poll(SOON, || TcpStream::connect(self.address).ok());
+        assert!(listens.is_some(), "{}", fs::read_to_string(path).unwrap());
+    }
+
+    pub(super) fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            drop(child.kill());
+            drop(child.wait());
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// A certificate for loopback, and the keys with which a sink trusts it and logs in.
+fn credentials(directory: &Path) -> (Files, String) {
+    let files = Authority::new("brokers").issue(directory, &Wish::name("127.0.0.1"));
+    let password = directory.join("password");
+    fs::write(&password, format!("{PASSWORD}\n")).unwrap();
+    let keys = format!(
+        "ca_file = {:?}\nusername = \"phalanx\"\npassword_file = {password:?}\n",
+        files.ca
+    );
+    (files, keys)
+}
+
+/// With TLS and a password. Its stream takes the subject `payments`.
+pub(super) struct Nats {
+    pub(super) server: Server,
+    /// The section `[sinks.nats]`.
+    pub(super) sink: String,
+    ca: PathBuf,
+}
+
+impl Nats {
+    /// `None` skips the test.
+    pub(super) fn start(test: &str) -> Option<Self> {
+        let mut programs = ["nats-server", "/usr/sbin/nats-server"].into_iter();
+        let Some(program) = programs.find(|it| Command::new(it).arg("-v").output().is_ok()) else {
+            skipped(test, "no nats-server");
+            return None;
+        };
+        let (directory, address) = (temp_dir(), ports::free_address());
+        let (files, keys) = credentials(directory.path());
+        let config = format!(
+            "listen: \"{address}\"\njetstream {{ store_dir: {:?} }}\n\
+             tls {{ cert_file: {:?}, key_file: {:?} }}\n\
+             authorization {{ user: phalanx, password: \"{PASSWORD}\", timeout: 30 }}\n",
+            directory.path(),
+            files.certificate,
+            files.private_key
+        );
+        fs::write(directory.path().join("nats.conf"), config).unwrap();
+        let mut command = Command::new(program);
+        command.arg("-c").arg(directory.path().join("nats.conf"));
+        let mut nats = Self {
+            server: Server {
+                command,
+                child: None,
+                address,
+                directory,
+            },
+            sink: format!(
+                "[sinks.nats]\nkind = \"nats\"\nservers = [\"nats://{address}\"]\n\
+                 subject = \"payments\"\n{keys}"
+            ),
+            ca: files.ca,
+        };
+        nats.server.start();
+        nats.with(async |_| {});
+        Some(nats)
+    }
+
+    fn with<T>(&self, work: impl AsyncFnOnce(stream::Stream) -> T) -> T {
+        let session = async {
+            let options = async_nats::ConnectOptions::new()
+                .user_and_password("phalanx".to_owned(), PASSWORD.to_owned())
+                .add_root_certificates(self.ca.clone())
+                .retry_on_initial_connect();
+            let client = options.connect(self.server.address.to_string()).await;
+            let config = stream::Config {
+                name: "payments".to_owned(),
+                subjects: vec!["payments".to_owned()],
+                ..stream::Config::default()
+            };
+            let mut jetstream = jetstream::new(client.unwrap());
+            jetstream.set_timeout(SOON);
+            work(jetstream.get_or_create_stream(config).await.unwrap()).await
+        };
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(Box::pin(session))
+    }
+
+    /// The `headers` and `body` of every stored message.
+    pub(super) fn messages(&self) -> Vec<Value> {
+        self.with(async |stream| {
+            let mut messages = Vec::new();
+            for sequence in 1..=stream.cached_info().state.last_sequence {
+                let message = stream.get_raw_message(sequence).await.unwrap();
+                let header = |name: &str| message.headers.get(name).unwrap().to_string();
+                messages.push(json!({
+                    "headers": {"content-type": header("Content-Type"), "id": header("Nats-Msg-Id")},
+                    "body": String::from_utf8_lossy(&message.payload),
+                }));
+            }
+            messages
+        })
+    }
+}
+
+/// One broker that creates topics with five partitions. Sinks use SASL over TLS.
+pub(super) struct Kafka {
+    pub(super) server: Server,
+    plaintext: SocketAddr,
+    keys: String,
+    class_path: String,
+}
+
+impl Kafka {
+    /// `None` skips the test.
+    pub(super) fn start(test: &str, more_properties: &str) -> Option<Self> {
+        let jars = tools::installed(test, "mvn", "kafka/pom.xml", |home| {
+            let mut maven = Command::new("mvn");
+            let goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
+            fs::copy(format!("{KAFKA_PROGRAMS}/pom.xml"), home.join("pom.xml"))?;
+            maven.args(["-q", "-B", goal, "-DoutputDirectory=jars"]);
+            tools::try_run(maven.current_dir(home))
+        })?;
+        let class_path = format!("{}/jars/*", jars.display());
+        let directory = temp_dir();
+        let [address, plaintext, controller] = [(); 3].map(|()| ports::free_address());
+        let (files, keys) = credentials(directory.path());
+        let pem = [&files.private_key, &files.certificate].map(|it| fs::read(it).unwrap());
+        let home = directory.path().display().to_string();
+        fs::write(format!("{home}/store.pem"), pem.concat()).unwrap();
+        let login = "org.apache.kafka.common.security";
+        let properties = format!(
+            "process.roles=broker,controller\nnode.id=1\nlog.dirs={home}/data\nnum.partitions=5\n\
+             controller.quorum.voters=1@{controller}\ncontroller.listener.names=CONTROLLER\n\
+             listeners=SASL_SSL://{address},PLAINTEXT://{plaintext},CONTROLLER://{controller}\n\
+             listener.security.protocol.map=SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
+             ssl.keystore.type=PEM\nssl.keystore.location={home}/store.pem\n\
+             sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512\nlog.cleaner.dedupe.buffer.size=2000000\n\
+             listener.name.sasl_ssl.plain.sasl.jaas.config={login}.plain.PlainLoginModule required user_phalanx=\"{PASSWORD}\";\n\
+             listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={login}.scram.ScramLoginModule required;\n\
+             {more_properties}\n"
+        );
+        let file = format!("{home}/server.properties");
+        fs::write(&file, properties).unwrap();
+        let user = format!("SCRAM-SHA-512=[name=phalanx,password={PASSWORD}]");
+        let mut format = java(&class_path);
+        format.args([
+            "kafka.tools.StorageTool",
+            "format",
+            "-t",
+            "cGhhbGFueC10ZXN0cy0xMg",
+        ]);
+        tools::run(format.args(["-c", &file, "--add-scram", &user]));
+        let mut command = java(&class_path);
+        command.args(["kafka.Kafka", &file]);
+        let mut server = Server {
+            command,
+            child: None,
+            address,
+            directory,
+        };
+        server.start();
+        Some(Self {
+            server,
+            plaintext,
+            keys,
+            class_path,
+        })
+    }
+
+    /// The section of a sink that writes to the topic of its name.
+    pub(super) fn sink(&self, name: &str, mechanism: &str) -> String {
+        format!(
+            "[sinks.{name}]\nkind = \"kafka\"\nbrokers = [\"{}\"]\ntopic = \"{name}\"\n\
+             sasl_mechanism = \"{mechanism}\"\n{}",
+            self.server.address, self.keys
+        )
+    }
+
+    /// Every record as Java's consumer reads it; see `ReadTopic.java`.
+    pub(super) fn records(&self, topic: &str) -> Vec<Value> {
+        let mut reader = java(&self.class_path);
+        reader.arg(format!("{KAFKA_PROGRAMS}/ReadTopic.java"));
+        let output = reader.arg(self.plaintext.to_string()).arg(topic).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        text.lines().map(|line| line.parse().unwrap()).collect()
+    }
+}
+
+fn java(class_path: &str) -> Command {
+    let mut java = Command::new("java");
+    java.args([
+        "-Xmx384m",
+        "-XX:TieredStopAtLevel=1",
+        "-XX:+UseSerialGC",
+        "-cp",
+        class_path,
+    ]);
+    java
+}

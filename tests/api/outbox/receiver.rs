@@ -1,0 +1,138 @@
+//! A webhook receiver whose answers a test decides.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Instant;
+
+use harness::{ports, wait};
+use serde_json::{Value, json};
+
+use super::support::SOON;
+
+/// One request.
+#[derive(Debug, Clone)]
+pub(super) struct Received {
+    pub(super) at: Instant,
+    pub(super) event: Value,
+    /// Its `headers` and `body`.
+    pub(super) message: Value,
+    pub(super) is_accepted: bool,
+}
+
+/// From an event to a status, with any header lines after it. An empty answer closes the connection.
+type Policy = Box<dyn FnMut(&Value) -> &'static str + Send>;
+
+struct State {
+    policy: Policy,
+    received: Vec<Received>,
+}
+
+impl State {
+    fn new() -> Arc<Mutex<Self>> {
+        Arc::new(Mutex::new(Self {
+            policy: Box::new(|_| "200 OK"),
+            received: Vec::new(),
+        }))
+    }
+}
+
+pub(super) struct Receiver {
+    pub(super) address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+impl Receiver {
+    /// It refuses connections until [`Self::listen`].
+    pub(super) fn absent() -> Self {
+        Self {
+            address: ports::free_address(),
+            state: State::new(),
+        }
+    }
+
+    pub(super) fn start() -> Self {
+        let receiver = Self::absent();
+        receiver.listen();
+        receiver
+    }
+
+    pub(super) fn listen(&self) {
+        let listener = TcpListener::bind(self.address).unwrap();
+        let state = Arc::downgrade(&self.state);
+        std::thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                if state.strong_count() == 0 {
+                    return;
+                }
+                let state = state.clone();
+                std::thread::spawn(move || serve(&socket, &state));
+            }
+        });
+    }
+
+    pub(super) fn answer(&self, policy: impl FnMut(&Value) -> &'static str + Send + 'static) {
+        self.state.lock().unwrap().policy = Box::new(policy);
+    }
+
+    pub(super) fn received(&self) -> Vec<Received> {
+        self.state.lock().unwrap().received.clone()
+    }
+
+    pub(super) fn accepted(&self) -> Vec<Value> {
+        let accepted = self.received().into_iter().filter(|it| it.is_accepted);
+        accepted.map(|it| it.event).collect()
+    }
+
+    /// Waits until at least so many events are accepted, and returns all that are.
+    pub(super) fn wait_accepted(&self, count: usize) -> Vec<Value> {
+        wait::until(&format!("{count} accepted events"), SOON, || {
+            let state = self.state.lock().unwrap();
+            (state.received.iter().filter(|it| it.is_accepted).count() >= count).then_some(())
+        });
+        self.accepted()
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        self.state = State::new();
+        // Wakes the accepting thread, which then ends.
+        drop(TcpStream::connect(self.address));
+    }
+}
+
+/// Returns when the connection ends.
+fn serve(mut socket: &TcpStream, state: &Weak<Mutex<State>>) -> Option<()> {
+    let mut reader = BufReader::new(socket);
+    loop {
+        let mut headers = BTreeMap::new();
+        for line in reader.by_ref().lines().skip(1) {
+            match line.ok()?.split_once(": ") {
+                Some((name, value)) => headers.insert(name.to_lowercase(), value.to_owned()),
+                None => break,
+            };
+        }
+        let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
+        reader.read_exact(&mut body).ok()?;
+        let (at, event) = (Instant::now(), serde_json::from_slice(&body).ok()?);
+        let answer = {
+            let state = state.upgrade()?;
+            let mut state = state.lock().ok()?;
+            let answer = (state.policy)(&event);
+            state.received.push(Received {
+                at,
+                event,
+                message: json!({"headers": headers, "body": String::from_utf8(body).ok()?}),
+                is_accepted: answer.starts_with('2'),
+            });
+            answer
+        };
+        if answer.is_empty() {
+            return None;
+        }
+        let response = format!("HTTP/1.1 {answer}\r\ncontent-length: 0\r\n\r\n");
+        socket.write_all(response.as_bytes()).ok()?;
+    }
+}
