@@ -13,6 +13,7 @@ pub mod bench;
 mod check_config;
 mod cluster;
 mod completions;
+mod effects;
 mod entity;
 mod new;
 mod output;
@@ -81,12 +82,14 @@ enum Command {
     Projections(projections::Arguments),
     /// Create, inspect and operate the subscriptions that deliver public events
     Subscriptions(subscriptions::Arguments),
+    /// Show the commands and timers that aggregates have set off, or operate them
+    Effects(effects::Arguments),
     /// Ask a running node about one aggregate: its state, its history, what would have been
     Entity(entity::Arguments),
     /// Make API tokens for the policy file
     Token(token::Arguments),
     /// Drive a server with commands and fresh reads, and measure it
-    Bench(Box<bench::Args>),
+    Bench(Box<bench::Arguments>),
     /// Print a completion script for a shell
     Completions(completions::Arguments),
 }
@@ -126,9 +129,10 @@ where
         Command::Cluster(arguments) => arguments.run(),
         Command::Projections(arguments) => arguments.run(),
         Command::Subscriptions(arguments) => arguments.run(),
+        Command::Effects(arguments) => arguments.run(),
         Command::Entity(arguments) => arguments.run(),
         Command::Token(arguments) => arguments.run(),
-        Command::Bench(arguments) => bench::run(*arguments),
+        Command::Bench(arguments) => arguments.run(),
         Command::Completions(arguments) => arguments.run::<Cli>(),
     }
 }

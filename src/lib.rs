@@ -113,6 +113,11 @@ pub mod prelude {
 #[doc = include_str!("../docs/aggregates.md")]
 mod your_own_aggregate {}
 
+/// And this one.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/effects.md")]
+mod saga {}
+
 /// So must this one.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/evolution.md")]

@@ -14,6 +14,7 @@ mod builtin;
 mod choice;
 mod client;
 mod connection;
+mod effects;
 mod pacer;
 mod plan;
 mod progress;
@@ -36,6 +37,37 @@ use std::process::ExitCode;
 pub use self::args::{Args, Distribution, KeyMode, Mode, Route};
 pub use self::report::Report;
 pub use self::run::{BenchError, measure};
+
+/// Measure a node (or any server with the same URLs) under load.
+///
+/// If an option is given twice, the last one wins.
+#[derive(Debug, clap::Args)]
+#[command(args_override_self = true)]
+pub(super) struct Arguments {
+    #[command(flatten)]
+    args: Args,
+    /// Measure single deposits, batches, transfers and timers of the stock node in turn, each for `--duration`.
+    #[arg(long, conflicts_with_all = ["mode", "rate", "reads", "view", "command", "aggregate_type", "keys", "route"])]
+    effects: bool,
+    /// With `--effects`: timers that are left pending, as standing orders, while the others are measured.
+    #[arg(long, default_value_t = 0, requires = "effects", value_name = "COUNT")]
+    idle_timers: u64,
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        if !self.effects {
+            return run(self.args);
+        }
+        match effects::measure(&self.args, self.idle_timers) {
+            Ok(report) => super::output::result(report.as_bytes()),
+            Err(error @ effects::EffectsBenchError::Arguments(_)) => {
+                super::output::unusable(&error)
+            }
+            Err(error) => super::output::failed(&error),
+        }
+    }
+}
 
 /// Measures a server and prints what came out of it.
 ///

@@ -20,6 +20,9 @@ pub(super) const SERVICE: &str = "effects";
 /// Records that one waiting request follows at the same time.
 const CONCURRENT_STEPS: usize = 16;
 
+/// Time for a leader's answer after the wait is over, so that even a wait of zero sees what is settled.
+const ANSWER_TIME: Duration = Duration::from_millis(100);
+
 /// A call to a shard's leader. Calls and answers travel in bincode: only append variants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
@@ -179,7 +182,8 @@ impl EffectsClient<'_> {
                 let (Step::Event(stream, _) | Step::Key(stream, _)) = &step;
                 let shard = stream.shard(self.router.shards());
                 let left = deadline.saturating_duration_since(Instant::now());
-                self.call(shard, &Call::Follow(step, left), left).await
+                self.call(shard, &Call::Follow(step, left), left + ANSWER_TIME)
+                    .await
             };
             let level = stream::iter(std::mem::take(&mut steps));
             let mut courses = level.map(follow).buffer_unordered(CONCURRENT_STEPS);

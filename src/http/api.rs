@@ -5,6 +5,7 @@ pub(super) mod admin;
 pub(super) mod aggregates;
 pub(super) mod app;
 pub(super) mod body;
+pub(super) mod effects;
 mod positions;
 pub(super) mod problem_reply;
 pub(super) mod query_proxy;

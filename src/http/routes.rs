@@ -32,6 +32,22 @@ pub(crate) enum Route {
     Diff,
     /// Folds events that did not happen.
     WhatIf,
+    /// Lists the effects of an aggregate.
+    AggregateEffects,
+    /// Sends many commands.
+    Batch,
+    /// Shows or cancels a scheduled command.
+    Scheduled,
+    /// Lists the effects of all aggregates.
+    Effects,
+    /// Holds all effects back.
+    PauseEffects,
+    /// Delivers them again.
+    ResumeEffects,
+    /// Delivers a parked effect again.
+    RetryEffect,
+    /// Gives a parked effect up.
+    DiscardEffect,
     /// Describes all aggregate types.
     Types,
     /// Describes one aggregate type.
@@ -132,18 +148,28 @@ const GET: &str = "GET, HEAD, OPTIONS";
 const POST: &str = "POST, OPTIONS";
 /// Methods of routes that take something away.
 const DELETE: &str = "DELETE, OPTIONS";
+/// Methods of routes that show something and take it away.
+const GET_DELETE: &str = "GET, HEAD, DELETE, OPTIONS";
 /// Methods of routes that begin something and end it.
 const POST_DELETE: &str = "POST, DELETE, OPTIONS";
 
 impl Route {
     /// Every route, in the order of the variants.
-    pub(crate) const ALL: [Self; 52] = [
+    pub(crate) const ALL: [Self; 60] = [
         Self::Command,
         Self::State,
         Self::History,
         Self::Watch,
         Self::Diff,
         Self::WhatIf,
+        Self::AggregateEffects,
+        Self::Batch,
+        Self::Scheduled,
+        Self::Effects,
+        Self::PauseEffects,
+        Self::ResumeEffects,
+        Self::RetryEffect,
+        Self::DiscardEffect,
         Self::Types,
         Self::Type,
         Self::EventSchema,
@@ -201,6 +227,14 @@ impl Route {
             Self::Watch => "/v1/aggregates/{type}/{id}/watch",
             Self::Diff => "/v1/aggregates/{type}/{id}/diff",
             Self::WhatIf => "/v1/aggregates/{type}/{id}/what-if",
+            Self::AggregateEffects => "/v1/aggregates/{type}/{id}/effects",
+            Self::Batch => "/v1/commands",
+            Self::Scheduled => "/v1/scheduled/{schedule_id}",
+            Self::Effects => "/v1/effects",
+            Self::PauseEffects => "/v1/effects/pause",
+            Self::ResumeEffects => "/v1/effects/resume",
+            Self::RetryEffect => "/v1/effects/{effect}/retry",
+            Self::DiscardEffect => "/v1/effects/{effect}/discard",
             Self::Types => "/v1/types",
             Self::Type => "/v1/types/{type}",
             Self::EventSchema => "/v1/types/{type}/events/{event}/{version}",
@@ -260,7 +294,13 @@ impl Route {
     pub(crate) fn is_of_aggregate(self) -> bool {
         matches!(
             self,
-            Self::Command | Self::State | Self::History | Self::Watch | Self::Diff | Self::WhatIf
+            Self::Command
+                | Self::State
+                | Self::History
+                | Self::Watch
+                | Self::Diff
+                | Self::WhatIf
+                | Self::AggregateEffects
         )
     }
 
@@ -285,6 +325,11 @@ impl Route {
         match self {
             Self::Command
             | Self::WhatIf
+            | Self::Batch
+            | Self::PauseEffects
+            | Self::ResumeEffects
+            | Self::RetryEffect
+            | Self::DiscardEffect
             | Self::Transfer
             | Self::Nodes
             | Self::PauseProjection
@@ -306,11 +351,14 @@ impl Route {
             | Self::SubscriptionLetters => GET,
             Self::Subscription => "GET, HEAD, PUT, DELETE, OPTIONS",
             Self::Node => DELETE,
+            Self::Scheduled => GET_DELETE,
             Self::Drain => POST_DELETE,
             Self::State
             | Self::History
             | Self::Watch
             | Self::Diff
+            | Self::AggregateEffects
+            | Self::Effects
             | Self::Types
             | Self::Type
             | Self::EventSchema
@@ -364,6 +412,7 @@ impl<'p> Target<'p> {
             Some("events") => (Route::History, ""),
             Some("diff") => (Route::Diff, ""),
             Some("what-if") => (Route::WhatIf, ""),
+            Some("effects") => (Route::AggregateEffects, ""),
             Some("watch") => (Route::Watch, ""),
             Some(rest) => match rest.strip_prefix("commands/") {
                 Some(command) if !command.contains('/') => (Route::Command, command),

@@ -16,6 +16,7 @@ mod cli;
 mod commands;
 mod description;
 mod docs;
+mod effects;
 #[cfg(all(feature = "kafka", feature = "nats"))]
 mod outbox;
 mod probe;

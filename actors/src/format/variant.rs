@@ -175,6 +175,12 @@ pub fn parse_variant<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T, 
     leniently(body, |text| parse_variant_text(name, text))
 }
 
+/// A body as UTF-8, whatever its byte order mark.
+#[must_use]
+pub fn as_utf8(body: &[u8]) -> std::borrow::Cow<'_, [u8]> {
+    json_text::utf8(body)
+}
+
 /// Parses a body whatever its byte order mark, and with `100.0` where an integer is wanted.
 fn leniently<T>(body: &[u8], parse: impl Fn(&[u8]) -> Result<T, Mismatch>) -> Result<T, Mismatch> {
     let text = json_text::utf8(body);

@@ -110,6 +110,12 @@ impl Connection {
         })
     }
 
+    /// Keeps replies of up to so many bytes whole.
+    pub(super) fn with_buffer(mut self, bytes: usize) -> Self {
+        self.buffer = vec![0; bytes].into_boxed_slice();
+        self
+    }
+
     /// Sends a request and reads the whole reply. `begun` is when the patience started to run.
     pub(super) async fn exchange(
         &mut self,

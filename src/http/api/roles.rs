@@ -26,7 +26,8 @@ pub(crate) fn check(app: &App, route: Route) -> Result<(), Box<Problem>> {
     }
     let types = matches!(route, Route::Types | Route::Type | Route::EventSchema);
     let has = |role: Role| app.roles.contains(&role);
-    let needs_none = !(views || route.is_of_aggregate() || types);
+    let commands = matches!(route, Route::Batch | Route::Scheduled);
+    let needs_none = !(views || route.is_of_aggregate() || commands || types);
     if needs_none || has(Role::Gateway) || views && has(Role::Query) {
         return Ok(());
     }

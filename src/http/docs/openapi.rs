@@ -6,6 +6,7 @@
 
 mod access;
 mod cluster;
+mod effects;
 mod parts;
 mod schemas;
 mod subscriptions;
@@ -157,6 +158,16 @@ fn general(route: Route) -> Value {
             "parameters": stream_parameters(),
             "responses": stream_answers(),
         }}),
+        Route::AggregateEffects => effects::of_aggregate(),
+        Route::Batch => effects::batch(),
+        Route::Scheduled => effects::scheduled(),
+        Route::Effects => effects::all(),
+        Route::PauseEffects => effects::action("pauseEffects", "Hold all effects back", &[]),
+        Route::ResumeEffects => effects::action("resumeEffects", "Deliver effects again", &[]),
+        Route::RetryEffect => effects::action("retryEffect", "Retry a parked effect", &["effect"]),
+        Route::DiscardEffect => {
+            effects::action("discardEffect", "Give a parked effect up", &["effect"])
+        }
         Route::WhoAmI => access::whoami(),
         Route::Audit => access::audit(),
         Route::Publications
@@ -320,6 +331,14 @@ fn shown(route: Route) -> Option<Shown> {
         | Route::Watch
         | Route::Diff
         | Route::WhatIf
+        | Route::AggregateEffects
+        | Route::Batch
+        | Route::Scheduled
+        | Route::Effects
+        | Route::PauseEffects
+        | Route::ResumeEffects
+        | Route::RetryEffect
+        | Route::DiscardEffect
         | Route::Events
         | Route::WhoAmI
         | Route::Audit

@@ -125,7 +125,12 @@ pub(crate) fn needs_principal(route: Route) -> bool {
         route,
         Route::View | Route::ViewRow | Route::ViewChanges | Route::Events
     );
-    route.is_of_aggregate() || followers || matches!(route, Route::Pull | Route::Ack)
+    route.is_of_aggregate()
+        || followers
+        || matches!(
+            route,
+            Route::Batch | Route::Scheduled | Route::Effects | Route::Pull | Route::Ack
+        )
 }
 
 #[cfg(test)]

@@ -152,6 +152,14 @@ codes! {
          `lag` says how far the view is behind."
         "Check the key. After a write, send its position as `after=`, so that the view is asked \
          when it has taken the write in.";
+    ScheduleNotFound "schedule-not-found" NOT_FOUND false NotApplied
+        "No command is scheduled under this id"
+        "The id is not the `schedule_id` of a command that was sent with `at` or `delay`."
+        "Take the id from the 202 reply, or follow its `Location`.";
+    EffectNotFound "effect-not-found" NOT_FOUND false NotApplied
+        "There is no such effect"
+        "The effect has its outcome, was discarded, or never existed."
+        "`GET /v1/effects?state=parked` lists the effects that wait for an operator.";
     UnknownNode "unknown-node" NOT_FOUND false NotApplied
         "There is no such member of the cluster"
         "The id in the path, in the field to which `pointer` points, or in the query parameter that \
@@ -234,6 +242,14 @@ codes! {
         "Choose an id that was never used and the address of the new node itself; /v1/cluster \
          lists the members. For a cluster of one, name the new node in [[cluster.peers]] of the \
          running one, restart that, and ask again.";
+    ScheduleNotPending "schedule-not-pending" CONFLICT false NotApplied
+        "The command cannot be cancelled any more"
+        "Its time has come and it has been sent, or it was cancelled before."
+        "`GET` the schedule to see what became of it.";
+    EffectNotParked "effect-not-parked" CONFLICT false NotApplied
+        "The effect is not parked"
+        "Only a parked effect can be discarded: a pending one may be on its way to its target."
+        "Wait for its outcome. `POST /v1/effects/pause` holds all effects back.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"
         "If-Match or If-None-Match stated a condition that does not hold: somebody else changed \
@@ -280,6 +296,10 @@ codes! {
          is to blame. The aggregate itself is not concerned."
         "Ask with events that could have happened there. If these could, the type's code has to be \
          corrected.";
+    Skipped "skipped" FAILED_DEPENDENCY true NotApplied
+        "An earlier command of the batch has failed"
+        "The commands of one aggregate run in order, and stop at the first that fails."
+        "Deal with that failure, and send the skipped commands again.";
     JustificationRequired "justification-required" PRECONDITION_REQUIRED false NotApplied
         "A fresh read needs a justification"
         "Reads of the command model compete with commands, so each says why it needs fresh state. \

@@ -52,7 +52,10 @@ impl Route {
             Self::Command => Permission::Command,
             Self::Watch => Permission::Read,
             Self::State => Permission::State,
-            Self::History | Self::Diff | Self::WhatIf => Permission::History,
+            Self::History | Self::Diff | Self::WhatIf | Self::AggregateEffects => {
+                Permission::History
+            }
+            Self::Batch | Self::Scheduled => Permission::PerCommand,
             Self::View | Self::ViewRow | Self::ViewChanges => Permission::View,
             Self::Events => Permission::Events,
             Self::Pull | Self::Ack => Permission::Subscription,
@@ -63,6 +66,11 @@ impl Route {
             | Self::Nodes
             | Self::Node
             | Self::Drain
+            | Self::Effects
+            | Self::PauseEffects
+            | Self::ResumeEffects
+            | Self::RetryEffect
+            | Self::DiscardEffect
             | Self::Projections
             | Self::Projection
             | Self::PauseProjection

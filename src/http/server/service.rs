@@ -21,11 +21,13 @@ use super::guard::REFUSED;
 use super::pieces::Pieces;
 use crate::cluster::remote::queries::QueryTarget;
 use crate::cluster::routing::removed;
+use crate::effects::client::Resolution;
 use crate::http::api::access::{self, audit};
 use crate::http::api::admin::projections::{self, Action, act};
 use crate::http::api::admin::{cluster, health};
 use crate::http::api::aggregates::{command, compare, history, state, types};
 use crate::http::api::app::App;
+use crate::http::api::effects::{batch, pending, scheduled};
 use crate::http::api::problem_reply::problem_reply_under;
 use crate::http::api::streams::{events, watch};
 use crate::http::api::views::{self, changes, etag};
@@ -328,6 +330,8 @@ fn held(app: &App, route: Route, reply: Reply) -> Result<Reply, Problem> {
         | Route::View
         | Route::ViewRow
         | Route::DeadLetters => app.buffers.answer(body)?,
+        // It may have cancelled something.
+        Route::Scheduled => app.buffers.answer_anyway(body),
         // It only shows something, so it can be asked for again.
         route if route.allow().starts_with("GET") => app.buffers.answer(body)?,
         _ => app.buffers.answer_anyway(body),
@@ -371,6 +375,9 @@ async fn of_aggregate(
         }
         Route::Diff if is_get(&parts.method) => {
             Box::pin(compare::diff(app, connection, parts, aggregate_type, id)).await
+        }
+        Route::AggregateEffects if is_get(&parts.method) => {
+            Box::pin(pending::of_aggregate(app, parts, aggregate_type, id)).await
         }
         Route::WhatIf if parts.method == Method::POST => {
             let asked = compare::what_if(app, connection, parts, aggregate_type, id, body);
@@ -421,7 +428,7 @@ async fn other(
     }
     let acts =
         (posts || parts.method == Method::DELETE) && route.allow().contains(parts.method.as_str());
-    if acts && !matches!(route, Route::Transfer | Route::Nodes) {
+    if acts && !matches!(route, Route::Transfer | Route::Nodes | Route::Batch) {
         // Before anything is done: a body that nobody asked for has the limits of the others.
         body::read_for(app, connection, &parts.headers, body).await?;
     }
@@ -438,6 +445,18 @@ async fn other(
         };
     }
     match route {
+        Route::Batch if posts => Box::pin(batch::answer(app, connection, parts, body)).await,
+        Route::Scheduled if reads => Box::pin(scheduled::show(app, parts, first)).await,
+        Route::Scheduled if acts => Box::pin(scheduled::cancel(app, parts, first)).await,
+        Route::Effects if reads => Box::pin(pending::all(app, parts)).await,
+        Route::PauseEffects if posts => Box::pin(pending::set_paused(app, parts, true)).await,
+        Route::ResumeEffects if posts => Box::pin(pending::set_paused(app, parts, false)).await,
+        Route::RetryEffect if posts => {
+            Box::pin(pending::resolve(app, parts, first, Resolution::Retry)).await
+        }
+        Route::DiscardEffect if posts => {
+            Box::pin(pending::resolve(app, parts, first, Resolution::Discard)).await
+        }
         Route::Transfer if posts => cluster::transfer(app, connection, parts, first, body).await,
         Route::Drain if posts => cluster::drain(app, parts, first).await,
         Route::Drain if parts.method == Method::DELETE => cluster::undrain(app, parts, first).await,

@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("../../../README.md");
 const LAG: Duration = Duration::from_secs(60);
 
 /// What each command prints, in the order of the tour.
-const SHOWN: [&str; 13] = [
+const SHOWN: [&str; 16] = [
     r#""events":[{"type":"AccountOpened","sequence_number":1}]"#,
     r#""events":[{"type":"MoneyDeposited","sequence_number":2}]"#,
     "idempotent-replay: true",
@@ -29,6 +29,9 @@ const SHOWN: [&str; 13] = [
     "event: reset",
     r#"[{"specversion":"1.0""#,
     r#""balance_cents":0"#,
+    r#""aggregate_id":"a-2""#,
+    r#""settled":true"#,
+    r#""status":"completed""#,
 ];
 
 fn section(heading: &str) -> &'static str {

@@ -3,21 +3,25 @@
 //! Validates, in order, the type, id, command, query, headers and size. The command model
 //! interprets the fields.
 
+use std::time::Duration;
+
 use http::header::{CONTENT_TYPE, ETAG, LOCATION};
 use http::{HeaderValue, StatusCode, request};
 use hyper::body::Incoming;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
+use tokio::time::Instant;
 
+use crate::effects::schedule::When;
 use crate::http::api::app::App;
 use crate::http::api::body;
+use crate::http::api::effects::{self, scheduled};
 use crate::http::api::segments::{decode, stream};
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{
     CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
 };
-use crate::http::request::query;
-use crate::http::request::timer::LazyTimer;
+use crate::http::request::{query, time};
 use crate::http::response::answers::{refusal, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
@@ -33,12 +37,73 @@ pub(crate) struct Address<'p> {
 }
 
 /// A command that is ready to be sent, once or more often.
-struct Command {
-    stream: StreamName,
+pub(crate) struct Command {
+    pub(crate) stream: StreamName,
     /// With the first sequence number that the condition allows.
-    request: CommandRequest,
+    pub(crate) request: CommandRequest,
     /// The others.
-    others: Vec<u64>,
+    pub(crate) others: Vec<u64>,
+}
+
+impl Command {
+    /// Sends it under each sequence number that its condition allows.
+    pub(crate) async fn route(&self, app: &App, within: Duration) -> Answer {
+        let Self {
+            stream,
+            request,
+            others,
+        } = self;
+        let mut answer = app.router.command(stream, request, within).await;
+        // A sequence number never comes back, so each is tried at most once.
+        for _ in others {
+            match answer {
+                Answer::SequenceMismatch {
+                    current_sequence_number: current,
+                } if others.contains(&current) => {
+                    let request = CommandRequest {
+                        precondition: Precondition::AtSequence(current),
+                        ..request.clone()
+                    };
+                    answer = app.router.command(stream, &request, within).await;
+                }
+                _ => break,
+            }
+        }
+        answer
+    }
+}
+
+/// What a command's query says.
+struct Options {
+    dry_run: bool,
+    /// Until when to wait for its effects.
+    wait_until: Option<Instant>,
+    when: Option<When>,
+}
+
+impl Options {
+    fn read(app: &App, parts: &request::Parts) -> Result<Self, Problem> {
+        let names = ["dry_run", "wait", "at", "delay"];
+        let [dry_run, wait, at, delay] = query::parse(parts.uri.query(), names)?;
+        let dry_run = dry_run.map_or(Ok(false), |value| query::boolean("dry_run", &value))?;
+        let no_time = || Problem::query("wait", "`wait` is a time such as 2s or 250ms");
+        let wait = wait.map(|text| time::duration(&text).ok_or_else(no_time));
+        let most = app.limits.answer_within();
+        let wait_until = wait
+            .transpose()?
+            .map(|wait| Instant::now() + wait.min(most));
+        let when = scheduled::when(at.as_deref(), delay.as_deref())?;
+        if when.is_some() && (dry_run || wait_until.is_some()) {
+            let name = if dry_run { "dry_run" } else { "wait" };
+            let detail = format!("`{name}` does not go with `at` or `delay`");
+            return Err(Problem::query(name, detail));
+        }
+        Ok(Self {
+            dry_run,
+            wait_until,
+            when,
+        })
+    }
 }
 
 /// Answers a command.
@@ -51,11 +116,11 @@ pub(crate) async fn answer(
 ) -> Answered {
     let stream = stream(app, address.aggregate_type, address.id)?;
     let name = command_name(app, &stream, address.command)?;
-    let [dry_run] = query::parse(parts.uri.query(), ["dry_run"])?;
-    let dry_run = match dry_run {
-        None => false,
-        Some(value) => query::boolean("dry_run", &value)?,
-    };
+    let Options {
+        dry_run,
+        wait_until,
+        when,
+    } = Options::read(app, parts)?;
     let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
     let mut timer = connection.borrow_timer();
     let body = body::read(app, &parts.headers, body, &mut timer).await;
@@ -76,73 +141,75 @@ pub(crate) async fn answer(
         },
         others: headers.condition.others,
     };
-    let answered = send(app, &mut timer, &command).await;
+    if let Some(when) = when {
+        if !command.others.is_empty() {
+            let detail = "If-Match takes one entity tag on a scheduled command";
+            return Err(Problem::header("If-Match", detail).into());
+        }
+        return Box::pin(scheduled::create(
+            app,
+            command.stream,
+            command.request,
+            when,
+        ))
+        .await;
+    }
+    let limit = app.limits.request_timeout();
+    let answered = timer
+        .within(limit, command.route(app, app.limits.answer_within()))
+        .await;
     crash_point!("http::before_reply");
-    Ok(render_accepted(app, &answered?, prefer, dry_run))
+    let accepted = match answered {
+        Ok(Answer::Accepted(accepted)) => accepted,
+        Ok(other) => return Err(Box::new(refusal(other))),
+        Err(_) => return Err(Box::new(timed_out(!dry_run, limit))),
+    };
+    let settled = match wait_until {
+        None => None,
+        Some(_) if dry_run && !accepted.replayed => Some(true),
+        Some(until) => {
+            let wait = until.saturating_duration_since(Instant::now());
+            Some(Box::pin(effects::settled(app, &accepted, wait)).await)
+        }
+    };
+    let reply = render_accepted(app, &accepted, prefer, dry_run);
+    Ok(match settled {
+        None => reply,
+        Some(settled) => reply.map(|body| {
+            let members = body.strip_suffix(b"}").unwrap_or(&body);
+            [members, format!(",\"settled\":{settled}}}").as_bytes()]
+                .concat()
+                .into()
+        }),
+    })
 }
 
 fn command_name(app: &App, stream: &StreamName, segment: &str) -> Result<String, Problem> {
-    let described = app.router.types().get(stream.aggregate_type());
-    decode(segment)
-        .filter(|name| {
-            described.is_some_and(|d| d.commands.iter().any(|c| c.name == name.as_ref()))
-        })
-        .map(std::borrow::Cow::into_owned)
-        .ok_or_else(|| {
-            Problem::new(
-                Code::UnknownCommand,
-                format!("{} has no such command", stream.aggregate_type()),
-            )
-        })
+    let name = decode(segment).unwrap_or_default();
+    check_name(app, stream, &name).map(|()| name.into_owned())
 }
 
-/// Sends a command under each sequence number that its condition allows.
-async fn send(
-    app: &App,
-    timer: &mut LazyTimer,
-    command: &Command,
-) -> Result<Accepted, Box<Problem>> {
-    let Command {
-        stream,
-        request,
-        others,
-    } = command;
-    let limit = app.limits.request_timeout();
-    let within = app.limits.answer_within();
-    let work = async {
-        let mut answer = app.router.command(stream, request, within).await;
-        // A sequence number never comes back, so each is tried at most once.
-        for _ in others {
-            match answer {
-                Answer::SequenceMismatch {
-                    current_sequence_number: current,
-                } if others.contains(&current) => {
-                    let request = CommandRequest {
-                        precondition: Precondition::AtSequence(current),
-                        ..request.clone()
-                    };
-                    answer = app.router.command(stream, &request, within).await;
-                }
-                _ => break,
-            }
-        }
-        answer
-    };
-    match timer.within(limit, work).await {
-        Ok(Answer::Accepted(accepted)) => Ok(accepted),
-        Ok(other) => Err(Box::new(refusal(other))),
-        Err(_) => Err(Box::new(timed_out(!request.dry_run, limit))),
+/// Checks that clients may send the aggregate a command of this name.
+pub(crate) fn check_name(app: &App, stream: &StreamName, name: &str) -> Result<(), Problem> {
+    let described = app.router.types().get(stream.aggregate_type());
+    if described.is_some_and(|d| d.commands.iter().any(|c| c.name == name)) {
+        return Ok(());
+    }
+    let detail = format!("{} has no such command", stream.aggregate_type());
+    Err(Problem::new(Code::UnknownCommand, detail))
+}
+
+pub(crate) fn status_of(accepted: &Accepted) -> StatusCode {
+    if accepted.created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
     }
 }
 
 fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_run: bool) -> Reply {
     let rendered = render::accepted(accepted);
-    let status = if accepted.created {
-        StatusCode::CREATED
-    } else {
-        StatusCode::OK
-    };
-    let mut reply = reply(status, rendered.body);
+    let mut reply = reply(status_of(accepted), rendered.body);
     let headers = reply.headers_mut();
     headers.reserve(6);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -33,6 +33,9 @@ pub(crate) fn fixed_schemas() -> Components {
     super::views::components(&mut schemas);
     schemas.add("Cluster", super::cluster::schema());
     schemas.add("MemberChange", member_change());
+    for (name, schema) in super::effects::schemas() {
+        schemas.add(name, schema);
+    }
     schemas
 }
 
@@ -119,10 +122,15 @@ pub(crate) fn name_callers(paths: &mut Map<String, Value>, callers: &Callers) {
         "/v1/events",
         Route::Pull.template(),
         Route::Ack.template(),
+        "/v1/commands",
+        "/v1/scheduled/",
     ];
     let operations = paths
         .iter_mut()
-        .filter(|(path, _)| of_data.iter().any(|prefix| path.starts_with(prefix)))
+        .filter(|(path, _)| {
+            *path == Route::Effects.template()
+                || of_data.iter().any(|prefix| path.starts_with(prefix))
+        })
         .filter_map(|(_, item)| item.as_object_mut())
         .flat_map(|item| item.values_mut());
     for operation in operations {
@@ -182,7 +190,7 @@ fn entity_tags() -> Value {
 /// What a command may carry beside its body. Headers have neither `const` nor `format`: Python generators
 /// drop an operation that has such a header.
 pub(crate) fn command_parameters() -> Vec<Value> {
-    vec![
+    let own = vec![
         query(
             "dry_run",
             "Decide and answer without storing anything. A reply with events then has no `ETag`.",
@@ -221,7 +229,8 @@ pub(crate) fn command_parameters() -> Vec<Value> {
              which show it as `occurredat`. Their `time` stays that of the decision.",
             &json!({"type": "string"}),
         ),
-    ]
+    ];
+    super::with(own, super::effects::command_parameters())
 }
 
 /// What a read may carry.
@@ -498,6 +507,7 @@ pub(crate) fn command_answers(schemas: &TypeSchemas) -> Value {
     responses.insert("422".to_owned(), answer(&codes, PROBLEM_JSON, &refused));
     responses.insert("200".to_owned(), accepted);
     responses.insert("201".to_owned(), created);
+    responses.insert("202".to_owned(), super::effects::scheduled_answer());
     responses.into()
 }
 

@@ -90,6 +90,7 @@ pub(crate) fn command_reply(event: &Value) -> Value {
                 "description": "Each has `data` only with `Prefer: return=representation`.",
                 "items": event,
             },
+            "settled": {"type": "boolean", "description": "With `wait`: whether the command's effects have run their course."},
         },
     })
 }
@@ -213,7 +214,7 @@ pub(crate) fn cloud_event() -> Value {
             "part": {"type": "string", "description": "Of the later parts of a stored event that was \
                 split on reading: which part it is. They share its sequence number and position."},
             "command": {"type": "string", "description": "The name of the command that caused it."},
-            "causationid": {"type": "string", "description": "The idempotency key of that command."},
+            "causationid": {"type": "string", "description": "The id of the event whose effect sent that command, or else its idempotency key."},
             "correlationid": text,
             "traceparent": text,
             "authtype": {"const": "unknown", "description": "There if `authid` is."},

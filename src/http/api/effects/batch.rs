@@ -1,0 +1,378 @@
+//! `POST /v1/commands`: many commands in one request, with a result for each.
+//!
+//! A batch is not atomic. The items of one aggregate run in order and stop at the first that fails; those of
+//! different aggregates run side by side. A batch of the wrong shape is refused whole, before anything runs.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use axum::body::Body;
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::{StreamExt as _, stream};
+use http::header::IF_MATCH;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, request};
+use phalanx_actors::format::lasting::{self, LastingKey};
+use phalanx_actors::format::variant;
+use phalanx_actors::names::{InvalidId, StreamName};
+use phalanx_actors::request::{Answer, CommandRequest};
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use crate::auth::Need;
+use crate::http::api::aggregates::command::{self, Command};
+use crate::http::api::app::App;
+use crate::http::api::problem_reply::problem_reply_under;
+use crate::http::api::{access, body};
+use crate::http::request::connection_state::ConnectionState;
+use crate::http::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
+use crate::http::request::query;
+use crate::http::response::answers::{refusal, timed_out};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, json, render};
+
+/// The most commands in one batch.
+pub(crate) const MAX_COMMANDS: usize = 1000;
+/// Aggregates of one batch that are served at the same time.
+const CONCURRENT_AGGREGATES: usize = 128;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Batch<'a> {
+    #[serde(borrow)]
+    commands: Vec<&'a RawValue>,
+    #[serde(default)]
+    keys: Option<Keys>,
+}
+
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+enum Keys {
+    Lasting,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Item<'a> {
+    #[serde(borrow)]
+    aggregate_type: Cow<'a, str>,
+    #[serde(borrow)]
+    aggregate_id: Cow<'a, str>,
+    #[serde(borrow)]
+    command: Cow<'a, str>,
+    #[serde(borrow, default)]
+    body: Option<&'a RawValue>,
+    #[serde(default)]
+    idempotency_key: Option<String>,
+    #[serde(default)]
+    if_match: Option<Value>,
+    #[serde(default)]
+    occurred_at: Option<String>,
+}
+
+struct ItemResult {
+    status: StatusCode,
+    body: Bytes,
+    replayed: bool,
+}
+
+/// What the items of one request share.
+struct Run<'a> {
+    app: &'a App,
+    parts: &'a request::Parts,
+    /// The batch's own headers.
+    headers: CommandHeaders,
+    is_lasting: bool,
+    deadline: Instant,
+}
+
+pub(crate) async fn answer(
+    app: &App,
+    connection: &ConnectionState,
+    parts: &request::Parts,
+    body: &mut Body,
+) -> Answered {
+    let [] = query::parse(parts.uri.query(), [])?;
+    refuse_item_headers(&parts.headers)?;
+    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
+    let body = body::read_for(app, connection, &parts.headers, body).await?;
+    let text = variant::as_utf8(&body);
+    let (items, is_lasting) = parse(&text)?;
+    let run = Run {
+        app,
+        parts,
+        headers,
+        is_lasting,
+        deadline: Instant::now() + app.limits.answer_within(),
+    };
+    let mut lanes = Vec::new();
+    for places in by_aggregate(&items) {
+        lanes.push(run.in_order(&items, places));
+    }
+    let done: Vec<_> = stream::iter(lanes)
+        .buffer_unordered(CONCURRENT_AGGREGATES)
+        .collect()
+        .await;
+    let mut results: Vec<(usize, ItemResult)> = done.into_iter().flatten().collect();
+    results.sort_unstable_by_key(|(place, _)| *place);
+    Ok(json(render_results(&results)))
+}
+
+/// Such a header would silently protect nothing.
+fn refuse_item_headers(headers: &HeaderMap) -> Result<(), Problem> {
+    let fields = [
+        ("Idempotency-Key", "idempotency_key"),
+        ("If-Match", "if_match"),
+        ("If-None-Match", "if_match"),
+        ("Phalanx-Occurred-At", "occurred_at"),
+    ];
+    match fields
+        .into_iter()
+        .find(|(name, _)| headers.contains_key(*name))
+    {
+        Some((name, field)) => {
+            let detail = format!("a batch takes no {name}; give each command `{field}`");
+            Err(Problem::header(name, detail))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The items, and whether their keys are lasting.
+fn parse(text: &[u8]) -> Result<(Vec<Item<'_>>, bool), Problem> {
+    let malformed = |pointer: String, detail: String| {
+        Problem::new(Code::MalformedBody, detail).with("pointer", pointer)
+    };
+    let batch: Batch<'_> = serde_json::from_slice(text)
+        .map_err(|error| malformed(String::new(), error.to_string()))?;
+    let count = batch.commands.len();
+    if count > MAX_COMMANDS {
+        let detail = format!("the batch has {count} commands; at most {MAX_COMMANDS} are allowed");
+        return Err(malformed("/commands".to_owned(), detail));
+    }
+    let mut items = Vec::with_capacity(count);
+    for (place, item) in batch.commands.into_iter().enumerate() {
+        items.push(serde_json::from_str(item.get()).map_err(|error| {
+            malformed(
+                format!("/commands/{place}"),
+                format!("command {place}: {error}"),
+            )
+        })?);
+    }
+    Ok((items, batch.keys == Some(Keys::Lasting)))
+}
+
+/// The places of each aggregate's items.
+fn by_aggregate(items: &[Item<'_>]) -> Vec<Vec<usize>> {
+    let mut known: HashMap<(&str, &str), usize> = HashMap::with_capacity(items.len());
+    let mut lanes: Vec<Vec<usize>> = Vec::with_capacity(items.len());
+    for (place, item) in items.iter().enumerate() {
+        let name = (&*item.aggregate_type, &*item.aggregate_id);
+        match lanes.get_mut(*known.entry(name).or_insert(usize::MAX)) {
+            Some(lane) => lane.push(place),
+            None => {
+                known.insert(name, lanes.len());
+                lanes.push(vec![place]);
+            }
+        }
+    }
+    lanes
+}
+
+impl Run<'_> {
+    async fn in_order(&self, items: &[Item<'_>], places: Vec<usize>) -> Vec<(usize, ItemResult)> {
+        let mut results = Vec::with_capacity(places.len());
+        let mut failed: Option<usize> = None;
+        for place in places {
+            let Some(item) = items.get(place) else {
+                continue;
+            };
+            let prepared = match failed {
+                None => self.prepare(item, place),
+                Some(earlier) => {
+                    let detail = format!("command {earlier} for the same aggregate has failed");
+                    Err(Box::new(Problem::new(Code::Skipped, detail)))
+                }
+            };
+            let result = match prepared {
+                Ok(command) => self.send(&command).await,
+                Err(problem) => self.refused(*problem),
+            };
+            if !result.status.is_success() {
+                failed.get_or_insert(place);
+            }
+            results.push((place, result));
+        }
+        results
+    }
+
+    /// Checks what the single route checks, in the same order.
+    fn prepare(&self, item: &Item<'_>, place: usize) -> Result<Command, Box<Problem>> {
+        let (app, parts) = (self.app, self.parts);
+        // The request itself has counted for the first.
+        if let Some(caller) = access::caller(parts).filter(|_| place > 0) {
+            access::count(app, caller)?;
+        }
+        let need = Need::Command(&item.aggregate_type, &item.aggregate_id, &item.command);
+        access::require(app, parts, need)?;
+        let described = app
+            .router
+            .types()
+            .get(&item.aggregate_type)
+            .ok_or_else(|| {
+                let detail = "this node has no such aggregate type; /v1/types lists them";
+                Problem::new(Code::UnknownAggregateType, detail)
+            })?;
+        let stream = StreamName::new(described.name, &item.aggregate_id)
+            .map_err(|_| Problem::new(Code::InvalidId, InvalidId.to_string()))?;
+        command::check_name(app, &stream, &item.command)?;
+        let origin = self.headers.origin.as_deref();
+        let principal = origin.and_then(|origin| origin.principal.clone());
+        let own = CommandHeaders::read(&item.headers()?, principal)?;
+        let lasting = |key: String| {
+            let (cause, timer) = (None, None);
+            LastingKey { key, cause, timer }.encode()
+        };
+        let body = item.body.map_or("{}", RawValue::get);
+        Ok(Command {
+            stream,
+            request: CommandRequest {
+                command: item.command.to_string(),
+                body: Bytes::copy_from_slice(body.as_bytes()),
+                idempotency_key: match self.is_lasting {
+                    true => own.idempotency_key.map(lasting),
+                    false => own.idempotency_key,
+                },
+                key_is_new: false,
+                request_id: None,
+                precondition: own.condition.first,
+                representation: self.headers.prefer == Some(Return::Representation),
+                dry_run: false,
+                traceparent: self
+                    .headers
+                    .trace
+                    .as_ref()
+                    .map(|trace| trace.as_str().into()),
+                origin: own.origin,
+            },
+            others: own.condition.others,
+        })
+    }
+
+    async fn send(&self, command: &Command) -> ItemResult {
+        let limit = self.app.limits.request_timeout();
+        let within = self.deadline.saturating_duration_since(Instant::now());
+        if within.is_zero() {
+            return self.refused(timed_out(false, limit));
+        }
+        // The router says why it has no answer a moment before this ends.
+        let end = self.deadline + (limit - self.app.limits.answer_within());
+        let Ok(answer) = tokio::time::timeout_at(end, command.route(self.app, within)).await else {
+            return self.refused(timed_out(true, limit));
+        };
+        let (answer, replayed) = match answer {
+            Answer::Accepted(reply) => {
+                let replayed = reply.replayed;
+                (lasting::open_receipt(reply), replayed)
+            }
+            other => (other, false),
+        };
+        if let Answer::Accepted(accepted) = &answer {
+            self.app.after_write.note(accepted);
+        }
+        let name = &command.request.command;
+        let (status, body) = command_reply(self.app, self.parts, &command.stream, name, answer);
+        ItemResult {
+            status,
+            body,
+            replayed,
+        }
+    }
+
+    fn refused(&self, problem: Problem) -> ItemResult {
+        let (prefix, path) = (self.app.public_url.path(), self.parts.uri.path());
+        let reply = problem_reply_under(prefix, problem, path, self.parts);
+        ItemResult {
+            status: reply.status(),
+            body: reply.into_body(),
+            replayed: false,
+        }
+    }
+}
+
+impl Item<'_> {
+    /// The headers that the single route would have been given.
+    fn headers(&self) -> Result<HeaderMap, Problem> {
+        let if_match = self.if_match.as_ref().map(|value| match value {
+            Value::String(tag) if !tag.bytes().all(|b| b.is_ascii_digit()) => tag.clone(),
+            Value::String(number) => format!("\"{number}\""),
+            Value::Number(number) => format!("\"{number}\""),
+            other => other.to_string(),
+        });
+        let fields: [(HeaderName, &'static str, Option<&str>); 3] = [
+            (
+                IDEMPOTENCY_KEY,
+                "Idempotency-Key",
+                self.idempotency_key.as_deref(),
+            ),
+            (IF_MATCH, "If-Match", if_match.as_deref()),
+            (
+                OCCURRED_AT,
+                "Phalanx-Occurred-At",
+                self.occurred_at.as_deref(),
+            ),
+        ];
+        let mut map = HeaderMap::new();
+        for (name, shown, value) in fields {
+            if let Some(value) = value {
+                let invalid = || Problem::header(shown, format!("{shown} has a control character"));
+                map.insert(name, HeaderValue::from_str(value).map_err(|_| invalid())?);
+            }
+        }
+        Ok(map)
+    }
+}
+
+/// The status and body that the single route gives for an answer.
+pub(super) fn command_reply(
+    app: &App,
+    parts: &request::Parts,
+    stream: &StreamName,
+    command: &str,
+    answer: Answer,
+) -> (StatusCode, Bytes) {
+    match answer {
+        Answer::Accepted(accepted) => (
+            command::status_of(&accepted),
+            render::accepted(&accepted).body,
+        ),
+        other => {
+            let path = format!("/v1/aggregates/{stream}/commands/{command}");
+            let reply = problem_reply_under(app.public_url.path(), refusal(other), &path, parts);
+            (reply.status(), reply.into_body())
+        }
+    }
+}
+
+fn render_results(results: &[(usize, ItemResult)]) -> Bytes {
+    let bytes: usize = results.iter().map(|(_, r)| r.body.len() + 48).sum();
+    let mut out = BytesMut::with_capacity(16 + bytes);
+    out.put_slice(b"{\"results\":[");
+    for (place, result) in results {
+        if *place > 0 {
+            out.put_u8(b',');
+        }
+        out.put_slice(b"{\"status\":");
+        out.put_slice(result.status.as_str().as_bytes());
+        out.put_slice(b",\"body\":");
+        out.put_slice(&result.body);
+        out.put_slice(match result.replayed {
+            true => &b",\"replayed\":true}"[..],
+            false => b",\"replayed\":false}",
+        });
+    }
+    out.put_slice(b"]}");
+    out.freeze()
+}

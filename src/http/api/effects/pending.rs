@@ -1,0 +1,176 @@
+//! Lists pending and parked effects, and lets operators retry, discard and pause them.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::request;
+use jiff::Timestamp;
+use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
+use serde::Serialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::client;
+use crate::effects::client::{Cursor, Listed, Listing, Resolution, Resolved};
+use crate::http::api::app::App;
+use crate::http::api::segments::{decode, stream};
+use crate::http::request::query;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered};
+
+const DEFAULT_LIMIT: usize = 100;
+const MAX_LIMIT: u64 = 1000;
+
+#[derive(Serialize)]
+struct Page<'a> {
+    effects: Vec<Shown<'a>>,
+    next_cursor: Option<String>,
+    /// Of the whole cluster; not in the list of one aggregate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    totals: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused: Option<bool>,
+}
+
+#[derive(Serialize)]
+struct Shown<'a> {
+    id: String,
+    state: &'static str,
+    source: String,
+    sequence_number: u64,
+    target: String,
+    command: &'a str,
+    body: Option<&'a RawValue>,
+    timer: Option<&'a str>,
+    due: Option<Timestamp>,
+    time: Option<Timestamp>,
+    correlationid: &'a str,
+    reason: Option<&'a str>,
+}
+
+/// `GET /v1/effects`.
+pub(crate) async fn all(app: &App, parts: &request::Parts) -> Answered {
+    let [state, cursor, limit] = query::parse(parts.uri.query(), ["state", "cursor", "limit"])?;
+    let listing = match state.as_deref() {
+        None | Some("pending") => Listing::Pending,
+        Some("parked") => Listing::Parked,
+        Some(_) => return Err(Problem::query("state", "`state` is pending or parked").into()),
+    };
+    let listed = list(app, &listing, cursor, limit).await?;
+    let counts = client(app).counts().await.map_err(Problem::from)?;
+    let totals =
+        json!({"commands": counts.ready, "timers": counts.timers, "parked": counts.parked});
+    rendered(&Page {
+        totals: Some(totals),
+        paused: Some(counts.paused),
+        ..page(&listed)
+    })
+}
+
+/// `GET /v1/aggregates/{type}/{id}/effects`.
+pub(crate) async fn of_aggregate(
+    app: &App,
+    parts: &request::Parts,
+    aggregate_type: &str,
+    id: &str,
+) -> Answered {
+    let listing = Listing::Of(stream(app, aggregate_type, id)?);
+    let [cursor, limit] = query::parse(parts.uri.query(), ["cursor", "limit"])?;
+    rendered(&page(&list(app, &listing, cursor, limit).await?))
+}
+
+/// `POST /v1/effects/{id}/{retry|discard}`. Retrying an effect that is pending already changes nothing.
+pub(crate) async fn resolve(
+    app: &App,
+    parts: &request::Parts,
+    id: &str,
+    resolution: Resolution,
+) -> Answered {
+    let [] = query::parse(parts.uri.query(), [])?;
+    let id = decode(id).ok_or(InvalidEffectId).and_then(|id| id.parse());
+    let id: EffectId = id.map_err(|error| Problem::new(Code::EffectNotFound, error.to_string()))?;
+    let resolved = client(app).resolve(id.clone(), resolution).await;
+    let state = match (resolved.map_err(Problem::from)?, resolution) {
+        (Resolved::NotFound, _) => {
+            let detail = "there is no such effect, or it has been settled";
+            return Err(Problem::new(Code::EffectNotFound, detail).into());
+        }
+        (Resolved::NotParked, Resolution::Discard) => {
+            let detail = "only a parked effect can be discarded; this one may be under way";
+            return Err(Problem::new(Code::EffectNotParked, detail).into());
+        }
+        (Resolved::Done, Resolution::Discard) => "discarded",
+        (_, Resolution::Retry) => "pending",
+    };
+    rendered(&json!({"id": id.to_string(), "state": state}))
+}
+
+/// `POST /v1/effects/{pause|resume}`.
+pub(crate) async fn set_paused(app: &App, parts: &request::Parts, paused: bool) -> Answered {
+    let [] = query::parse(parts.uri.query(), [])?;
+    let set = client(app).set_paused(paused).await;
+    set.map_err(|failure| Problem::from(failure).and("other shards may have changed: ask again"))?;
+    rendered(&json!({ "paused": paused }))
+}
+
+async fn list(
+    app: &App,
+    listing: &Listing,
+    cursor: Option<Cow<'_, str>>,
+    limit: Option<Cow<'_, str>>,
+) -> Result<Listed, Problem> {
+    let cursor = match cursor {
+        None => Cursor::default(),
+        Some(text) => read_cursor(&text)
+            .filter(|cursor| cursor.shard < app.router.shards())
+            .ok_or_else(|| Problem::query("cursor", "`cursor` is the `next_cursor` of a page"))?,
+    };
+    let limit = limit.map(|text| query::number("limit", &text, 1..=MAX_LIMIT));
+    let limit = limit.transpose()?.and_then(|n| usize::try_from(n).ok());
+    let listed = client(app)
+        .list(listing, cursor, limit.unwrap_or(DEFAULT_LIMIT))
+        .await;
+    Ok(listed?)
+}
+
+fn read_cursor(text: &str) -> Option<Cursor> {
+    let (shard, key) = text.split_once('.')?;
+    Some(Cursor {
+        shard: shard.parse().ok()?,
+        key: URL_SAFE_NO_PAD.decode(key).ok()?,
+    })
+}
+
+fn page(listed: &Listed) -> Page<'_> {
+    let cursor = |next: &Cursor| format!("{}.{}", next.shard, URL_SAFE_NO_PAD.encode(&next.key));
+    Page {
+        effects: listed.effects.iter().map(show).collect(),
+        next_cursor: listed.next.as_ref().map(cursor),
+        totals: None,
+        paused: None,
+    }
+}
+
+fn show(effect: &PendingEffect) -> Shown<'_> {
+    let delivery = &effect.delivery;
+    let time = |time_us| Timestamp::from_microsecond(time_us).ok();
+    Shown {
+        id: effect.id.to_string(),
+        state: match effect.parked {
+            Some(_) => "parked",
+            None => "pending",
+        },
+        source: effect.id.source.to_string(),
+        sequence_number: effect.id.sequence,
+        target: delivery.target.to_string(),
+        command: &delivery.command.name,
+        body: serde_json::from_str(&delivery.command.body).ok(),
+        timer: delivery.timer.as_ref().map(|timer| timer.name.as_str()),
+        due: delivery.timer.as_ref().and_then(|timer| time(timer.due_us)),
+        time: time(effect.time_us),
+        correlationid: &effect.correlation_id,
+        reason: effect.parked.as_deref(),
+    }
+}

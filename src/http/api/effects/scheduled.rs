@@ -1,0 +1,279 @@
+//! Commands that are sent with `?at=` or `?delay=`, and `/v1/scheduled/{schedule_id}`.
+
+use std::time::Duration;
+
+use http::header::LOCATION;
+use http::{HeaderValue, StatusCode, request};
+use jiff::Timestamp;
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::format::lasting::Outcome;
+use phalanx_actors::format::{idempotency, variant};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin, Precondition};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::batch::command_reply;
+use crate::auth::Need;
+use crate::effects::schedule::{Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When};
+use crate::http::api::access;
+use crate::http::api::app::App;
+use crate::http::api::segments::decode;
+use crate::http::request::headers::IDEMPOTENT_REPLAY;
+use crate::http::request::{query, time};
+use crate::http::response::answers::{refusal, timed_out};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered};
+
+/// A hundred years.
+const MAX_DELAY: Duration = Duration::from_hours(36_500 * 24);
+/// The start of the year 2200, in seconds since the Unix epoch.
+const MAX_TIME_S: i64 = 7_258_118_400;
+
+/// Reads `?at=` and `?delay=`; `None` without either.
+pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>, Problem> {
+    match (at, delay) {
+        (None, None) => Ok(None),
+        (Some(at), None) => {
+            let at = time::rfc3339(at).filter(|at| at.as_second() < MAX_TIME_S);
+            let detail =
+                "`at` is a time of RFC 3339 before the year 2200, such as 2030-01-01T08:30:00Z";
+            let at = at.ok_or_else(|| Problem::query("at", detail))?;
+            // Rounded up: a command is never sent early.
+            let rest = i64::from(at.subsec_nanosecond() % 1000 > 0);
+            Ok(Some(When::At(at.as_microsecond() + rest)))
+        }
+        (None, Some(delay)) => {
+            let delay = time::duration(delay).filter(|delay| *delay <= MAX_DELAY);
+            let delay_us = delay.and_then(|delay| i64::try_from(delay.as_micros()).ok());
+            let detail = "`delay` is a time of at most 36500d, such as 250ms, 10s, 5m, 2h or 30d";
+            let delay_us = delay_us.ok_or_else(|| Problem::query("delay", detail))?;
+            Ok(Some(When::After(delay_us)))
+        }
+        (Some(_), Some(_)) => Err(Problem::query("delay", "give `at` or `delay`, not both")),
+    }
+}
+
+/// Stores a command for later, and answers 202.
+pub(crate) async fn create(
+    app: &App,
+    target: StreamName,
+    request: CommandRequest,
+    when: When,
+) -> Answered {
+    let types = app.router.types();
+    let parsed = types.check_command(
+        target.aggregate_type(),
+        &request.command,
+        &request.body,
+        false,
+    );
+    parsed.map_err(Problem::from)?;
+    let id = schedule_id(&target, request.idempotency_key.as_deref());
+    let origin = request.origin.as_deref();
+    let command = ScheduledCommand {
+        target,
+        command: request.command,
+        body: String::from_utf8_lossy(&variant::as_utf8(&request.body)).into_owned(),
+        precondition: request.precondition,
+        occurred_at_us: origin
+            .and_then(|o| o.occurred_at)
+            .map(Timestamp::as_microsecond),
+        when,
+        principal: origin.and_then(|origin| origin.principal.clone()),
+    };
+    let sender = Sender {
+        principal: command.principal.clone(),
+        traceparent: request.traceparent,
+    };
+    let stream = stream_of(&id)?;
+    let accepted = match send(app, &stream, &ScheduleCommand::Schedule { command }, sender).await? {
+        Answer::Accepted(accepted) => accepted,
+        Answer::Rejected { detail, .. } => {
+            return Err(Problem::new(Code::IdempotencyKeyReused, detail).into());
+        }
+        other => return Err(refusal(other).into()),
+    };
+    let due_us = match stored_due_us(&accepted) {
+        Some(due_us) => due_us,
+        None => read(app, &stream).await?.due_us,
+    };
+    let due = Timestamp::from_microsecond(due_us).ok();
+    let mut reply = rendered(&json!({"schedule_id": id, "due": due}))?;
+    *reply.status_mut() = StatusCode::ACCEPTED;
+    let headers = reply.headers_mut();
+    if let Ok(location) = format!("{}/v1/scheduled/{id}", app.public_url.path()).try_into() {
+        headers.insert(LOCATION, location);
+    }
+    if accepted.events.is_empty() {
+        headers.insert(IDEMPOTENT_REPLAY, HeaderValue::from_static("true"));
+    }
+    Ok(reply)
+}
+
+/// `GET /v1/scheduled/{schedule_id}`.
+pub(crate) async fn show(app: &App, parts: &request::Parts, id: &str) -> Answered {
+    let (stream, state) = permitted(app, parts, id).await?;
+    render(app, parts, &stream, &state)
+}
+
+/// `DELETE /v1/scheduled/{schedule_id}`.
+pub(crate) async fn cancel(app: &App, parts: &request::Parts, id: &str) -> Answered {
+    let (stream, mut state) = permitted(app, parts, id).await?;
+    let sender = Sender {
+        principal: app.callers.principal(parts)?,
+        traceparent: None,
+    };
+    match send(app, &stream, &ScheduleCommand::Cancel {}, sender).await? {
+        Answer::Accepted(_) => state.is_cancelled = true,
+        Answer::Rejected { detail, .. } => {
+            return Err(Problem::new(Code::ScheduleNotPending, detail).into());
+        }
+        other => return Err(refusal(other).into()),
+    }
+    render(app, parts, &stream, &state)
+}
+
+/// The same key for the same aggregate names the same schedule, for ever.
+fn schedule_id(target: &StreamName, key: Option<&str>) -> String {
+    let Some(key) = key else {
+        return uuid::Uuid::new_v4().simple().to_string();
+    };
+    let key = idempotency::unquote(key).unwrap_or_else(|| key.to_owned());
+    let hash = digest(&SHA256, format!("{target} {key}").as_bytes());
+    let bytes = hash.as_ref().iter().take(16);
+    bytes.map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn stream_of(id: &str) -> Result<StreamName, Problem> {
+    StreamName::new(Schedule::TYPE, id).map_err(|_| not_found())
+}
+
+fn not_found() -> Problem {
+    Problem::new(
+        Code::ScheduleNotFound,
+        "no command is scheduled under this id",
+    )
+}
+
+/// Whoever may send the command may see and cancel its schedule.
+async fn permitted(
+    app: &App,
+    parts: &request::Parts,
+    id: &str,
+) -> Result<(StreamName, ScheduleState), Box<Problem>> {
+    let [] = query::parse(parts.uri.query(), [])?;
+    let stream = stream_of(&decode(id).ok_or_else(not_found)?)?;
+    let state = read(app, &stream).await?;
+    let scheduled = state.command.as_ref().ok_or_else(not_found)?;
+    let target = &scheduled.target;
+    let need = Need::Command(target.aggregate_type(), target.id(), &scheduled.command);
+    if !access::may(app, parts, need) {
+        // Not by `require`, whose problem would name the target.
+        let detail = "the caller may not send the command that is scheduled under this id";
+        return Err(Problem::new(Code::Forbidden, detail).into());
+    }
+    Ok((stream, state))
+}
+
+async fn read(app: &App, stream: &StreamName) -> Result<ScheduleState, Problem> {
+    match app.router.read(stream, app.limits.answer_within()).await.0 {
+        Answer::State(view) => serde_json::from_str(view.state.get()).map_err(internal),
+        Answer::NotFound => Err(not_found()),
+        other => Err(refusal(other)),
+    }
+}
+
+struct Sender {
+    principal: Option<String>,
+    traceparent: Option<Box<str>>,
+}
+
+async fn send(
+    app: &App,
+    stream: &StreamName,
+    command: &ScheduleCommand,
+    sender: Sender,
+) -> Result<Answer, Problem> {
+    let name = variant::variant_name(command).unwrap_or_default();
+    let fields = variant::variant_fields(command, name).map_err(internal)?;
+    let request = CommandRequest {
+        command: name.to_owned(),
+        body: fields.get().to_owned().into(),
+        idempotency_key: None,
+        key_is_new: false,
+        request_id: None,
+        precondition: Precondition::Any,
+        representation: true,
+        dry_run: false,
+        traceparent: sender.traceparent,
+        origin: Origin::said(sender.principal, None),
+    };
+    let limit = app.limits.request_timeout();
+    let sent = app
+        .router
+        .command(stream, &request, app.limits.answer_within());
+    let answer = tokio::time::timeout(limit, Box::pin(sent)).await;
+    answer.map_err(|_| timed_out(true, limit))
+}
+
+fn stored_due_us(accepted: &Accepted) -> Option<i64> {
+    #[derive(Deserialize)]
+    struct Scheduled {
+        due_us: i64,
+    }
+    let data = accepted.events.first()?.data.as_deref()?;
+    let scheduled: Scheduled = serde_json::from_str(data.get()).ok()?;
+    Some(scheduled.due_us)
+}
+
+fn render(
+    app: &App,
+    parts: &request::Parts,
+    stream: &StreamName,
+    state: &ScheduleState,
+) -> Answered {
+    #[derive(Serialize)]
+    struct Shown<'a> {
+        schedule_id: &'a str,
+        status: &'static str,
+        due: Option<Timestamp>,
+        aggregate_type: &'a str,
+        aggregate_id: &'a str,
+        command: &'a str,
+        reply: Option<Box<RawValue>>,
+    }
+    let scheduled = state.command.as_ref().ok_or_else(not_found)?;
+    let outcome = state
+        .outcome
+        .as_deref()
+        .map(serde_json::from_str::<Outcome>);
+    let outcome = outcome.transpose().map_err(internal)?;
+    let status = match &outcome {
+        Some(outcome) if outcome.refusal.is_some() => "rejected",
+        Some(_) => "done",
+        None if state.is_cancelled => "cancelled",
+        None => "pending",
+    };
+    let reply = outcome.map(|outcome| {
+        let answer = outcome.into_answer(false);
+        let (_, body) = command_reply(app, parts, &scheduled.target, &scheduled.command, answer);
+        serde_json::from_slice(&body)
+    });
+    rendered(&Shown {
+        schedule_id: stream.id(),
+        status,
+        due: Timestamp::from_microsecond(state.due_us).ok(),
+        aggregate_type: scheduled.target.aggregate_type(),
+        aggregate_id: scheduled.target.id(),
+        command: &scheduled.command,
+        reply: reply.transpose().map_err(internal)?,
+    })
+}
+
+fn internal(error: serde_json::Error) -> Problem {
+    Problem::new(Code::Internal, error.to_string())
+}

@@ -1,0 +1,232 @@
+//! Effects that cannot be delivered, loops, invalid effects and reactors, with an aggregate of the test's own.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use harness::wait;
+use phalanx::domain::{Account, AccountCommand};
+use phalanx::prelude::*;
+use serde_json::{Value, json};
+
+use super::SOON;
+
+/// Whether the relay `broken` panics.
+static IS_BROKEN: AtomicBool = AtomicBool::new(true);
+
+/// Passes notes on to other relays, and keeps those that it gets.
+#[derive(Debug)]
+struct Relay;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+enum Step {
+    Send { to: String, notes: Vec<u32> },
+    Note { note: u32 },
+    Echo {},
+    Pay {},
+}
+
+#[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
+enum Never {
+    #[error("never")]
+    #[expect(dead_code, reason = "an aggregate needs a rejection")]
+    Never,
+}
+
+impl Aggregate for Relay {
+    const TYPE: &'static str = "relay";
+    const DESCRIPTION: &'static str = "Passes notes on.";
+    type State = Vec<u32>;
+    type Command = Step;
+    type Event = Step;
+    type Rejection = Never;
+
+    fn decide(_: &Vec<u32>, step: Step, context: &Context<'_>) -> Result<Vec<Step>, Never> {
+        assert!(context.aggregate_id != "broken" || !IS_BROKEN.load(Ordering::SeqCst));
+        Ok(vec![step])
+    }
+
+    fn evolve(notes: &mut Vec<u32>, step: &Step) {
+        notes.push(if let Step::Note { note } = step {
+            *note
+        } else {
+            0
+        });
+    }
+
+    fn effects(_: &Vec<u32>, step: &Step, effects: &mut Effects<'_, Self>) {
+        match step {
+            Step::Send { to, notes } => {
+                for note in notes {
+                    effects.send::<Relay>(to, Step::Note { note: *note });
+                }
+            }
+            Step::Echo {} => effects.timer("echo", effects.now(), Step::Echo {}),
+            Step::Pay {} => drop(effects.send::<Account>("a", AccountCommand::CloseAccount {})),
+            Step::Note { .. } => {}
+        }
+    }
+
+    fn justifications() -> Vec<Justification> {
+        vec![Justification {
+            name: "test",
+            description: "A test.",
+            rate_limit_per_second: 10_000,
+        }]
+    }
+}
+
+fn start(builder: NodeBuilder) -> TestNode {
+    TestNode::start_with(builder.aggregate::<Relay>(), |settings| {
+        settings.actors.idle_timeout_s = 1;
+        settings.effects.max_depth = 5;
+        settings.effects.max_per_command = 300;
+    })
+}
+
+fn send(node: &TestNode, from: &str, to: &str, notes: &[u32]) -> Value {
+    let path = format!("/v1/aggregates/relay/{from}/commands/Send?wait=9s");
+    node.request("POST", &path)
+        .json(json!({"to": to, "notes": notes}))
+        .send()
+        .json()
+}
+
+fn notes(node: &TestNode, id: &str) -> Value {
+    let read = node.get(&format!("/v1/aggregates/relay/{id}"));
+    read.header("Phalanx-Justification", "test").send().json()["state"].take()
+}
+
+fn parked(node: &TestNode, count: usize) -> Vec<Value> {
+    wait::until("effects are parked", SOON, || {
+        let page = node.get("/v1/effects?state=parked").send().json();
+        page["effects"]
+            .as_array()
+            .filter(|all| all.len() == count)
+            .cloned()
+    })
+}
+
+fn act(node: &TestNode, effect: &Value, action: &str) {
+    let path = format!("/v1/effects/{}/{action}", effect["id"].as_str().unwrap());
+    let response = node.request("POST", &path).json("{}").send();
+    assert_eq!(response.status, 200, "{}", response.body);
+}
+
+#[test]
+fn an_undeliverable_effect_parks_its_lane_and_keeps_its_order() {
+    let node = start(Node::builder());
+    assert_eq!(send(&node, "source", "broken", &[1, 2])["settled"], false);
+    assert_eq!(send(&node, "source", "broken", &[3])["settled"], false);
+    let many: Vec<u32> = (1..=300).collect();
+    send(&node, "source", "whole", &many);
+    wait::until("other targets go on", SOON, || {
+        (notes(&node, "whole") == json!(many)).then_some(())
+    });
+    let waiting = parked(&node, 3);
+    assert!(
+        waiting[0]["reason"].to_string().contains("quarantined"),
+        "{}",
+        waiting[0]
+    );
+    assert!(
+        waiting[2]["reason"].to_string().contains("earlier effect"),
+        "{}",
+        waiting[2]
+    );
+    assert!(
+        node.get("/metrics")
+            .send()
+            .body
+            .contains("phalanx_effects_parked{")
+    );
+
+    act(&node, &waiting[1], "discard");
+    let waiting = parked(&node, 2);
+    IS_BROKEN.store(false, Ordering::SeqCst);
+    wait::until("the target is loaded again", SOON, || {
+        let dry = node.request(
+            "POST",
+            "/v1/aggregates/relay/broken/commands/Echo?dry_run=true",
+        );
+        (dry.json("{}").send().status == 200).then_some(())
+    });
+    act(&node, &waiting[1], "retry");
+    assert_eq!(send(&node, "source", "broken", &[4])["settled"], true);
+    assert_eq!(notes(&node, "broken"), json!([1, 3, 4]));
+}
+
+#[test]
+fn a_loop_ends_at_the_depth_limit() {
+    let node = start(Node::builder());
+    assert_eq!(
+        node.command("relay", "echo", "Echo", "{}").send().status,
+        201
+    );
+    let effect = &parked(&node, 1)[0];
+    assert!(
+        effect["reason"].to_string().contains("effects.max_depth"),
+        "{effect}"
+    );
+    assert_eq!(notes(&node, "echo").as_array().unwrap().len(), 6);
+    act(&node, effect, "discard");
+    let page = node.get("/v1/effects").send().json();
+    assert_eq!(
+        page["totals"],
+        json!({"commands": 0, "timers": 0, "parked": 0})
+    );
+}
+
+#[test]
+fn an_invalid_effect_is_named_and_stores_nothing() {
+    let node = start(Node::builder());
+    send(&node, "r", "other", &[1]);
+    let too_many: Vec<u32> = (0..301).collect();
+    for (problem, words) in [
+        (
+            send(&node, "r", "no such id", &[1]),
+            "the id of the target `relay` is invalid",
+        ),
+        (
+            send(&node, "r", "other", &too_many),
+            "effects.max_per_command allows 300",
+        ),
+        (
+            node.command("relay", "r", "Pay", "{}").send().json(),
+            "`account` is not registered",
+        ),
+    ] {
+        assert_eq!(problem["outcome"], "not_applied", "{problem}");
+        assert!(
+            problem["detail"].as_str().unwrap().contains(words),
+            "{problem}"
+        );
+    }
+    assert_eq!(send(&node, "r", "other", &[2])["sequence_number"], 2);
+    assert_eq!(
+        [notes(&node, "r"), notes(&node, "other")],
+        [json!([0, 0]), json!([1, 2])]
+    );
+}
+
+#[test]
+fn a_reactor_attaches_effects_to_another_aggregate() {
+    let builder = Node::builder().aggregate::<Account>();
+    let node = start(builder.reactor::<Account>("audit", |state, _, effects| {
+        let note = u32::try_from(state.balance_cents).unwrap();
+        effects.send::<Relay>("auditor", Step::Note { note });
+    }));
+    let opened = node
+        .command(
+            "account",
+            "a",
+            "OpenAccount",
+            r#"{"owner":"o","currency":"EUR"}"#,
+        )
+        .send();
+    assert_eq!(opened.status, 201);
+    let deposit = node.request("POST", "/v1/aggregates/account/a/commands/Deposit?wait=9s");
+    assert_eq!(
+        deposit.json(r#"{"amount_cents":7}"#).send().json()["settled"],
+        true
+    );
+    assert_eq!(notes(&node, "auditor"), json!([0, 7]));
+}

@@ -1,0 +1,59 @@
+//! Effects on three nodes: under kills and pauses, in parallel, and across an upgrade.
+
+mod faults;
+mod upgrade;
+
+use std::time::Duration;
+
+use harness::cluster::Cluster;
+use harness::http::{Client, Request};
+use harness::{temp_dir, wait};
+use serde_json::{Value, json};
+
+const SETTLED_WITHIN: Duration = Duration::from_secs(120);
+
+/// `command` may have a query.
+fn command(kind: &str, id: &str, command: &str, body: &Value) -> Request {
+    let target = format!("/v1/aggregates/{kind}/{id}/commands/{command}");
+    Request::post(&target, body.to_string())
+}
+
+fn get(http: &mut Client, target: &str) -> Value {
+    let request = Request::get(target).header("Phalanx-Justification", "operator");
+    http.send_until_answered(&request).json()
+}
+
+fn state(http: &mut Client, kind: &str, id: &str) -> Value {
+    get(http, &format!("/v1/aggregates/{kind}/{id}"))["state"].take()
+}
+
+#[test]
+fn a_hundred_parallel_registrations_of_one_address_give_one_customer() {
+    let directory = temp_dir();
+    let cluster = Cluster::start_all(directory.path());
+    let addresses = cluster.addresses();
+    let start = std::sync::Barrier::new(100);
+    std::thread::scope(|scope| {
+        for number in 0..100 {
+            let (start, address) = (&start, addresses[number % 3]);
+            scope.spawn(move || {
+                let email = ["ada@example.com", "ADA@example.com"][number % 2];
+                let body = json!({"name": "n", "email": email});
+                let request = command("customer", &number.to_string(), "RegisterCustomer", &body);
+                start.wait();
+                let reply = Client::new(address).send_until_answered(&request.key("k"));
+                assert_eq!(reply.status, 201, "{}", reply.text());
+            });
+        }
+    });
+    let mut http = cluster.anywhere();
+    let mut registered = 0;
+    for number in 0..100 {
+        let status = wait::until("the claim has an outcome", SETTLED_WITHIN, || {
+            let status = state(&mut http, "customer", &number.to_string())["status"].take();
+            Some(status).filter(|status| status != "pending")
+        });
+        registered += usize::from(status == "registered");
+    }
+    assert_eq!(registered, 1);
+}

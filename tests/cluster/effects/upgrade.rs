@@ -1,0 +1,102 @@
+//! The version gate: format 2 is written only after every member can read it.
+
+use std::process::Command;
+
+use harness::client;
+use harness::cluster::Cluster;
+use harness::http::Request;
+use harness::node::NodeSetup;
+use harness::{skipped, temp_dir, wait};
+use serde_json::json;
+
+use super::{SETTLED_WITHIN, command, state};
+
+/// The released binary if `PHALANX_OLDER` names one, else this one speaking its protocol.
+fn older(setup: &NodeSetup) -> NodeSetup {
+    match std::env::var("PHALANX_OLDER") {
+        Ok(binary) => setup.clone().built_as(&binary),
+        Err(_) => setup
+            .clone()
+            .variable("FAILPOINTS", "cluster::protocol=return(5-5)"),
+    }
+}
+
+#[test]
+fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
+    if cfg!(not(feature = "failpoints")) {
+        return skipped("the version gate", "built without the feature `failpoints`");
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] = older(&upgraded);
+    cluster.start_ready();
+    for request in [
+        client::open("a"),
+        client::open("b"),
+        client::deposit("a", 50).key("k"),
+    ] {
+        cluster.store_at(1, &request);
+    }
+    // Node 3 hands its shards over, so that the gate answers and not a node without the type.
+    cluster.drain(1, 3);
+    let body = json!({"from": "a", "to": "b", "amount_cents": 20});
+    let transfer = command("transfer", "t", "StartTransfer?wait=9s", &body).key("k");
+    let later = command(
+        "account",
+        "a",
+        "Deposit?delay=1s",
+        &json!({"amount_cents": 1}),
+    );
+    for request in [&transfer, &later] {
+        let refused = cluster.ask(1, request);
+        assert_eq!(
+            (refused.status, &*refused.code()),
+            (503, "not-ready"),
+            "{}",
+            refused.text()
+        );
+        assert!(
+            refused.text().contains("data format 2"),
+            "{}",
+            refused.text()
+        );
+    }
+    let item = json!({
+        "aggregate_type": "account", "aggregate_id": "a", "command": "Withdraw",
+        "body": {"amount_cents": 999}, "idempotency_key": "too-much",
+    });
+    let batch = json!({"keys": "lasting", "commands": [item]}).to_string();
+    assert_eq!(
+        cluster.ask(2, &Request::post("/v1/commands", batch)).json()["results"][0]["status"],
+        503
+    );
+
+    cluster.kill(3);
+    cluster.setups[2] = upgraded.clone();
+    cluster.start(3);
+    assert_eq!(cluster.store_at(1, &transfer).status, 201);
+    let mut http = cluster.anywhere();
+    wait::until("the transfer completes", SETTLED_WITHIN, || {
+        (state(&mut http, "transfer", "t")["status"] == "completed").then_some(())
+    });
+    assert_eq!(state(&mut http, "account", "a")["balance_cents"], 30);
+
+    cluster.wait_log(3, "at format 2");
+    cluster.kill(3);
+    cluster.setups[2] = older(&upgraded);
+    if std::env::var("PHALANX_OLDER").is_ok() {
+        let mut start: Command = cluster.setups[2].command();
+        assert!(
+            !start.output().expect("it runs").status.success(),
+            "it opened format 2"
+        );
+    } else {
+        cluster.start(3);
+        cluster.wait_log(1, "versions 7 to 7");
+    }
+    // The gate stays open without that member, also across a restart.
+    cluster.kill(1);
+    cluster.start(1);
+    assert_eq!(http.send_until_answered(&later.key("later")).status, 202);
+}
