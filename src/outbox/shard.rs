@@ -29,6 +29,8 @@ use crate::timeline::events_between;
 
 /// Requests that may wait for a shard or a worker; further callers wait to be queued.
 const QUEUED_REQUESTS: usize = 64;
+/// How long a status waits for workers to reach the end of the log.
+const READER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The breakers of a node, by subscription id.
 #[derive(Debug, Default)]
@@ -239,7 +241,10 @@ impl LedShard {
                 assignments,
             } => respond(ask(&self.writes, |to| Write::Assign(revision, assignments, to)).await),
             Request::Head => respond(Ok(self.head())),
-            Request::Status => respond(Ok(self.statuses())),
+            Request::Status => {
+                self.wait_for_readers().await;
+                respond(Ok(self.statuses()))
+            }
             Request::Ready { name, wait_ms } => {
                 respond(self.ready(&name, Duration::from_millis(wait_ms)).await)
             }
@@ -291,6 +296,19 @@ impl LedShard {
         let ready = worker.progress.wait_for(|it| it.ready_us.is_some());
         let ready = tokio::time::timeout(wait, ready).await;
         Ok(ready.ok().and_then(Result::ok).and_then(|it| it.ready_us))
+    }
+
+    /// Gives idle workers a moment to read what was just written. Otherwise the answer to a change
+    /// would count that change's own record as lag.
+    async fn wait_for_readers(&self) {
+        let head = self.head();
+        let deadline = tokio::time::Instant::now() + READER_TIMEOUT;
+        let workers: Vec<WorkerHandle> = self.workers.lock().values().cloned().collect();
+        for mut worker in workers {
+            let progress = &mut worker.progress;
+            let has_read = progress.wait_for(|it| it.read >= head || it.pending > 0);
+            drop(tokio::time::timeout_at(deadline, has_read).await);
+        }
     }
 
     pub(super) fn statuses(&self) -> BTreeMap<String, ShardStatus> {
