@@ -19,6 +19,7 @@ mod new;
 mod output;
 mod progress;
 mod projections;
+mod recover;
 mod refusal;
 mod serve;
 mod settings;
@@ -76,6 +77,8 @@ enum Command {
     CheckConfig(check_config::Arguments),
     /// Check that this build reads a data directory as the build that wrote it did
     Verify(verify::Arguments),
+    /// Make a stopped survivor the only voter, after the quorum is gone for good
+    Recover(recover::Arguments),
     /// Look at a cluster, move its leaders, change its members, or try one here
     Cluster(cluster::Arguments),
     /// Ask a running node about its projections, or operate them
@@ -126,6 +129,7 @@ where
         Command::Serve(arguments) => arguments.run(|settings| serve(node(), settings)),
         Command::CheckConfig(arguments) => arguments.run(&node()),
         Command::Verify(arguments) => arguments.run(node()),
+        Command::Recover(arguments) => arguments.run(),
         Command::Cluster(arguments) => arguments.run(),
         Command::Projections(arguments) => arguments.run(),
         Command::Subscriptions(arguments) => arguments.run(),

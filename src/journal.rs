@@ -49,6 +49,11 @@ pub use self::format::types::{
 pub use crate::compat::journal::Kept;
 
 pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queued_at_us};
+pub(crate) use self::open::maintenance::{
+    forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
+    request_index_rebuild, wants_index_rebuild,
+};
+pub(crate) use self::read::scrub::DerivedCursor;
 
 use self::format::disk::DiskError;
 use self::format::rows;
@@ -277,6 +282,26 @@ impl Journal {
         matches!(health, Err(JournalError::Corrupt { .. }))
     }
 
+    /// Sets whether the shard's Raft group may go on voting and appending after a read has found damage.
+    /// Nothing is served from the shard either way.
+    pub(crate) fn set_keeps_voting(&self, shard: ShardId, keeps_voting: bool) {
+        if let Some(state) = self.0.shared.shard(shard) {
+            state.keeps_voting.store(keeps_voting, Ordering::Release);
+        }
+    }
+
+    /// Whether the shard is damaged and its Raft group [goes on](Self::set_keeps_voting).
+    pub(crate) fn only_votes(&self, shard: ShardId) -> bool {
+        self.is_damaged(shard) && self.0.shared.replicated(shard).is_ok()
+    }
+
+    /// Refuses a shard, so that it can be [discarded](Self::discard).
+    pub(crate) fn refuse(&self, shard: ShardId, reason: &str) {
+        if let Some(state) = self.0.shared.shard(shard) {
+            state.corrupt("the local replica", reason);
+        }
+    }
+
     /// Whether a damaged database was [set aside](JournalOptions::is_replicated) and is still there.
     #[must_use]
     pub fn has_set_aside(&self) -> bool {
@@ -319,6 +344,7 @@ impl Journal {
                 reason: "only a damaged shard can be discarded".to_owned(),
             }));
         }
+        self.set_keeps_voting(shard, false);
         let queued = shared.queue.push_log(LogWork {
             shard,
             truncations: 0,
@@ -340,7 +366,10 @@ impl Journal {
         };
         let mut log = state.log.lock();
         if state.health().is_err() {
-            // Whoever applies may not have heard of the damage.
+            // Nothing more is indexed. A group that keeps voting must still be able to evict its log cache.
+            if state.log_health().is_ok() {
+                log.applied = Some(applied);
+            }
             return;
         }
         log.applied = Some(applied.clone());
@@ -357,7 +386,7 @@ impl Journal {
     /// # Errors
     /// When the shard is refused.
     pub fn read_vote(&self, shard: ShardId) -> Result<Option<Bytes>, JournalError> {
-        Ok(self.0.shared.readable(shard)?.log.lock().vote.clone())
+        Ok(self.0.shared.replicated(shard)?.log.lock().vote.clone())
     }
 
     /// What was kept as a note when the copy before this one was thrown away.
@@ -376,7 +405,7 @@ impl Journal {
     /// # Errors
     /// When the shard is refused.
     pub fn read_purged(&self, shard: ShardId) -> Result<Option<Bytes>, JournalError> {
-        Ok(self.0.shared.readable(shard)?.log.lock().purged.clone())
+        Ok(self.0.shared.replicated(shard)?.log.lock().purged.clone())
     }
 
     /// Where the log begins and ends; `None` when it is empty.
@@ -384,7 +413,7 @@ impl Journal {
     /// # Errors
     /// When the shard is refused.
     pub fn log_bounds(&self, shard: ShardId) -> Result<Option<LogBounds>, JournalError> {
-        Ok(self.0.shared.readable(shard)?.log.lock().bounds())
+        Ok(self.0.shared.replicated(shard)?.log.lock().bounds())
     }
 
     /// The entries of `range` that exist, in order: at least one if there is one, and no more once
@@ -421,13 +450,13 @@ impl Journal {
     /// # Errors
     /// When the shard is refused.
     pub fn applied(&self, shard: ShardId) -> Result<Option<Applied>, JournalError> {
-        Ok(self.0.shared.readable(shard)?.log.lock().applied.clone())
+        Ok(self.0.shared.replicated(shard)?.log.lock().applied.clone())
     }
 
     /// The index of the last entry that is synced; `None` when there is none or the shard is refused.
     #[must_use]
     pub fn synced_index(&self, shard: ShardId) -> Option<u64> {
-        let state = self.0.shared.readable(shard).ok()?;
+        let state = self.0.shared.replicated(shard).ok()?;
         state.log.lock().written_end.checked_sub(1)
     }
 

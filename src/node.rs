@@ -5,6 +5,7 @@
 
 mod access;
 mod builder;
+mod care;
 #[doc(hidden)]
 pub mod core;
 mod error;
@@ -15,6 +16,7 @@ mod members;
 mod open_files;
 mod outbox;
 mod read_side;
+pub(crate) mod recovery;
 mod repair;
 mod replicas;
 mod routing;

@@ -1,20 +1,27 @@
 //! `phalanx serve`: loads the settings, sets up logging and runs the node.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
 
 use super::{output, settings};
 use crate::settings::Settings;
-use crate::telemetry;
 use crate::util::failpoints;
+use crate::{journal, telemetry};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Settings file in TOML; without it the embedded defaults hold
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The data directory was put back from a volume snapshot: do not vote before catching up
+    #[arg(long)]
+    restored: bool,
+    /// Drop the journal's index and rebuild it from the log
+    #[arg(long)]
+    rebuild_index: bool,
 }
 
 impl Arguments {
@@ -38,6 +45,27 @@ impl Arguments {
                 settings::warn(warning);
             }
         }
+        let data_dir = &loaded.settings.node.data_dir;
+        if let Err(error) = self.mark(data_dir) {
+            let data_dir = data_dir.display();
+            return output::failed(&format_args!("failed to prepare {data_dir}: {error}"));
+        }
         serve(loaded.settings)
+    }
+
+    /// Records the flags in the data directory, where they outlast a crash.
+    fn mark(&self, data_dir: &Path) -> io::Result<()> {
+        if (self.restored || self.rebuild_index) && !journal::is_data_dir(data_dir) {
+            let reason =
+                "--restored and --rebuild-index need a data directory that a node has used";
+            return Err(io::Error::new(io::ErrorKind::NotFound, reason));
+        }
+        if self.restored {
+            journal::mark_as_copy(data_dir)?;
+        }
+        if self.rebuild_index {
+            journal::request_index_rebuild(data_dir)?;
+        }
+        Ok(())
     }
 }

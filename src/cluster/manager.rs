@@ -370,6 +370,23 @@ impl ClusterManager {
         self.discard_check.is_whole().await
     }
 
+    /// The voters of each shard according to its leader, or else to the most advanced replica. Asks all members anew.
+    pub(crate) async fn current_voters(&self) -> Vec<Vec<NodeId>> {
+        let views = self.node.views().await;
+        let voters_of = |own: ShardView| {
+            let all = views.iter().flat_map(|view| &view.shards);
+            let replicas = all.filter(|at| at.shard == own.shard && at.last_log_index.is_some());
+            let newest = replicas.max_by_key(|at| (at.serving, at.term, at.last_log_index));
+            newest.unwrap_or(&own).voters.clone()
+        };
+        self.node
+            .groups
+            .shards()
+            .into_iter()
+            .map(voters_of)
+            .collect()
+    }
+
     /// What this node has of each shard, as far as it knows; damage is not looked for.
     #[must_use]
     pub fn replicas(&self) -> Vec<ReplicaState> {

@@ -21,6 +21,7 @@ mod head;
 mod leader_calls;
 mod readiness;
 mod receive;
+mod state_limit;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,7 @@ use self::forwarding::{ForwardingAttempts, Span, until};
 pub(crate) use self::leader_calls::LeaderService;
 use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
+pub(crate) use self::state_limit::is_state_too_large;
 use super::protocol::{PAGE_BYTES, RequestRef, Response, history_weight};
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderCache;
@@ -253,7 +255,7 @@ impl Router {
         if cluster.is_here(model.node_id(), shard, false) {
             let answer = tokio::select! {
                 biased;
-                answer = model.read(stream.clone()) => answer,
+                answer = model.read(stream.clone()) => cluster.limit_answer(answer),
                 failure = cluster.cut_off(shard) => Answer::Failed(failure),
             };
             let passes = [FailureKind::NoLeader, FailureKind::NotReady];
@@ -427,7 +429,7 @@ impl Router {
         }
         tokio::select! {
             biased;
-            said = self.here(stream, question, term) => said,
+            said = self.here(stream, question, term) => cluster.limit_response(said),
             failure = cluster.cut_off(stream.shard(self.shards())) => {
                 Response::Answer(Answer::Failed(failure))
             }

@@ -9,6 +9,7 @@
 
 pub(super) mod directory;
 pub(super) mod format_version;
+pub(super) mod maintenance;
 pub(super) mod quarantine;
 mod read_only;
 

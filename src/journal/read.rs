@@ -4,4 +4,5 @@ mod effects;
 mod feed;
 pub(super) mod log;
 mod port;
+pub(super) mod scrub;
 mod stream;

@@ -68,6 +68,8 @@ struct Slot {
     behind: AtomicBool,
     /// The copy here does not grow, and may lack something.
     stranded: AtomicBool,
+    /// For how many status polls in a row no member has served the shard, and under which leader.
+    unserved: Mutex<(u32, LeaderInfo)>,
 }
 
 #[derive(Debug, Default)]
@@ -115,6 +117,7 @@ impl LeaderCache {
             cut_off: AtomicBool::new(false),
             behind: AtomicBool::new(false),
             stranded: AtomicBool::new(false),
+            unserved: Mutex::default(),
         };
         Self {
             me,
@@ -301,6 +304,28 @@ impl LeaderCache {
         if let Some(slot) = self.slot(shard) {
             slot.stranded.store(stranded, Ordering::Relaxed);
         }
+    }
+
+    /// Records what a poll of the members' status found.
+    pub(crate) fn note_served(&self, shard: ShardId, is_served: bool) {
+        let known = self.known(shard);
+        if let Some(slot) = self.slot(shard) {
+            let mut unserved = slot.unserved.lock();
+            let before = if unserved.1 == known { unserved.0 } else { 0 };
+            let polls = if is_served {
+                0
+            } else {
+                before.saturating_add(1)
+            };
+            *unserved = (polls, known);
+        }
+    }
+
+    /// Whether no member serves the shard, and no leader has been elected since. It takes two polls, because
+    /// one may fall into an election.
+    pub(crate) fn is_unserved(&self, shard: ShardId) -> bool {
+        let unserved = self.slot(shard).map(|slot| *slot.unserved.lock());
+        unserved.is_some_and(|(polls, known)| polls >= 2 && known == self.known(shard))
     }
 
     /// The shards that `node` leads as far as is known, in the order in which it got them.

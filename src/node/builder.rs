@@ -18,6 +18,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
 use super::access::Access;
+use super::care::scrub::Scrubber;
+use super::care::{ballast, restart};
 use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
 use super::{Node, NodeError, hidden_types, members, open_files, outbox, read_side};
@@ -44,6 +46,8 @@ enum Stopped {
     InOrder,
     /// It was asked twice.
     AtOnce,
+    /// In order and unasked, because its index must be rebuilt.
+    ToRestart,
 }
 
 /// Collects what a node is made of.
@@ -141,9 +145,11 @@ impl NodeBuilder {
     }
 
     /// Runs the node until SIGTERM or SIGINT. This is a program's last call: it starts the runtime,
-    /// logs what goes wrong and gives the exit code.
+    /// logs what goes wrong and gives the exit code. To rebuild a damaged index, it executes the program
+    /// again with the same arguments.
     #[must_use]
     pub fn run(self, settings: Settings) -> ExitCode {
+        restart::allow();
         let outcome = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
@@ -156,7 +162,10 @@ impl NodeBuilder {
                 } else {
                     runtime.shutdown_timeout(Duration::from_secs(1));
                 }
-                stopped
+                match stopped {
+                    Ok(Stopped::ToRestart) => Err(NodeError::Runtime(restart::replace_process())),
+                    stopped => stopped,
+                }
             });
         match outcome {
             Ok(_) => ExitCode::SUCCESS,
@@ -174,6 +183,8 @@ impl NodeBuilder {
     async fn run_until_stopped(self, settings: Settings) -> Result<Stopped, NodeError> {
         // First of all: what has begun to start may be serving before it is there as a whole.
         let mut signals = Signals::listen().map_err(NodeError::Runtime)?;
+        let data_dir = settings.node.data_dir.clone();
+        let mut restarts = false;
         let mut starting = Box::pin(self.start(settings));
         let started = tokio::select! {
             node = &mut starting => Some(node?),
@@ -186,6 +197,7 @@ impl NodeBuilder {
             tokio::select! {
                 signal = signals.next() => tracing::info!(signal, "asked to stop"),
                 displaced = node.displaced() => return Err(displaced),
+                () = restart::needed(&data_dir) => restarts = true,
             }
         }
         let stopping = async {
@@ -196,7 +208,10 @@ impl NodeBuilder {
             node.shutdown().await
         };
         tokio::select! {
-            stopped = stopping => stopped.map(|()| Stopped::InOrder),
+            stopped = stopping => match stopped {
+                _ if restarts => Ok(Stopped::ToRestart),
+                stopped => stopped.map(|()| Stopped::InOrder),
+            },
             // Asked twice: somebody does not want to wait.
             _ = signals.next() => {
                 tracing::warn!("asked again; stopping at once");
@@ -273,6 +288,13 @@ impl NodeBuilder {
         let mut background = core.background;
         background.extend(members.listen(services));
         background.push(tokio::spawn(metrics::upkeep(prometheus.clone())));
+        background.push(tokio::spawn(
+            Scrubber::new(&settings, journal.clone()).run(),
+        ));
+        background.push(tokio::spawn(ballast::keep(
+            settings.node.data_dir.clone(),
+            settings.journal.reserve_free_bytes,
+        )));
         if running.is_some() {
             let watch = read_side::watch_copies(Arc::clone(&feed), missing_shards);
             background.push(tokio::spawn(watch));
@@ -370,14 +392,15 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(LISTEN_BACKLOG)
 }
 
-async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Journal, NodeError> {
+/// How the journal of a node with these settings is opened.
+pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
     let identity = Identity {
         cluster_name: settings.cluster.name.clone(),
         node_id: settings.node.id,
         shards: settings.cluster.shards,
     };
     let journal = &settings.journal;
-    let options = JournalOptions {
+    JournalOptions {
         reserve_free_bytes: journal.reserve_free_bytes,
         write_buffer_bytes: journal.write_buffer_bytes,
         index_write_buffer_bytes: journal.index_write_buffer_bytes,
@@ -387,8 +410,14 @@ async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Jour
         waits_for_clocks: true,
         max_open_files: journal.max_open_files,
         is_replicated: members::is_replicated(settings),
+        fatal: restart::fatal_hook(settings.node.data_dir.clone()),
         ..JournalOptions::new(settings.node.data_dir.clone(), identity)
-    };
+    }
+}
+
+async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Journal, NodeError> {
+    ballast::release_if_needed(&settings.node.data_dir);
+    let options = journal_options(settings);
     let opened =
         tokio::task::spawn_blocking(move || Journal::open(&options, Storage::RocksDb, clock)).await;
     match opened {

@@ -19,6 +19,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::care::copied;
 use super::repair::Repair;
 use super::replicas::NodeReplicas;
 use super::routing::Routing;
@@ -131,6 +132,7 @@ impl Core {
             Arc::clone(&peers),
             Arc::clone(&ground.roster),
         );
+        let vote_peers = Arc::clone(&ground.peers);
         let routing = Routing::start(
             settings,
             &ground.journal,
@@ -182,6 +184,12 @@ impl Core {
             );
             background.push(tokio::spawn(repair.run()));
         }
+        background.push(tokio::spawn(copied::catch_up(
+            ground.journal.clone(),
+            Arc::clone(&started.groups),
+            Arc::clone(&routing.manager),
+            vote_peers,
+        )));
         let manager = Arc::clone(&routing.manager);
         background.push(tokio::spawn(heartbeat::send_heartbeats(
             Arc::clone(&started.groups),
@@ -342,8 +350,8 @@ fn check_without_copies(settings: &Settings, ground: &CoreDeps) -> Result<(), No
 const HEALTH_CHECK_INTERVAL: Duration = GRANULARITY;
 
 /// Refuses shards whose storage turns out to be damaged while the node runs, so that `/readyz` says
-/// so and nothing more is stored there, and ends their groups, so that another node leads them. Tells
-/// what is in flight besides.
+/// so and nothing more is served from them. Their groups end once they are no voters any more: until then
+/// the quorum may need them. Tells what is in flight besides.
 async fn watch_health(
     journal: Journal,
     services: Arc<Services>,
@@ -364,7 +372,10 @@ async fn watch_health(
                 handle.refuse(error.to_string());
             }
             // Who is not among the groups any more has ended.
-            if let Some(group) = groups.get(handle.shard()) {
+            if let Some(group) = groups.get(handle.shard())
+                && !group.is_one_of_several_voters()
+            {
+                journal.set_keeps_voting(handle.shard(), false);
                 group.shutdown().await;
                 groups.remove(handle.shard());
             }

@@ -15,7 +15,7 @@ use crate::settings::Settings;
 use crate::settings::values::roles::Role;
 
 /// The file with the read models, in the data directory.
-const FILE: &str = "views.sqlite";
+pub(super) const FILE: &str = "views.sqlite";
 
 /// How often is looked which shards have a copy here.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -2,7 +2,7 @@
 //!
 //! A corrupt replica must not be repaired in place, or emptied while its group still counts it:
 //! entries that it acknowledged could be lost. So it is treated like a replica that moves. The
-//! rebalancer removes it from its group; then it is discarded here, and a new, blank group starts
+//! rebalancer removes it from its group, which ends the group here; then it is discarded, and a new, blank group starts
 //! and catches up like a new member. Discarding waits until the shard's leader shows that it no
 //! longer counts this node ([`ClusterManager::discardable`]). Repeated repairs back off, because a
 //! disk that corrupts everything should not hold replicas.

@@ -85,6 +85,8 @@ impl GroupStarter {
             ..self.options.clone()
         };
         let (journal, peers) = (self.journal.clone(), Arc::clone(&self.peers));
-        Ok(Group::start(shard, journal, peers, options).await?)
+        let group = Group::start(shard, journal, peers, options).await?;
+        self.journal.set_keeps_voting(shard, true);
+        Ok(group)
     }
 }

@@ -10,6 +10,7 @@ pub mod heartbeat;
 mod membership_change;
 pub mod service;
 mod status;
+mod vote_floor;
 mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 
 use self::candidacy::Candidacy;
 use self::service::RaftCallError;
+use self::vote_floor::VoteFloor;
 use super::election::lease::{LeaderLease, LeaseGrant};
 use super::election::tie_break::TieBreak;
 use super::election::vote_guard::VoteGuard;
@@ -116,6 +118,8 @@ pub struct Group {
     promised_until: Instant,
     /// Whether it stands for elections.
     candidacy: Candidacy,
+    /// Whom it may vote for and follow, if its data directory is a copy.
+    vote_floor: VoteFloor,
     /// Whether an election is still at work on the disk.
     vote_guard: Arc<VoteGuard>,
     /// Who goes first when several stand at once.
@@ -187,6 +191,8 @@ impl Group {
             .is_initialized()
             .await
             .map_err(|error| failed(error.to_string()))?;
+        let is_copy = journal.is_copy();
+        candidacy.set_restored(&raft, is_copy);
         let now = Instant::now();
         let group = Arc::new(Self {
             shard,
@@ -196,6 +202,7 @@ impl Group {
             leader_lease,
             promised_until: if initialized { now + lease } else { now },
             candidacy,
+            vote_floor: VoteFloor::new(is_copy),
             vote_guard,
             tie_break,
             reshaping: tokio::sync::Mutex::default(),
@@ -432,6 +439,10 @@ impl Group {
     /// Takes entries or a heartbeat from a leader. Its first step hands them to the group.
     pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, RaftCallError> {
         let request = wire::append_from_bytes(request)?;
+        if let Some(vote) = self.vote_floor.newer_than(&request.vote)? {
+            let answer = AppendEntriesResponse::HigherVote(vote);
+            return Ok(wire::append_answer_to_bytes(&answer)?);
+        }
         if !request.entries.is_empty() && self.journal.must_spare(self.shard) {
             // The leader would send them again at once.
             tokio::time::sleep(FULL_DISK_BACKOFF).await;

@@ -2,6 +2,7 @@
 
 pub mod fence;
 pub mod log_store;
+pub(crate) mod recovery;
 pub mod responder;
 pub mod state_machine;
 pub mod types;

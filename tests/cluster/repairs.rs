@@ -7,6 +7,12 @@
 //! not throw anything away while the others are no majority.
 
 mod blobs;
+mod copied;
+mod index;
+mod limits;
+mod quorum;
+mod recover;
+mod scrub;
 mod whole;
 
 use std::path::Path;
@@ -16,11 +22,11 @@ use std::time::{Duration, Instant};
 use blobs::{Row, damage};
 use harness::audit::audit_by;
 use harness::client;
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
-use harness::node::was_killed;
+use harness::node::{NodeSetup, was_killed};
 use harness::workload::Workload;
-use harness::{measured, seeded, temp_dir, wait};
+use harness::{measured, ports, seeded, temp_dir, wait};
 use rand::rngs::StdRng;
 use serde_json::Value;
 
@@ -113,6 +119,85 @@ impl Site {
         assert!(!log.contains("building them again"), "{log}");
         assert_eq!(client::balances(&histories[QUIET]).last(), Some(&15));
     }
+}
+
+/// Nodes 1 to `count` with so many shards, not started yet. Leaders move only when a test asks for it.
+fn cluster_of(directory: &Path, count: u64, shards: u32) -> Cluster {
+    let members: Vec<_> = (1..=count).map(|id| (id, ports::free_address())).collect();
+    let setup = |id| {
+        harness::load::patient(NodeSetup::member(directory, id, &members))
+            .set("CLUSTER__SHARDS", shards)
+            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+    };
+    Cluster {
+        setups: (1..=count).map(setup).collect(),
+        nodes: (1..=count).map(|_| None).collect(),
+    }
+}
+
+/// Starts these nodes and waits until they are ready.
+fn start_ready(cluster: &mut Cluster, nodes: &[u64]) {
+    nodes.iter().for_each(|node| cluster.start(*node));
+    nodes.iter().for_each(|node| cluster.wait_ready(*node));
+}
+
+/// Starts a node with the next id and lets it join through `member`.
+fn join_new_node(cluster: &mut Cluster, directory: &Path, member: u64, shards: u32) {
+    let id = u64::try_from(cluster.setups.len()).expect("fits") + 1;
+    let known = cluster.setups[usize::try_from(member - 1).expect("fits")].cluster_address;
+    let address = ports::free_address();
+    let setup = NodeSetup::member(directory, id, &[(member, known), (id, address)]);
+    let setup = harness::load::patient(setup)
+        .set("CLUSTER__SHARDS", shards)
+        .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+        .set("CLUSTER__BOOTSTRAP", false);
+    cluster.setups.push(setup);
+    cluster.nodes.push(None);
+    cluster.start(id);
+    let body = serde_json::json!({"id": id, "address": address}).to_string();
+    change_members(cluster, member, &Request::post("/v1/nodes", body));
+}
+
+fn change_members(cluster: &Cluster, at: u64, request: &Request) {
+    let accepted = wait::poll(SOON, || {
+        matches!(cluster.ask(at, request).status, 200 | 202).then_some(())
+    });
+    assert!(accepted.is_some(), "{request:?}\n{}", cluster.logs());
+}
+
+/// Waits until a node sees exactly these voters in every shard.
+fn wait_voters(cluster: &Cluster, at: u64, voters: &[u64]) {
+    let settled = wait::poll(REPAIRED_WITHIN, || {
+        let is_settled = |shard: &Value| shard["voters"] == serde_json::json!(voters);
+        cluster.shards(at)?.iter().all(is_settled).then_some(())
+    });
+    assert!(
+        settled.is_some(),
+        "{:?}\n{}",
+        cluster.shards(at),
+        cluster.logs()
+    );
+}
+
+/// Opens the quiet account, and stores enough behind it that a start does not read its first event.
+fn store_old_events(http: &mut Client) {
+    client::store(http, &client::open("first"));
+    for n in 0..8 {
+        client::store(
+            http,
+            &client::deposit("first", 1).key(&format!("early-{n}")),
+        );
+    }
+    client::store(http, &client::open(QUIET));
+    for n in 0..40 {
+        client::store(http, &client::deposit("first", 1).key(&format!("late-{n}")));
+    }
+}
+
+/// Flips a bit in the quiet account's first event, in the files of a node.
+fn damage_old_event(data_dir: &Path) {
+    let (_, rows) = quiet_rows(&blobs::rows(data_dir));
+    damage(&rows[0]);
 }
 
 /// The shard of the quiet account, and which of its rows lie in these files.
@@ -279,9 +364,7 @@ fn nothing_is_thrown_away_while_the_others_are_no_majority() {
     site.cluster.wait_log(ILL, "the replica is damaged");
     // As long as a repair takes otherwise.
     wait::let_pass(Duration::from_secs(15));
-    let refused = wait::poll(harness::cluster::SOON, || {
-        refuses(&site.cluster, 0).then_some(())
-    });
+    let refused = wait::poll(SOON, || refuses(&site.cluster, 0).then_some(()));
     assert!(refused.is_some(), "{}", site.cluster.node(ILL).log());
     let log = site.cluster.node(ILL).log();
     assert!(!log.contains("discarded the damaged replica"), "{log}");

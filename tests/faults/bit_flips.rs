@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use harness::node::{Node, NodeSetup, NotReady};
-use harness::{measured, number_from_env, seeded, temp_dir};
+use harness::{measured, number_from_env, seeded, temp_dir, wait};
 
 use image::{Flip, copy_with_flip, places};
 use truth::{Seen, Truth};
@@ -24,6 +24,7 @@ use truth::{Seen, Truth};
 /// The default number of flips. Far fewer may all miss the bytes of the read models that are in use.
 const FLIPS: u64 = 500;
 const PARALLEL: usize = 3;
+const DERIVED: &str = "a derived table is damaged";
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// How a node with a flipped bit behaved.
@@ -41,6 +42,8 @@ enum Outcome {
     RefusedAnAnswer,
     /// It threw the read models away and built them again, and then every answer was right.
     BuiltAgain,
+    /// It restarted in the midst of the questions, rebuilt its index and became ready.
+    RebuiltTheIndex,
 }
 
 fn setup(directory: &Path) -> NodeSetup {
@@ -147,6 +150,15 @@ fn try_one(original: &Path, flip: Option<&Flip>, truth: &Truth) -> Result<Outcom
         )),
         Ok(_) if ready.is_err() => Ok(Outcome::RefusedAShard),
         Ok(_) => Ok(Outcome::RefusedAnAnswer),
+        Err(what) if what.starts_with("no answer") && node.log().contains(DERIVED) => {
+            let rebuilt = wait::poll(READY_WITHIN, || {
+                node.log().contains("dropped a derived table").then_some(())
+            });
+            match (rebuilt, node.wait_ready(READY_WITHIN)) {
+                (Some(()), Ok(())) => Ok(Outcome::RebuiltTheIndex),
+                outcome => Err(format!("{what}, then {outcome:?}\n{}", node.log())),
+            }
+        }
         Err(what) => match node.wait_end(Duration::from_secs(30)) {
             Some(_) => ended_with_a_message(&mut node, flip, Outcome::EndedWithAMessage),
             None => Err(format!("{what}\n{}", node.log())),

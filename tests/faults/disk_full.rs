@@ -13,7 +13,7 @@ use harness::audit::audit;
 use harness::client;
 use harness::http::{Client, Request, Response};
 use harness::node::NodeSetup;
-use harness::scratch_disk::MemoryDisk;
+use harness::scratch_disk::{LoopDisk, MemoryDisk};
 use harness::workload::{Workload, open_accounts};
 use harness::{is_root, measured, seeded, skipped, temp_dir, wait};
 use rand::rngs::StdRng;
@@ -233,4 +233,50 @@ fn a_node_that_stores_nothing_sees_its_disk_fill() {
             .then_some(())
     });
     assert_storage_full(&node.send(&client::open("first")));
+}
+
+#[test]
+fn a_node_starts_on_a_disk_without_a_free_byte() {
+    let _alone = crate::exclusive();
+    let directory = temp_dir();
+    let disk = match LoopDisk::create(directory.path(), DISK_BYTES) {
+        Ok(disk) => disk,
+        Err(why) => return skipped("a start on a full disk", &why),
+    };
+    let setup = NodeSetup::new(directory.path())
+        .data_in(&disk.path().join("data"))
+        .set("JOURNAL__RESERVE_FREE_BYTES", RESERVE_BYTES)
+        .set("JOURNAL__WRITE_BUFFER_BYTES", 32 * MIB);
+    let mut node = setup.start();
+    let stored = ["large-1", "large-2"].map(str::to_owned);
+    for id in &stored {
+        client::expect_success(&mut node.client(), &large_account(id));
+    }
+    wait::until("the ballast is there", BACK_WITHIN, || {
+        setup.data_dir.join("ballast").exists().then_some(())
+    });
+    node.kill();
+    let filler = disk.path().join("filler");
+    let mut file = File::create(&filler).expect("a file can be made");
+    // Delayed allocation reserves more than it uses, and a sync gives the rest back.
+    for _ in 0..3 {
+        while file.write_all(&[0; 4096]).is_ok() {}
+        drop(file.sync_all());
+    }
+    drop(file);
+
+    let node = setup.start();
+    assert_all_there(&mut node.client(), &stored);
+    assert!(
+        node.log().contains("released the ballast"),
+        "{}",
+        node.log()
+    );
+    fs::remove_file(filler).expect("the filler goes");
+    wait::until("events are stored again", BACK_WITHIN, || {
+        (node.send(&client::open("after")).status == 201).then_some(())
+    });
+    wait::until("the ballast is back", BACK_WITHIN, || {
+        setup.data_dir.join("ballast").exists().then_some(())
+    });
 }

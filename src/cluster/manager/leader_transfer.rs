@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
@@ -32,6 +34,9 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Between two looks at followers that are waited for.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A replica with more unapplied entries is rebuilding its index, and could not serve until that is done.
+const MAX_UNAPPLIED: u64 = 16 * MAX_LAG;
 
 /// How much it matters that a shard goes, and with it who is given it if nobody better is there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,6 +161,34 @@ impl LeaderTransfer {
         handed
     }
 
+    /// Hands over the shards that this node leads with a damaged replica. Such a replica still stands for
+    /// election, because its log may be the longest, and then no other can win before it has caught up.
+    pub(super) async fn hand_over_damaged(&self) {
+        let mut shards = self.node.leaders.led_by(self.node.membership.me);
+        shards.retain(|shard| {
+            let own = self.node.groups.shard(*shard);
+            own.is_some_and(|own| own.refusal.is_some() && own.last_log_index.is_some())
+        });
+        if shards.is_empty() {
+            return;
+        }
+        let views = self.node.views().await;
+        let (slow, planned) = (BTreeSet::new(), BTreeMap::new());
+        let moves = shards.into_iter().map(|shard| {
+            let others = self.other_voters(shard);
+            let to = self.best_of(&others, shard, &views, &slow, &planned, Need::Certain);
+            self.move_somewhere(shard, to, Need::Certain)
+        });
+        let moves: Vec<_> = moves.collect();
+        for Moved { shard, to, .. } in join_all(moves).await.into_iter().flatten() {
+            tracing::info!(
+                shard,
+                to,
+                "handed a shard over: the replica here is damaged"
+            );
+        }
+    }
+
     /// The voters of what this node leads that do not [keep up](CATCH_UP_TIMEOUT). A shard that is handed to one with a slow
     /// disk stands still until that disk has its log and a vote, however few entries it lacks.
     pub(super) async fn slow_followers(&self) -> BTreeSet<NodeId> {
@@ -227,6 +260,9 @@ impl LeaderTransfer {
     fn takes(&self, there: &NodeView, shard: ShardId, need: Need) -> Result<(), &'static str> {
         if !self.is_electable(there, shard) {
             return Err("reaches too few of its voters to be elected");
+        }
+        if let Some(reason) = cannot_serve(there, shard) {
+            return Err(reason);
         }
         let Some(reason) = there.declines() else {
             return Ok(());
@@ -370,7 +406,12 @@ impl LeaderTransfer {
             let reason = format!("node {to} is not one of its voters, which are {voters:?}");
             return Err(refused(reason));
         }
-        let Some(there) = self.node.ask_view(to, protocol::WITHOUT_SHARDS).await else {
+        // A drain has seen the state of the replica when it chose the target.
+        let request = match need {
+            Need::None => Bytes::new(),
+            Need::Wanted | Need::Certain => protocol::WITHOUT_SHARDS,
+        };
+        let Some(there) = self.node.ask_view(to, request).await else {
             return Err(refused(format!("node {to} cannot be asked")));
         };
         let takes = self.takes(&there, shard, need);
@@ -385,6 +426,16 @@ impl LeaderTransfer {
         }
         Ok(())
     }
+}
+
+/// Why a node could not serve a shard if it led it, as far as its status tells.
+fn cannot_serve(there: &NodeView, shard: ShardId) -> Option<&'static str> {
+    let replica = there.shards.iter().find(|at| at.shard == shard)?;
+    if replica.refusal.is_some() {
+        return Some("has a damaged replica");
+    }
+    let applied = replica.applied_index.unwrap_or(0);
+    (replica.last_log_index > Some(applied + MAX_UNAPPLIED)).then_some("is rebuilding its index")
 }
 
 /// A move that somebody asked for has to end where it was to end.

@@ -103,7 +103,8 @@ impl MembershipSync {
         let standing = self.node.membership.roster.standing(me);
         match standing {
             Some(MembershipStatus::Joining | MembershipStatus::Member) => {
-                self.announce(router).await
+                self.announce(router).await;
+                self.remove_lost(router).await;
             }
             Some(MembershipStatus::Leaving) => self.drain.leave().await,
             Some(MembershipStatus::Removed) => {}
@@ -115,6 +116,28 @@ impl MembershipSync {
             None => {}
         }
         *waiting = standing.is_none();
+    }
+
+    /// Removes the members that `phalanx recover` gave up.
+    async fn remove_lost(&self, router: &Router) {
+        let roster = &self.node.membership.roster;
+        for &id in roster.lost() {
+            let stays = matches!(
+                roster.standing(id),
+                Some(MembershipStatus::Joining | MembershipStatus::Member)
+            );
+            if !stays {
+                continue;
+            }
+            match self
+                .members
+                .command(router, &MembersCommand::RemoveNode { id })
+                .await
+            {
+                Ok(()) => self.members.nudge.notify_one(),
+                Err(error) => tracing::warn!(id, %error, "failed to remove a lost member"),
+            }
+        }
     }
 
     /// Writes the founders down, if this node may.

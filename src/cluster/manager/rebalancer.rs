@@ -260,7 +260,7 @@ impl Rebalancer {
             let lacks = leads.map_or(unknown, lack_of_learners);
             building.extend(lacks.map(|lag| (own.shard, lag)));
             ReplicaSet {
-                damaged: damaged(views, own.shard),
+                damaged: to_replace(views, own.shard),
                 ..copies(leads.unwrap_or(&own))
             }
         });
@@ -330,7 +330,32 @@ pub(super) fn leader_view(views: &[NodeView], shard: ShardId) -> Option<&ShardVi
     leads.max_by_key(|at| at.term)
 }
 
-/// The nodes that refuse a shard: their copies neither vote nor confirm, whatever is wrong with them.
+/// The damaged replicas that the plan must do without. One that still votes is left out for as long as the
+/// quorum needs it, so that the plan can first replace a dead voter.
+fn to_replace(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
+    let mut damaged = damaged(views, shard);
+    let Some(leads) = leader_view(views, shard).filter(|_| !damaged.is_empty()) else {
+        return damaged;
+    };
+    let voters = views
+        .iter()
+        .filter(|view| leads.voters.contains(&view.node));
+    // Without a running group, a node reports no log.
+    let voting = voters.filter(|view| {
+        let mut shards = view.shards.iter();
+        shards.any(|at| at.shard == shard && at.last_log_index.is_some())
+    });
+    let voting: BTreeSet<NodeId> = voting.map(|view| view.node).collect();
+    let can_spare_one = voting.len().saturating_sub(1) * 2 > leads.voters.len();
+    let needed = voting
+        .intersection(&damaged)
+        .skip(usize::from(can_spare_one));
+    let needed: Vec<NodeId> = needed.copied().collect();
+    damaged.retain(|node| !needed.contains(node));
+    damaged
+}
+
+/// The nodes that refuse a shard, whatever is wrong with their replicas.
 pub(super) fn damaged(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     let refuses = |view: &&NodeView| {
         let mut shards = view.shards.iter();

@@ -18,6 +18,7 @@ use phalanx_actors::names::ShardId;
 use super::leader_transfer::{HandedOver, LeaderTransfer, Need};
 use super::local_node::LocalNode;
 use super::ping::Pinger;
+use super::rebalancer::leader_view;
 use crate::net::NodeId;
 use crate::net::status::{MAX_LAG, NodeView, ShardView};
 use crate::util::aligned_interval::AlignedInterval;
@@ -54,6 +55,7 @@ impl StepDown {
         loop {
             for _ in 0..LOCAL_CHECKS_PER_POLL {
                 rounds.next().await;
+                self.transfers.hand_over_damaged().await;
                 self.hand_over_if_unfit().await;
                 if self.node.groups.is_full() {
                     // A shard may stand still until this node sees that it is needed.
@@ -83,6 +85,10 @@ impl StepDown {
             let is_short =
                 voters.iter().any(|node| full.contains(node)) && 2 * roomy <= voters.len();
             self.node.groups.set_short(shard, is_short);
+            let leader = self.node.leaders.known(shard).leader;
+            self.node
+                .leaders
+                .note_served(shard, may_be_served(&views, shard, leader));
             // Until somebody leads it, what is known stays.
             if let Some(dispensable) = does_without(&views, shard, self.node.membership.me) {
                 self.node.groups.set_dispensable(shard, dispensable);
@@ -121,6 +127,15 @@ impl StepDown {
             );
         }
     }
+}
+
+/// Whether a member says that it serves a shard, or its last known `leader` is alive and could not be asked.
+fn may_be_served(views: &[NodeView], shard: ShardId, leader: Option<NodeId>) -> bool {
+    let is_unasked = |leader: NodeId| {
+        views.iter().all(|view| view.node != leader)
+            && views.iter().any(|view| view.reaches(leader))
+    };
+    leader_view(views, shard).is_some() || leader.is_some_and(is_unasked)
 }
 
 /// Whether the voters of a shard that have all of it, or nearly, and go on following are a majority without `me`;

@@ -25,6 +25,8 @@ use crate::net::status::MembershipStatus;
 use crate::util::files::{open_and_restore, read_or_backup, replace_with_backup};
 
 const FILE: &str = "members";
+/// The members that `phalanx recover` gave up. They count as removed even before `_members/cluster` says so.
+const LOST_FILE: &str = "lost";
 /// Before there were roles; still written where every member does everything, so that the release
 /// before this one can go back to it.
 const SCHEMA_WITHOUT_ROLES: u16 = 1;
@@ -92,6 +94,7 @@ pub struct MembershipCache {
     configured: BTreeMap<NodeId, String>,
     founders: Mutex<BTreeSet<NodeId>>,
     heard: watch::Sender<Option<Arc<MembershipSnapshot>>>,
+    lost: BTreeSet<NodeId>,
     dir: Option<PathBuf>,
     /// Held from the look at what is known until the news are written down and known.
     taking: Mutex<()>,
@@ -120,6 +123,7 @@ impl MembershipCache {
             roster.founders = Mutex::new(stored.founders);
             roster.heard.send_replace(stored.heard.map(Arc::new));
         }
+        roster.lost = read_lost(dir)?;
         roster.dir = Some(dir.to_owned());
         if !found {
             roster.save(None)?;
@@ -127,12 +131,39 @@ impl MembershipCache {
         Ok(roster)
     }
 
+    /// The membership that a data directory has cached. Changes nothing.
+    pub(crate) fn cached_in(dir: &Path) -> Option<MembersState> {
+        let bytes = read_or_backup(&dir.join(FILE), Stored::read).ok()?;
+        Some(Stored::read(&bytes).ok()?.heard?.members)
+    }
+
+    /// Makes a data directory that of a cluster of one, which never again admits the `lost` members. The cached
+    /// membership goes, because it may be newer than the log that survived.
+    pub(crate) fn isolate(dir: &Path, me: NodeId, lost: &BTreeSet<NodeId>) -> io::Result<()> {
+        let lost = &read_lost(dir)? | lost;
+        let bytes = codec::seal(ValueType::Members, SCHEMA, &lost).map_err(io::Error::other)?;
+        replace_with_backup(&dir.join(LOST_FILE), &bytes)?;
+        let stored = Stored {
+            founders: BTreeSet::from([me]),
+            heard: None,
+        };
+        replace_with_backup(&dir.join(FILE), &stored.write().map_err(io::Error::other)?)
+    }
+
+    /// Whether a data directory was [isolated](Self::isolate) and has heard of no membership since.
+    pub(crate) fn is_isolated(dir: &Path) -> bool {
+        dir.join(LOST_FILE).exists() && Self::cached_in(dir).is_none()
+    }
+
+    /// The members that a recovery gave up.
+    pub(crate) fn lost(&self) -> &BTreeSet<NodeId> {
+        &self.lost
+    }
+
     /// How many members hold copies of shards, by what a data directory has heard; 0 where it cannot tell.
     #[must_use]
     pub fn holders_known_in(dir: &Path) -> usize {
-        let stored = read_or_backup(&dir.join(FILE), Stored::read).ok();
-        let heard = stored.and_then(|bytes| Stored::read(&bytes).ok()?.heard);
-        heard.map_or(0, |MembershipSnapshot { members, .. }| {
+        Self::cached_in(dir).map_or(0, |members| {
             let joined = members
                 .nodes
                 .iter()
@@ -156,6 +187,7 @@ impl MembershipCache {
             configured,
             founders: Mutex::new(founders),
             heard: watch::Sender::new(None),
+            lost: BTreeSet::new(),
             dir: None,
             taking: Mutex::default(),
         }
@@ -255,6 +287,7 @@ impl MembershipCache {
         };
         let members = heard.members.nodes.iter();
         members
+            .filter(|(id, _)| !self.lost.contains(id))
             .map(|(id, member)| (*id, address(id, &member.address)))
             .collect()
     }
@@ -284,7 +317,7 @@ impl MembershipCache {
         let removed = heard.as_ref().map(|heard| heard.members.removed.clone());
         PeerAddresses {
             peers,
-            removed: removed.unwrap_or_default(),
+            removed: &removed.unwrap_or_default() | &self.lost,
             founders: heard.map_or(0, |_| self.founders().len()),
         }
     }
@@ -300,6 +333,11 @@ impl MembershipCache {
         let bytes = stored.write().map_err(io::Error::other)?;
         replace_with_backup(&dir.join(FILE), &bytes)
     }
+}
+
+fn read_lost(dir: &Path) -> io::Result<BTreeSet<NodeId>> {
+    let unseal = |bytes: &[u8]| codec::unseal::<BTreeSet<NodeId>>(ValueType::Members, bytes);
+    Ok(open_and_restore(&dir.join(LOST_FILE), unseal)?.unwrap_or_default())
 }
 
 #[cfg(test)]

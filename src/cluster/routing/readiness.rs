@@ -6,13 +6,15 @@
 //!
 //! Shards without a local replica do not count, or losing one would take every node out of service
 //! for the other shards too. All shards count for a node with no replica at all, and for one in a
-//! minority of the members.
+//! minority of the members. For the same reason a shard that has lost its quorum stops counting while
+//! another shard works.
 //!
 //! After a start, a node is not ready until its replicas have nearly caught up. A rolling restart
 //! waits for that, because these replicas must stand in for the next node's.
 //!
 //! The leader cache names the last known leader even if this node has since been cut off. So the
-//! node must also reach a majority of the voters, since only then can one of them lead.
+//! node must also reach a majority of the voters, since only then can one of them lead. A
+//! connected voter may be unable to vote, so the members' status must not show the shard unserved either.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -145,9 +147,18 @@ impl Readiness {
         let votes = judged
             .iter()
             .any(|(shard, _)| sight.is_voter(*shard) == Some(true));
-        if votes && sight.reaches_most() {
-            judged.retain(|(shard, _)| sight.is_own(*shard));
+        if !sight.reaches_most() {
+            return judged;
         }
+        let any_works = judged.iter().any(|(_, state)| state.is_ok());
+        let has_worked = |shard: ShardId| {
+            let good = usize::try_from(shard).ok().and_then(|at| all.get(at));
+            good.is_some_and(Option::is_some)
+        };
+        judged.retain(|(shard, _)| {
+            let is_excused = any_works && has_worked(*shard) && sight.is_lost(*shard);
+            (!votes || sight.is_own(*shard)) && !is_excused
+        });
         judged
     }
 
@@ -215,6 +226,11 @@ impl<'a> Sight<'a> {
         }
         // Who votes may not be known yet; then the leader was named by a member that is connected.
         if self.reaches_quorum(shard) != Some(false) {
+            if leaders.is_unserved(shard) {
+                return passing(format!(
+                    "node {leader} led it, but no member serves it: too few of its voters can vote"
+                ));
+            }
             return Ok(());
         }
         let voters = leaders.voters(shard);
@@ -232,6 +248,12 @@ impl<'a> Sight<'a> {
         !self
             .reaches_quorum(shard)
             .unwrap_or_else(|| self.reaches_most())
+    }
+
+    /// Whether a shard is down for a reason that does not lie with this node, given that it reaches most members.
+    fn is_lost(&self, shard: ShardId) -> bool {
+        self.model.refusal(shard).is_none()
+            && (self.is_isolated(shard) || self.cluster.leaders.is_unserved(shard))
     }
 
     /// Whether this node reaches a majority of the members.

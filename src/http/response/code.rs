@@ -328,6 +328,11 @@ codes! {
          affected; its events are safe."
         "Report it with what the log says of the aggregate. The type's code has to be corrected, or the node \
          upgraded.";
+    StateTooLarge "state-too-large" INTERNAL_SERVER_ERROR false NotApplied
+        "The state is too large to be read"
+        "As JSON, the state does not fit into a message between the members of this cluster. Every node \
+         refuses it, the leader included. Commands and the events of the aggregate are not affected."
+        "Read a view or the events instead, or raise transport.max_message_bytes on every node.";
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
         "The node is overloaded"
         "As much work is in progress as the node, the shard or the aggregate takes, or no answer \

@@ -18,7 +18,7 @@ use rocksdb::{
     WriteBatch, WriteOptions,
 };
 
-use super::{rocks_options, wal};
+use super::{derived, rocks_options, wal};
 use crate::journal::format::disk::{
     Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit,
 };
@@ -26,6 +26,7 @@ use crate::journal::format::mark;
 use crate::journal::format::rows::LogKey;
 use crate::journal::format::types::{JournalOptions, OpenError};
 use crate::journal::open::quarantine;
+use crate::util::files::free_bytes;
 
 const BAD_CHECKSUM: &str = "checksum mismatch";
 
@@ -36,6 +37,7 @@ pub(crate) struct RocksDisk {
     mark: File,
     logged: WriteOptions,
     lazy: WriteOptions,
+    is_read_only: bool,
 }
 
 impl fmt::Debug for RocksDisk {
@@ -62,12 +64,25 @@ impl RocksDisk {
             });
         }
         let open = || {
-            let tables = rocks_options::tables(options, clock);
-            DB::open_cf_descriptors(&rocks_options::database(options), &dir, tables)
-                .map_err(|error| open_error(&dir, options.identity.shards, &error))
+            let opened = derived::drop_requested(options, &dir, clock).and_then(|()| {
+                let tables = rocks_options::tables(options, clock);
+                DB::open_cf_descriptors(&rocks_options::for_writing(options), &dir, tables)
+            });
+            opened.map_err(|error| open_error(&dir, options.identity.shards, &error))
         };
-        let db = match open() {
-            Err(OpenError::Damaged { .. }) if cut_torn_end(&dir)? => open()?,
+        let opened = match open() {
+            Err(OpenError::Damaged { .. }) if cut_torn_end(&dir)? => open(),
+            opened => opened,
+        };
+        let db = match opened {
+            Err(OpenError::Damaged { reason, .. })
+                if proves_damage(&reason) && derived::check_rest(options, &dir, clock).is_ok() =>
+            {
+                for table in derived::TABLES {
+                    derived::note_damage(&dir, table, &reason);
+                }
+                open()?
+            }
             opened => opened?,
         };
         let mut logged = WriteOptions::default();
@@ -80,6 +95,7 @@ impl RocksDisk {
             mark,
             logged,
             lazy,
+            is_read_only: false,
         })
     }
 
@@ -116,7 +132,17 @@ impl RocksDisk {
             mark,
             logged: WriteOptions::default(),
             lazy: WriteOptions::default(),
+            is_read_only: true,
         })
+    }
+
+    /// Converts the error of a read, and records damage to a derived table.
+    fn read_error(&self, table: Table, error: rocksdb::Error) -> DiskError {
+        let error = disk_error(error);
+        if let (DiskError::Corrupt(reason), false) = (&error, self.is_read_only) {
+            derived::note_damage(&self.dir, table, reason);
+        }
+        error
     }
 
     fn table(&self, table: Table) -> Result<&ColumnFamily, DiskError> {
@@ -172,7 +198,10 @@ impl Disk for RocksDisk {
         };
         let written = self.db.write_opt(out, options).map_err(disk_error);
         if let Err(DiskError::Corrupt(reason)) = &written {
-            quarantine::condemn(&self.dir, reason);
+            match derived::owner_of_named_file(&self.db, reason) {
+                Some(table) => derived::note_damage(&self.dir, table, reason),
+                None => quarantine::condemn(&self.dir, reason),
+            }
         }
         written
     }
@@ -185,7 +214,7 @@ impl Disk for RocksDisk {
         let value = self
             .db
             .get_pinned_cf(self.table(table)?, key)
-            .map_err(disk_error)?;
+            .map_err(|error| self.read_error(table, error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -208,7 +237,9 @@ impl Disk for RocksDisk {
             }
             iterator.next();
         }
-        iterator.status().map_err(disk_error)
+        iterator
+            .status()
+            .map_err(|error| self.read_error(scan.table, error))
     }
 
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError> {
@@ -218,7 +249,9 @@ impl Disk for RocksDisk {
         if let Some((key, value)) = iterator.item() {
             return Ok(Some((key.to_vec(), Bytes::copy_from_slice(value))));
         }
-        iterator.status().map_err(disk_error)?;
+        iterator
+            .status()
+            .map_err(|error| self.read_error(scan.table, error))?;
         Ok(None)
     }
 
@@ -232,8 +265,7 @@ impl Disk for RocksDisk {
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
-        let stat = rustix::fs::statvfs(&self.dir).map_err(DiskError::io)?;
-        let free = stat.f_bavail.saturating_mul(stat.f_frsize);
+        let free = free_bytes(&self.dir).map_err(DiskError::io)?;
         // What is in memory is in the write-ahead log already and is written once more when it
         // moves to a table: that space is spoken for.
         let mut unflushed = 0;

@@ -24,6 +24,7 @@ use rocksdb::{
 use crate::journal::format::disk::Table;
 use crate::journal::format::rows;
 use crate::journal::format::types::JournalOptions;
+use crate::util::files::free_bytes;
 
 /// Below this, a value stays in the table: moving it would cost more than it saves.
 const MIN_BLOB_BYTES: u64 = 64;
@@ -67,6 +68,18 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
     db.set_allow_concurrent_memtable_write(false);
     db.set_enable_write_thread_adaptive_yield(false);
     db
+}
+
+/// Options of a database that is opened for writing. RocksDB preallocates a write buffer's worth for its
+/// write-ahead log, and on a nearly full disk that takes the space which its other files need.
+pub(crate) fn for_writing(options: &JournalOptions) -> Options {
+    let mut db = database(options);
+    let free = free_bytes(&options.data_dir).unwrap_or(u64::MAX);
+    if free >= 4 * size_u64(options.write_buffer_bytes) {
+        return db;
+    }
+    let frugal = db.get_options_from_string("allow_fallocate=false");
+    frugal.unwrap_or(db)
 }
 
 /// The tables with their options.

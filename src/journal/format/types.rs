@@ -10,6 +10,8 @@ use bytes::Bytes;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 
+use super::disk::DiskError;
+
 /// Whose data a directory holds. Fixed when the directory is formatted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
@@ -240,6 +242,16 @@ pub enum StorageFailure {
         /// What came.
         got: u64,
     },
+}
+
+impl StorageFailure {
+    /// Whether the disk refused a write because a stored checksum is wrong, and not because I/O failed.
+    pub(crate) fn is_corruption(&self) -> bool {
+        let Self::Disk { source, .. } = self else {
+            return false;
+        };
+        matches!(source.downcast_ref(), Some(DiskError::Corrupt(_)))
+    }
 }
 
 /// Why a journal did not open.

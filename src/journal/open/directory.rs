@@ -35,7 +35,7 @@ const FORMAT_VERSION: u32 = 2;
 const INITIAL_FORMAT_VERSION: u32 = 1;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
-const FORMAT: &str = "format";
+pub(super) const FORMAT: &str = "format";
 const FORMAT_DRAFT: &str = "format.new";
 pub(crate) const DATABASE: &str = "db";
 
@@ -262,8 +262,9 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
         &mut file,
         FlockOperation::NonBlockingLockExclusive,
     )?;
-    file.set_len(0).map_err(|error| io(&path, error))?;
-    writeln!(file, "{}", std::process::id()).map_err(|error| io(&path, error))?;
+    // The process id only improves a message, so a full disk must not fail the start here.
+    let emptied = file.set_len(0);
+    drop(emptied.and_then(|()| writeln!(file, "{}", std::process::id())));
     Ok(file)
 }
 

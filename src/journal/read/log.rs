@@ -39,7 +39,7 @@ impl Shared {
         range: Range<u64>,
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, JournalError> {
-        let shard = self.readable(shard)?;
+        let shard = self.replicated(shard)?;
         let (cached_from, cached, first, truncations) = {
             let log = shard.log.lock();
             let (from, cached) = log.cached(&range, max_bytes);

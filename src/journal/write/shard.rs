@@ -39,6 +39,8 @@ pub(crate) struct Shard {
     pub(crate) is_short: AtomicBool,
     /// Whether the shard can do without this copy until it is built again.
     pub(crate) is_replaceable: AtomicBool,
+    /// Whether its Raft group may go on using the log and the vote after the shard is refused.
+    pub(crate) keeps_voting: AtomicBool,
 }
 
 impl Shard {
@@ -53,6 +55,7 @@ impl Shard {
             refused: RwLock::new(None),
             is_short: AtomicBool::new(false),
             is_replaceable: AtomicBool::new(false),
+            keeps_voting: AtomicBool::new(false),
         }
     }
 
@@ -109,17 +112,20 @@ impl Shard {
         self.refused.read().clone().map_or(Ok(()), Err)
     }
 
+    /// Whether the Raft group may use the log and the vote.
+    pub(crate) fn log_health(&self) -> Result<(), JournalError> {
+        if self.keeps_voting.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        self.health()
+    }
+
     /// The same for the write side.
     pub(crate) fn writable(&self) -> Result<(), StorageFailure> {
-        let refused = |reason: &JournalError| StorageFailure::Refused {
+        self.log_health().map_err(|reason| StorageFailure::Refused {
             shard: self.id,
             reason: reason.to_string(),
-        };
-        self.refused
-            .read()
-            .as_ref()
-            .map(refused)
-            .map_or(Ok(()), Err)
+        })
     }
 
     pub(crate) fn corrupt(&self, what: impl Into<String>, reason: impl ToString) -> JournalError {

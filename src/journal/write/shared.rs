@@ -52,13 +52,20 @@ impl Shared {
 
     /// The shard if it may be read.
     pub(crate) fn readable(&self, shard: ShardId) -> Result<&Shard, JournalError> {
+        let found = self.replicated(shard)?;
+        found.health()?;
+        Ok(found)
+    }
+
+    /// The shard if its Raft group may use the log and the vote.
+    pub(crate) fn replicated(&self, shard: ShardId) -> Result<&Shard, JournalError> {
         let found = self.shard(shard).ok_or_else(|| {
             JournalError::Io(Arc::new(NoSuchShard {
                 shard,
                 shards: self.shards.len(),
             }))
         })?;
-        found.health()?;
+        found.log_health()?;
         Ok(found)
     }
 

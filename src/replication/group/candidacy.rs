@@ -21,6 +21,8 @@ struct Reasons {
     /// A copy was thrown away, and this one is built from the begin of the log. Up to here, it reads of
     /// memberships that counted the one before it.
     behind: Option<LogEnd>,
+    /// The data directory is a copy, and its log may lack entries that this node acknowledged.
+    restored: bool,
 }
 
 impl Reasons {
@@ -45,6 +47,7 @@ impl Candidacy {
                 aside: false,
                 retired: None,
                 behind,
+                restored: false,
             }),
         }
     }
@@ -55,6 +58,10 @@ impl Candidacy {
 
     pub(super) fn stand_aside(&self, raft: &ShardRaft, aside: bool) {
         self.change(raft, |reasons| reasons.aside = aside);
+    }
+
+    pub(super) fn set_restored(&self, raft: &ShardRaft, restored: bool) {
+        self.change(raft, |reasons| reasons.restored = restored);
     }
 
     /// Whether that was news. `membership` is the newest one that is known here.
@@ -96,7 +103,7 @@ impl Candidacy {
         let mut reasons = self.reasons.lock();
         let outcome = change(&mut reasons);
         let counts = reasons.retired.is_none() && reasons.behind.is_none();
-        let stands = !reasons.promised && !reasons.aside && counts;
+        let stands = !reasons.promised && !reasons.aside && !reasons.restored && counts;
         raft.runtime_config().elect(stands);
         outcome
     }
@@ -114,6 +121,7 @@ mod tests {
             promised: false,
             aside: false,
             retired: None,
+            restored: false,
             behind: Some(LogEnd {
                 term: 3,
                 index: 100,

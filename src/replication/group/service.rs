@@ -16,6 +16,7 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
 
+use super::vote_floor::NotCaughtUp;
 use super::{Group, text};
 use crate::net::NodeId;
 use crate::net::rpc::transport::{CallKind, Service};
@@ -24,6 +25,8 @@ use crate::replication::network::wire;
 /// Why a group did not answer a peer's Raft call. The peer receives the text.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftCallError {
+    #[error(transparent)]
+    NotCaughtUp(#[from] NotCaughtUp),
     #[error(transparent)]
     Codec(#[from] CodecError),
     #[error(transparent)]

@@ -105,7 +105,23 @@ impl Group {
         }
         let told = self.told.load(Ordering::Relaxed);
         let has = now.last_log_index.map_or(0, |last| last + 1);
-        self.told_first.get().is_some_and(|first| *first <= has) && told <= has + MAX_LAG
+        // Far behind the log only while the index is being rebuilt.
+        let applied = now.last_applied.map_or(0, |last| last.index() + 1);
+        let is_complete = |first: &u64| *first <= has && *first <= applied + MAX_LAG;
+        self.told_first.get().is_some_and(is_complete)
+            && told <= has + MAX_LAG
+            && self.vote_floor.is_lifted()
+    }
+
+    /// Whether the group runs, and this node is one of several voters.
+    pub(crate) fn is_one_of_several_voters(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let now = metrics.borrow_watched();
+        let voters: Vec<NodeId> = now.membership_config.voter_ids().collect();
+        now.running_state.is_ok()
+            && self.is_in(&now.membership_config)
+            && voters.contains(&self.options.node_id)
+            && voters.len() > 1
     }
 
     /// How many entries are committed, if a leader has spoken since this was asked last.

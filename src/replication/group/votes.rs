@@ -20,6 +20,7 @@ impl Group {
     pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
+        self.vote_floor.admit_candidate(request.last_log_id)?;
         // A leader that hands over has given its lease up.
         if !request.leadership_transfer {
             self.keep_promises()?;
@@ -54,6 +55,8 @@ impl Group {
             .pre_vote(request.clone())
             .await
             .map_err(RaftCallError::raft)?;
+        // Denied with an answer, not an error: another copied replica may be asking where this log ends.
+        answer.vote_granted &= self.vote_floor.admit_candidate(request.last_log_id).is_ok();
         if answer.vote_granted && self.tie_break.grant(asker).await {
             answer = self
                 .raft
@@ -88,6 +91,8 @@ impl Group {
     /// Stands for election because the leader wants it to.
     pub(crate) async fn take_over(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::take_over_from_bytes(request)?;
+        self.vote_floor
+            .admit_candidate(request.last_log_id().copied())?;
         let answer = self.raft.handle_transfer_leader(request).await;
         let refusal = answer.map_err(RaftCallError::raft)?.err().map(text);
         Ok(wire::take_over_answer_to_bytes(refusal)?)

@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry as _;
@@ -24,6 +25,8 @@ use crate::replication::election::vote_guard::VoteGuard;
 /// Bytes that one read for replication or applying may bring into memory. One more entry may follow,
 /// so a message of replication is never larger than this and `raft.max_batch_bytes`.
 const READ_BYTES: usize = 1 << 20;
+/// How long replication to a follower pauses when it needs an entry that is damaged here.
+const DAMAGE_BACKOFF: Duration = Duration::from_millis(200);
 
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
 #[derive(Debug, Clone)]
@@ -72,6 +75,18 @@ impl ShardLog {
             .into_iter()
             .map(from_stored)
             .collect()
+    }
+
+    /// One entry for a follower, or none if that entry is committed and damaged. An error would end the group,
+    /// whose vote may be needed. The follower gets the entry from the next leader instead.
+    async fn read_around_damage(&self, index: u64) -> io::Result<Vec<RaftEntry>> {
+        let applied = self.journal.applied(self.shard).map_err(journal_error)?;
+        let read = self.read(index, index + 1, READ_BYTES);
+        if read.is_ok() || applied.is_none_or(|applied| applied.index < index) {
+            return read;
+        }
+        tokio::time::sleep(DAMAGE_BACKOFF).await;
+        Ok(Vec::new())
     }
 
     fn read_stored(
@@ -180,7 +195,10 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         } else {
             end.min(start + 1)
         };
-        let entries = self.read(start, end, READ_BYTES)?;
+        let entries = match self.read(start, end, READ_BYTES) {
+            Err(_) if self.journal.only_votes(self.shard) => self.read_around_damage(start).await?,
+            read => read?,
+        };
         self.read_to = entries.last().map_or(start, |last| last.index() + 1);
         Ok(entries)
     }

@@ -123,7 +123,10 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
                 // Not for its own rows: they are written while the next piece is read.
                 let before = std::mem::replace(&mut saved, position);
                 let indexed = self.journal.wait_indexed(self.shard, before).await;
-                indexed.map_err(journal_error)?;
+                // A damaged replica that only votes indexes nothing.
+                if !self.journal.only_votes(self.shard) {
+                    indexed.map_err(journal_error)?;
+                }
             }
         }
         crash_point!("replication::before_apply");

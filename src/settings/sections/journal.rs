@@ -44,6 +44,15 @@ pub struct JournalSettings {
     /// Default 512, range -1 to 1000000 without 0 to 15. Larger saves opening files again; smaller
     /// saves file handles.
     pub max_open_files: i32,
+    /// How fast the background scrub reads the journal, in bytes per second; 0 turns it off.
+    ///
+    /// Default 8388608 (8 MiB), range 0 to 10737418240. Larger finds damage sooner; smaller leaves
+    /// more of the disk to commands.
+    pub scrub_bytes_per_second: u64,
+    /// The pause between two passes of the scrub, in seconds.
+    ///
+    /// Default 86400 (24 hours), range 1 to 31536000. Larger reads less; smaller finds damage sooner.
+    pub scrub_interval_s: u64,
 }
 
 impl Default for JournalSettings {
@@ -56,6 +65,8 @@ impl Default for JournalSettings {
             log_cache_bytes_per_shard: 4 * 1024 * 1024,
             idempotency_retention_s: 86_400,
             max_open_files: 512,
+            scrub_bytes_per_second: 8 * 1024 * 1024,
+            scrub_interval_s: 86_400,
         }
     }
 }

@@ -148,6 +148,11 @@ impl NodeSetup {
 
     /// The command line of a node, for processes that are started by hand.
     pub fn command(&self) -> Command {
+        self.subcommand("serve")
+    }
+
+    /// The command line of a subcommand that takes this node's settings.
+    pub fn subcommand(&self, name: &str) -> Command {
         let mut words = self.wrapper.clone();
         words.push(self.binary.clone());
         let mut command = Command::new(&words[0]);
@@ -159,7 +164,7 @@ impl NodeSetup {
             }
         }
         command
-            .args(["serve", "--config"])
+            .args([name, "--config"])
             .arg(&self.config_file)
             .env("PHALANX__NODE__DATA_DIR", &self.data_dir)
             .env("PHALANX__HTTP__LISTEN", self.address.to_string())
@@ -170,6 +175,11 @@ impl NodeSetup {
 
     /// Starts the process without waiting for anything.
     pub fn spawn(&self) -> Node {
+        self.spawn_with(&[])
+    }
+
+    /// The same with more arguments for `serve`.
+    pub fn spawn_with(&self, arguments: &[&str]) -> Node {
         let log = File::options()
             .create(true)
             .append(true)
@@ -179,6 +189,7 @@ impl NodeSetup {
         let stdout = log.try_clone().expect("a file handle can be duplicated");
         let child = self
             .command()
+            .args(arguments)
             .stdin(Stdio::null())
             .stdout(stdout)
             .stderr(log)

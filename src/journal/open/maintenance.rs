@@ -1,0 +1,86 @@
+//! Marker files that tell a start what happened to the data directory: it is a copy, or its index is
+//! damaged.
+//!
+//! The file `fingerprint` holds the inode and birth time of `mark`. Copying the directory changes both,
+//! and moving it within a file system changes neither. `mark` is chosen because every write changes its
+//! content, so tools that skip unchanged files replace it too. A directory without a fingerprint is trusted.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+use std::{fs, io};
+
+use super::directory::{DATABASE, FORMAT};
+use crate::journal::Journal;
+use crate::journal::disk::derived;
+use crate::journal::format::disk::Table;
+use crate::journal::format::mark;
+use crate::util::files::{remove_if_present, replace_synced};
+
+const FINGERPRINT: &str = "fingerprint";
+
+/// Whether a node has formatted this directory.
+pub(crate) fn is_data_dir(data_dir: &Path) -> bool {
+    data_dir.join(FORMAT).exists()
+}
+
+/// Makes the next start rebuild the index from the log.
+pub(crate) fn request_index_rebuild(data_dir: &Path) -> io::Result<()> {
+    derived::request_drop(&data_dir.join(DATABASE), Table::Index)
+}
+
+/// Whether the next start will rebuild the index.
+pub(crate) fn wants_index_rebuild(data_dir: &Path) -> bool {
+    derived::is_drop_requested(&data_dir.join(DATABASE), Table::Index)
+}
+
+/// Whether the next start will drop the index or the snapshots.
+pub(crate) fn has_damaged_derived_table(data_dir: &Path) -> bool {
+    !derived::to_drop(&data_dir.join(DATABASE)).is_empty()
+}
+
+/// Makes the directory count as a copy. Volume snapshots keep inodes, so they are not detected.
+pub(crate) fn mark_as_copy(data_dir: &Path) -> io::Result<()> {
+    replace_synced(&data_dir.join(FINGERPRINT), b"restored\n")
+}
+
+/// Makes the directory count as current.
+pub(crate) fn forget_fingerprint(data_dir: &Path) -> io::Result<()> {
+    remove_if_present(&data_dir.join(FINGERPRINT))
+}
+
+fn fingerprint(data_dir: &Path) -> io::Result<String> {
+    let metadata = fs::metadata(data_dir.join(mark::FILE_NAME))?;
+    // Not every file system records a birth time.
+    let born = metadata.created().ok();
+    let born = born.and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+    let born_ns = born.unwrap_or_default().as_nanos();
+    Ok(format!("{} {born_ns}\n", metadata.ino()))
+}
+
+impl Journal {
+    fn in_data_dir<T>(&self, action: impl FnOnce(&Path) -> T) -> Option<T> {
+        self.0.directory.as_ref()?.database().parent().map(action)
+    }
+
+    /// Whether the data directory is a copy, which may lack entries and votes that this node acknowledged.
+    pub(crate) fn is_copy(&self) -> bool {
+        let is_copy = |dir: &Path| match fs::read(dir.join(FINGERPRINT)) {
+            Ok(stored) => !fingerprint(dir).is_ok_and(|now| now.as_bytes() == stored),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        self.in_data_dir(is_copy).unwrap_or(false)
+    }
+
+    /// Records that the data directory is current where it is now.
+    pub(crate) fn record_fingerprint(&self) -> io::Result<()> {
+        let record = |dir: &Path| {
+            let (file, now) = (dir.join(FINGERPRINT), fingerprint(dir)?);
+            if fs::read(&file).is_ok_and(|stored| stored == now.as_bytes()) {
+                return Ok(());
+            }
+            replace_synced(&file, now.as_bytes())
+        };
+        self.in_data_dir(record).unwrap_or(Ok(()))
+    }
+}

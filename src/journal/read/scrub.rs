@@ -1,0 +1,123 @@
+//! Reads stored rows back only to verify their checksums.
+//!
+//! Invariant: unlike other reads, a scrub refuses a damaged shard only while other replicas can stand in
+//! for it. Otherwise it would turn one unreadable row into an outage that nothing can repair.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::atomic::Ordering;
+
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::JournalError;
+
+use super::log::{ReadError, read_rows};
+use crate::journal::Journal;
+use crate::journal::disk::derived;
+use crate::journal::format::disk::{DiskError, Scan};
+use crate::journal::format::rows;
+use crate::journal::format::types::LogEntry;
+
+/// How far a shard's derived tables have been read.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DerivedCursor {
+    table: usize,
+    /// The first key that is not read yet; `None` at the start of a table.
+    key: Option<Vec<u8>>,
+}
+
+impl ReadError {
+    /// The error, without refusing the shard.
+    fn describe(&self, shard: ShardId) -> JournalError {
+        let (what, reason) = match self {
+            Self::Damage(damage) => (damage.what.clone(), damage.reason.clone()),
+            Self::Disk(DiskError::Corrupt(reason)) => ("the journal".to_owned(), reason.clone()),
+            Self::Disk(error) => return JournalError::Io(error.clone().into_source()),
+        };
+        JournalError::Corrupt {
+            shard,
+            what,
+            reason,
+        }
+    }
+}
+
+impl Journal {
+    /// Reads entries that are on disk, without refusing the shard if they are damaged.
+    pub(crate) fn peek_log(
+        &self,
+        shard: ShardId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, JournalError> {
+        let read = read_rows(&*self.0.shared.disk, shard, range, max_bytes);
+        let read = read.map_err(|error| error.describe(shard))?;
+        Ok(read.into_iter().map(|placed| placed.entry).collect())
+    }
+
+    /// Verifies about `max_bytes` of the applied log from index `next` on, and advances `next`. Returns the
+    /// bytes read; `None` at the end, and for a shard that is refused already.
+    pub(crate) fn scrub_log(
+        &self,
+        shard: ShardId,
+        next: &mut u64,
+        max_bytes: usize,
+    ) -> Result<Option<usize>, JournalError> {
+        let shared = &self.0.shared;
+        let Ok(state) = shared.readable(shard) else {
+            return Ok(None);
+        };
+        let life = state.life();
+        let range = {
+            let log = state.log.lock();
+            // Later entries may be truncated while they are read.
+            let applied_end = log.applied.as_ref().map_or(0, |applied| applied.index + 1);
+            log.first_index.unwrap_or(0).max(*next)..applied_end.min(log.written_end)
+        };
+        if range.is_empty() {
+            return Ok(None);
+        }
+        match read_rows(&*shared.disk, shard, range, max_bytes) {
+            Ok(read) => Ok(read.last().map(|last| {
+                *next = last.entry.index + 1;
+                read.iter().map(|placed| placed.entry.weight()).sum()
+            })),
+            Err(_) if state.goes_on(life).is_err() => Ok(None),
+            Err(error) if state.is_replaceable.load(Ordering::Relaxed) => Err(error.report(state)),
+            Err(error) => Err(error.describe(shard)),
+        }
+    }
+
+    /// The same for the index and the snapshots. The disk records their damage, and the shard stays served.
+    /// After an error the cursor is at the next table.
+    pub(crate) fn scrub_derived(
+        &self,
+        shard: ShardId,
+        cursor: &mut DerivedCursor,
+        max_bytes: usize,
+    ) -> Result<Option<usize>, JournalError> {
+        let Some(&table) = derived::TABLES.get(cursor.table) else {
+            return Ok(None);
+        };
+        let (start, end) = rows::shard_range(shard);
+        let from = cursor.key.take().unwrap_or_else(|| start.to_vec());
+        let scan = Scan {
+            table,
+            from: &from,
+            to: &end,
+            within_stream: false,
+        };
+        let mut bytes = 0;
+        let scanned = self.0.shared.disk.scan(scan, &mut |key, value| {
+            if bytes >= max_bytes {
+                cursor.key = Some(key.to_vec());
+                return ControlFlow::Break(());
+            }
+            bytes += key.len() + value.len();
+            ControlFlow::Continue(())
+        });
+        if cursor.key.is_none() {
+            cursor.table += 1;
+        }
+        scanned.map_err(|error| ReadError::Disk(error).describe(shard))?;
+        Ok(Some(bytes))
+    }
+}

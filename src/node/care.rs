@@ -1,0 +1,7 @@
+//! Background care of the data directory: scrubbing, spare space, copied directories and the restart that
+//! rebuilds an index.
+
+pub(super) mod ballast;
+pub(super) mod copied;
+pub(super) mod restart;
+pub(super) mod scrub;

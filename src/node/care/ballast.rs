@@ -1,0 +1,85 @@
+//! Holds disk space in the file `ballast`, so that a node can start after something else has filled the disk.
+//!
+//! A start writes a manifest and turns the write-ahead log into tables. The ballast grows with that log, up
+//! to `journal.reserve_free_bytes`. Its blocks are allocated beyond a length of zero, so copies of the data
+//! directory do not carry them.
+//!
+//! Invariant: growing the ballast never takes the free space below the reserve.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::FallocateFlags;
+
+use crate::util::aligned_interval::AlignedInterval;
+use crate::util::files::free_bytes;
+
+const FILE: &str = "ballast";
+/// What a start needs besides the tables: manifest, options, diagnostics and the read models' files.
+const BASE_BYTES: u64 = 16 << 20;
+const GROW_INTERVAL: Duration = Duration::from_secs(2);
+
+fn held_bytes(data_dir: &Path) -> u64 {
+    fs::metadata(data_dir.join(FILE)).map_or(0, |file| file.blocks() * 512)
+}
+
+/// Deletes the ballast if less than its size is free. Call it before the journal is opened.
+pub(crate) fn release_if_needed(data_dir: &Path) {
+    let held = held_bytes(data_dir);
+    let Some(free) = free_bytes(data_dir).ok().filter(|free| *free < held) else {
+        return;
+    };
+    match fs::remove_file(data_dir.join(FILE)) {
+        Ok(()) => tracing::warn!(
+            free,
+            held,
+            "the disk is full; released the ballast to start"
+        ),
+        Err(error) => tracing::warn!(%error, "failed to release the ballast"),
+    }
+}
+
+/// Grows the ballast until it has the size of the reserve.
+pub(crate) async fn keep(data_dir: PathBuf, reserve_bytes: u64) {
+    let mut rounds = AlignedInterval::every(GROW_INTERVAL);
+    while held_bytes(&data_dir) < reserve_bytes {
+        let dir = data_dir.clone();
+        let grown = tokio::task::spawn_blocking(move || grow(&dir, reserve_bytes)).await;
+        match grown.unwrap_or_else(|error| Err(error.into())) {
+            Err(error) if error.kind() != io::ErrorKind::StorageFull => {
+                tracing::warn!(%error, "failed to allocate the ballast; a start on a full disk may fail");
+                return;
+            }
+            Ok(()) | Err(_) => {}
+        }
+        rounds.next().await;
+    }
+}
+
+fn grow(data_dir: &Path, reserve_bytes: u64) -> io::Result<()> {
+    let files = fs::read_dir(data_dir.join("db"))?.flatten();
+    let logs = files.filter(|file| file.path().extension().is_some_and(|end| end == "log"));
+    let log_bytes: u64 = logs
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum();
+    // Twice, because the log goes on growing until the next look.
+    let wanted = (BASE_BYTES + 2 * log_bytes).min(reserve_bytes);
+    let missing = wanted.saturating_sub(held_bytes(data_dir));
+    // Commands resume a little above the reserve.
+    if missing == 0 || free_bytes(data_dir)? < missing + reserve_bytes + reserve_bytes / 2 {
+        return Ok(());
+    }
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .open(data_dir.join(FILE))?;
+    Ok(rustix::fs::fallocate(
+        &file,
+        FallocateFlags::KEEP_SIZE,
+        0,
+        wanted,
+    )?)
+}

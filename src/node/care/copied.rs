@@ -1,0 +1,73 @@
+//! Brings the replicas of a copied data directory back into their quorums.
+//!
+//! Invariant: the directory counts as a copy, across restarts, until every replica has caught up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use crate::cluster::manager::ClusterManager;
+use crate::journal::Journal;
+use crate::net::rpc::peers::Peers;
+use crate::replication::group::service::RaftCalls;
+use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+
+/// How often the log names the shards that still wait.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Waits until the directory is known to be current, and records that.
+pub(crate) async fn catch_up(
+    journal: Journal,
+    groups: Arc<RaftCalls>,
+    manager: Arc<ClusterManager>,
+    peers: Arc<dyn Peers>,
+) {
+    if journal.is_copy() {
+        tracing::info!("the data directory is a copy; its replicas vote once they have caught up");
+        lift_vote_floors(&journal, &groups, &manager, &*peers).await;
+        tracing::info!("the copied data directory has caught up");
+    }
+    if let Err(error) = journal.record_fingerprint() {
+        tracing::warn!(%error, "failed to record the fingerprint of the data directory");
+    }
+}
+
+async fn lift_vote_floors(
+    journal: &Journal,
+    groups: &RaftCalls,
+    manager: &ClusterManager,
+    peers: &dyn Peers,
+) {
+    let mut rounds = AlignedInterval::every(GRANULARITY);
+    let mut reminded = Instant::now();
+    loop {
+        let voters = manager.current_voters().await;
+        let mut steps = Vec::new();
+        for (shard, voters) in (0..).zip(&voters) {
+            steps.push(async move {
+                let is_done = match groups.get(shard) {
+                    Some(group) => group.lift_vote_floor(voters, peers).await,
+                    // A restart might not notice the damage, and start a group.
+                    None => !journal.is_damaged(shard),
+                };
+                (!is_done).then_some(shard)
+            });
+        }
+        let waiting: Vec<u32> = join_all(steps).await.into_iter().flatten().collect();
+        if waiting.is_empty() {
+            return;
+        }
+        if reminded.elapsed() >= REMINDER_INTERVAL {
+            reminded = Instant::now();
+            tracing::warn!(
+                shards = ?waiting,
+                "the data directory is a copy, and these replicas wait for the other voters. Start those; \
+                 or, if this node has not run since the copy was made, stop it and delete the file \
+                 `fingerprint`"
+            );
+        }
+        rounds.next().await;
+    }
+}

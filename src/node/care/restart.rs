@@ -1,0 +1,72 @@
+//! Restarts the process to rebuild a damaged index.
+//!
+//! All shards share the index table, and actors, readers and Raft groups hold state that refers to it. A
+//! start is the one moment at which it can be dropped safely. The process replaces itself and keeps its
+//! process id, so a supervisor notices nothing.
+//!
+//! Invariant: only a process that [`crate::node::NodeBuilder::run`] owns restarts, and at most once in
+//! [`MIN_UPTIME`].
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+use std::{env, io};
+
+use crate::journal::{self, FatalHook};
+use crate::util::aligned_interval::AlignedInterval;
+
+/// Set for a process that replaced its predecessor.
+const RESTARTED: &str = "PHALANX_RESTARTED";
+/// Damage that returns sooner points to bad hardware, which restarting in a loop does not help.
+const MIN_UPTIME: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+static ALLOWED_FROM: OnceLock<Instant> = OnceLock::new();
+
+/// Allows this process to replace itself.
+pub(crate) fn allow() {
+    let wait = env::var_os(RESTARTED).map_or(Duration::ZERO, |_| MIN_UPTIME);
+    ALLOWED_FROM.get_or_init(|| Instant::now() + wait);
+}
+
+fn is_allowed() -> bool {
+    ALLOWED_FROM
+        .get()
+        .is_some_and(|from| *from <= Instant::now())
+}
+
+/// Returns when the index is damaged and the process may restart. Safe to cancel.
+pub(crate) async fn needed(data_dir: &Path) {
+    let mut rounds = AlignedInterval::every(POLL_INTERVAL);
+    while !(is_allowed() && journal::wants_index_rebuild(data_dir)) {
+        rounds.next().await;
+    }
+}
+
+/// Restarts instead of exiting when RocksDB refuses writes because a compaction met damage in a derived table.
+pub(crate) fn fatal_hook(data_dir: PathBuf) -> FatalHook {
+    let exit = FatalHook::default();
+    FatalHook::new(move |failure| {
+        if failure.is_corruption() && is_allowed() && journal::has_damaged_derived_table(&data_dir)
+        {
+            let error = replace_process();
+            tracing::error!(%error, "failed to restart");
+        }
+        exit.call(failure);
+    })
+}
+
+/// Runs this program again with the same arguments. Returns only if that fails.
+pub(crate) fn replace_process() -> io::Error {
+    tracing::warn!("restarting to rebuild a damaged table from the log");
+    // The file may have been replaced by another release since the start.
+    let program = env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut arguments = env::args_os();
+    if let Some(name) = arguments.next() {
+        command.arg0(name);
+    }
+    command.args(arguments).env(RESTARTED, "1").exec()
+}

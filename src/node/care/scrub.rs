@@ -1,0 +1,180 @@
+//! Reads every local replica through at a bounded rate, so that damage is repaired while other replicas
+//! are intact.
+//!
+//! A pass begins shortly after each start, and then after every `journal.scrub_interval_s`. The file `scrub`
+//! holds the position of an unfinished pass, so frequent restarts do not keep it from the later shards.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use metrics::{counter, describe_counter};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::JournalError;
+use tokio::time::{Instant, sleep};
+
+use crate::journal::{DerivedCursor, Journal};
+use crate::settings::Settings;
+use crate::util::files::remove_if_present;
+
+const BYTES: &str = "phalanx_scrub_bytes_total";
+const PASSES: &str = "phalanx_scrub_passes_total";
+const DAMAGE: &str = "phalanx_scrub_damage_total";
+
+const FILE: &str = "scrub";
+const CHUNK_BYTES: usize = 256 << 10;
+/// The wait for the first pass, and the time between saves of the position and between retries of damage
+/// that could not be repaired yet.
+const TICK: Duration = Duration::from_secs(10);
+
+/// The background scrub of one node.
+#[derive(Debug)]
+pub(crate) struct Scrubber {
+    journal: Journal,
+    file: PathBuf,
+    shards: u32,
+    bytes_per_second: u64,
+    interval: Duration,
+    /// Damage that was not reported to its shard, because no other replicas could stand in: the log index
+    /// from which a read fails.
+    deferred: BTreeMap<ShardId, u64>,
+}
+
+impl Scrubber {
+    pub(crate) fn new(settings: &Settings, journal: Journal) -> Self {
+        describe_counter!(BYTES, "Bytes of the journal that the scrub has verified");
+        describe_counter!(PASSES, "Completed passes of the scrub over all replicas");
+        describe_counter!(
+            DAMAGE,
+            "Times that the scrub could not read stored data back"
+        );
+        for name in [BYTES, PASSES, DAMAGE] {
+            counter!(name).increment(0);
+        }
+        Self {
+            journal,
+            file: settings.node.data_dir.join(FILE),
+            shards: settings.cluster.shards,
+            bytes_per_second: settings.journal.scrub_bytes_per_second,
+            interval: Duration::from_secs(settings.journal.scrub_interval_s),
+            deferred: BTreeMap::new(),
+        }
+    }
+
+    /// Scrubs until it is dropped.
+    pub(crate) async fn run(mut self) {
+        if self.bytes_per_second == 0 {
+            return;
+        }
+        sleep(TICK.min(self.interval)).await;
+        loop {
+            self.pass().await;
+            let due = Instant::now() + self.interval;
+            while Instant::now() < due {
+                tokio::time::sleep_until(due.min(Instant::now() + TICK)).await;
+                self.retry_deferred().await;
+            }
+        }
+    }
+
+    async fn pass(&mut self) {
+        let (first, mut next) = self.saved_position().unwrap_or_default();
+        let mut saved = Instant::now();
+        for shard in first..self.shards {
+            if next == 0 {
+                self.scrub_derived(shard).await;
+            }
+            while self.scrub_log(shard, &mut next).await {
+                if saved.elapsed() >= TICK {
+                    saved = Instant::now();
+                    // A position that is lost only repeats work.
+                    drop(fs::write(&self.file, format!("{shard} {next}\n")));
+                    self.retry_deferred().await;
+                }
+            }
+            next = 0;
+        }
+        drop(remove_if_present(&self.file));
+        counter!(PASSES).increment(1);
+    }
+
+    fn saved_position(&self) -> Option<(ShardId, u64)> {
+        let text = fs::read_to_string(&self.file).ok()?;
+        let (shard, next) = text.trim().split_once(' ')?;
+        Some((shard.parse().ok()?, next.parse().ok()?))
+    }
+
+    async fn scrub_derived(&self, shard: ShardId) {
+        let mut cursor = DerivedCursor::default();
+        loop {
+            match self.read(shard, &mut cursor, Journal::scrub_derived).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => report(shard, &error),
+            }
+        }
+    }
+
+    /// Verifies one chunk of a log. Returns whether more may follow.
+    async fn scrub_log(&mut self, shard: ShardId, next: &mut u64) -> bool {
+        let error = match self.read(shard, next, Journal::scrub_log).await {
+            Ok(has_more) => return has_more,
+            Err(error) => error,
+        };
+        report(shard, &error);
+        if !self.journal.is_damaged(shard) {
+            tracing::error!(
+                shard,
+                "the replica cannot be replaced now and stays in service; reading the damaged entry will fail"
+            );
+            self.deferred.insert(shard, *next);
+        }
+        false
+    }
+
+    /// Reads deferred damage again, which starts its repair if other replicas can stand in by now.
+    async fn retry_deferred(&mut self) {
+        for (shard, mut next) in std::mem::take(&mut self.deferred) {
+            if self
+                .read(shard, &mut next, Journal::scrub_log)
+                .await
+                .is_err()
+            {
+                self.deferred.insert(shard, next);
+            }
+        }
+    }
+
+    /// Reads one chunk off the runtime's workers, then waits as long as the rate demands. Returns whether
+    /// there was a chunk.
+    async fn read<C: Clone + Send + 'static>(
+        &self,
+        shard: ShardId,
+        cursor: &mut C,
+        step: Step<C>,
+    ) -> Result<bool, JournalError> {
+        let (journal, mut moved) = (self.journal.clone(), cursor.clone());
+        let read = move || (step(&journal, shard, &mut moved, CHUNK_BYTES), moved);
+        let Ok((outcome, moved)) = tokio::task::spawn_blocking(read).await else {
+            return Ok(false);
+        };
+        *cursor = moved;
+        let Some(bytes) = outcome? else {
+            return Ok(false);
+        };
+        counter!(BYTES).increment(u64::try_from(bytes).unwrap_or(u64::MAX));
+        sleep(Duration::from_secs_f64(
+            bytes as f64 / self.bytes_per_second as f64,
+        ))
+        .await;
+        Ok(true)
+    }
+}
+
+type Step<C> = fn(&Journal, ShardId, &mut C, usize) -> Result<Option<usize>, JournalError>;
+
+fn report(shard: ShardId, error: &JournalError) {
+    counter!(DAMAGE).increment(1);
+    tracing::error!(shard, %error, "the scrub found damage");
+}

@@ -1,0 +1,286 @@
+//! Turns a survivor's data directory into a cluster of one, after the quorum is gone for good.
+//!
+//! Each shard takes the longest log among the surviving directories. All other members are given up, and a new
+//! timeline starts, because the lost nodes may have acknowledged later positions.
+//!
+//! Invariants: planning changes no replica, and other survivors' directories are only read. The former members
+//! are locked out before any log is rewritten. An interrupted recovery can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::SystemClock;
+
+use super::builder::journal_options;
+use super::care::ballast;
+use super::{members, read_side};
+use crate::cluster::membership::cache::MembershipCache;
+use crate::journal::{self, Journal, JournalOptions, OpenError, Storage};
+use crate::net::NodeId;
+use crate::net::status::MembershipStatus;
+use crate::replication::storage::recovery::{self, LogError, ReplicaSummary};
+use crate::settings::Settings;
+use crate::settings::values::roles::Role;
+use crate::timeline::{self, Timeline};
+use crate::util::files::remove_if_present;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Hears what is being done, and the share of it that is finished.
+pub(crate) type Progress<'a> = &'a mut dyn FnMut(&str, f64);
+
+/// Why a recovery was refused or failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoveryError {
+    #[error("{} is not a node's data directory; check node.data_dir", .0.display())]
+    NoDataDir(PathBuf),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("{} belongs to another cluster, shard count or timeline", .0.display())]
+    Foreign(PathBuf),
+    #[error(
+        "node {0} cannot hold replicas: it lacks the role `command`, or was told to leave. Recover another \
+         survivor, and pass this data directory with --from"
+    )]
+    Unfit(NodeId),
+    #[error(
+        "no readable replica of shards {0:?}. Pass the data directories of other survivors with --from, or \
+         restore a backup"
+    )]
+    Missing(Vec<ShardId>),
+    #[error(
+        "node {node} accepts connections at {address}. If it works, the quorum may not be lost; otherwise \
+         stop it first"
+    )]
+    Alive { node: NodeId, address: String },
+    #[error("shard {shard}: {source}")]
+    Log { shard: ShardId, source: LogError },
+    #[error("failed to use {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+}
+
+/// The replica that a shard continues from.
+#[derive(Debug)]
+pub(crate) struct Choice {
+    /// Whose data directory holds it.
+    pub(crate) node: NodeId,
+    pub(crate) replica: ReplicaSummary,
+    /// No surviving directory voted in the shard, so its log may be far behind.
+    pub(crate) is_stale: bool,
+    /// It is in service although reading all of it failed.
+    pub(crate) is_damaged: bool,
+    /// Its place in `Recovery::others`; `None` for the local replica.
+    source: Option<usize>,
+}
+
+/// A planned recovery. It holds the locks of all directories.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    pub(crate) node: NodeId,
+    /// By shard.
+    pub(crate) choices: Vec<Choice>,
+    /// The members that are given up.
+    pub(crate) lost: BTreeSet<NodeId>,
+    data_dir: PathBuf,
+    journal: Journal,
+    others: Vec<(NodeId, Journal)>,
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
+    let path = path.to_owned();
+    |source| RecoveryError::Io { path, source }
+}
+
+impl Recovery {
+    /// Opens the node's directory and those of other survivors, and chooses each shard's replica.
+    pub(crate) fn plan(
+        settings: &Settings,
+        from: &[PathBuf],
+        progress: Progress<'_>,
+    ) -> Result<Self, RecoveryError> {
+        let (node, data_dir) = (settings.node.id, &settings.node.data_dir);
+        if !journal::is_data_dir(data_dir) {
+            return Err(RecoveryError::NoDataDir(data_dir.clone()));
+        }
+        let cached = MembershipCache::cached_in(data_dir).unwrap_or_default();
+        let has_left = matches!(
+            cached.standing(node),
+            Some(MembershipStatus::Leaving | MembershipStatus::Removed)
+        );
+        if has_left || !settings.node.has(Role::Command) {
+            return Err(RecoveryError::Unfit(node));
+        }
+        ballast::release_if_needed(data_dir);
+        let options = JournalOptions {
+            // No peer is left to replace a database that is set aside.
+            is_replicated: false,
+            ..journal_options(settings)
+        };
+        let journal = Journal::open(&options, Storage::RocksDb, Arc::new(SystemClock::default()))?;
+        let others = from.iter().map(|dir| open_survivor(settings, dir));
+        let mut plan = Self {
+            node,
+            choices: Vec::new(),
+            lost: cached.nodes.keys().copied().collect(),
+            data_dir: data_dir.clone(),
+            journal,
+            others: others.collect::<Result<_, _>>()?,
+        };
+        plan.choose_all(settings.cluster.shards, progress)?;
+        let announced = cached
+            .nodes
+            .into_iter()
+            .map(|(id, member)| (id, member.address));
+        let mut addresses: BTreeMap<NodeId, String> = announced.collect();
+        addresses.extend(members::addresses(settings));
+        addresses.retain(|id, address| plan.lost.contains(id) && accepts_connections(address));
+        match addresses.pop_first() {
+            Some((node, address)) => Err(RecoveryError::Alive { node, address }),
+            None => Ok(plan),
+        }
+    }
+
+    fn choose_all(&mut self, shards: u32, progress: Progress<'_>) -> Result<(), RecoveryError> {
+        let mut missing = Vec::new();
+        for shard in 0..shards {
+            let step = format!("reading shard {shard}");
+            let candidates = self.candidates(shard, &mut |share| progress(&step, share));
+            match best(candidates) {
+                Some(choice) => {
+                    self.lost.extend(&choice.replica.voters);
+                    self.choices.push(choice);
+                }
+                None => missing.push(shard),
+            }
+        }
+        self.lost.extend(self.others.iter().map(|(node, _)| *node));
+        self.lost.remove(&self.node);
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(RecoveryError::Missing(missing))
+        }
+    }
+
+    /// The readable replicas of a shard, the local one last. If there is a choice, each is read through, so
+    /// that no good one is discarded for a damaged one.
+    fn candidates(&self, shard: ShardId, progress: &mut dyn FnMut(f64)) -> Vec<Choice> {
+        let mut inspect = |node: NodeId, journal: &Journal, reads_all: bool| {
+            let found = recovery::inspect(journal, shard, reads_all, progress);
+            found.unwrap_or_else(|error| {
+                tracing::warn!(shard, node, %error, "a replica cannot be read");
+                None
+            })
+        };
+        let choice = |node, source, is_damaged, replica: ReplicaSummary| Choice {
+            node,
+            is_stale: !replica.voters.contains(&node),
+            replica,
+            is_damaged,
+            source,
+        };
+        let mut all = Vec::new();
+        for (at, (node, journal)) in self.others.iter().enumerate() {
+            let found = inspect(*node, journal, true);
+            all.extend(found.map(|replica| choice(*node, Some(at), false, replica)));
+        }
+        if let Some(replica) = inspect(self.node, &self.journal, false) {
+            let is_damaged = !all.is_empty() && inspect(self.node, &self.journal, true).is_none();
+            all.push(choice(self.node, None, is_damaged, replica));
+        }
+        all
+    }
+
+    /// Whether this node is the only voter of every shard already.
+    pub(crate) fn is_needless(&self) -> bool {
+        let is_own = |choice: &Choice| {
+            choice.source.is_none() && choice.replica.voters.iter().eq([&self.node])
+        };
+        self.choices.iter().all(is_own)
+    }
+
+    /// Rewrites the data directory. Returns the new timeline.
+    pub(crate) async fn apply(&self, progress: Progress<'_>) -> Result<u64, RecoveryError> {
+        let positions = self
+            .choices
+            .iter()
+            .map(|choice| choice.replica.last_position);
+        let start = timeline::choose_start(positions.max().unwrap_or(0));
+        self.leave_old_cluster(start)
+            .map_err(io_error(&self.data_dir))?;
+        for (shard, choice) in (0..).zip(&self.choices) {
+            let step = format!("copying shard {shard}");
+            let progress = &mut |share| progress(&step, share);
+            let taken = self.take_over(shard, choice, start, progress).await;
+            taken.map_err(|source| RecoveryError::Log { shard, source })?;
+        }
+        Ok(start)
+    }
+
+    fn leave_old_cluster(&self, start: u64) -> io::Result<()> {
+        MembershipCache::isolate(&self.data_dir, self.node, &self.lost)?;
+        journal::forget_fingerprint(&self.data_dir)?;
+        // Read models may hold events that were fetched from a lost member.
+        for suffix in ["-wal", "-shm", ""] {
+            remove_if_present(&self.data_dir.join(format!("{}{suffix}", read_side::FILE)))?;
+        }
+        timeline::store(&self.data_dir, start)
+    }
+
+    async fn take_over(
+        &self,
+        shard: ShardId,
+        choice: &Choice,
+        start: u64,
+        progress: &mut dyn FnMut(f64),
+    ) -> Result<(), LogError> {
+        if let Some((_, source)) = choice.source.and_then(|at| self.others.get(at)) {
+            recovery::replace_replica(&self.journal, source, shard, progress).await?;
+        }
+        let replica = &choice.replica;
+        let gap = timeline::gap_records(replica.last_position, start, Timestamp::now())?;
+        recovery::make_sole_voter(&self.journal, shard, self.node, replica.end, gap).await
+    }
+}
+
+/// The longest intact log that is at least as long as some voter's; of equals, the last.
+fn best(mut candidates: Vec<Choice>) -> Option<Choice> {
+    let voters = candidates.iter().filter(|choice| !choice.is_stale);
+    if let Some(shortest) = voters.map(|choice| choice.replica.end).min() {
+        for choice in &mut candidates {
+            choice.is_stale = choice.replica.end < shortest;
+        }
+    }
+    let rank = |choice: &Choice| (!choice.is_stale, !choice.is_damaged, choice.replica.end);
+    candidates.into_iter().max_by_key(rank)
+}
+
+fn open_survivor(settings: &Settings, dir: &Path) -> Result<(NodeId, Journal), RecoveryError> {
+    let (journal, identity) = Journal::open_read_only(dir)?;
+    let timeline_of = |dir: &Path| {
+        Timeline::open(dir, false)
+            .map(|timeline| timeline.start())
+            .map_err(io_error(dir))
+    };
+    let own = &settings.node.data_dir;
+    // An interrupted recovery has moved the local directory to its new timeline already.
+    let is_resumed = MembershipCache::is_isolated(own);
+    let fits = identity.cluster_name == settings.cluster.name
+        && identity.shards == settings.cluster.shards
+        && (is_resumed || timeline_of(dir)? == timeline_of(own)?);
+    if !fits {
+        return Err(RecoveryError::Foreign(dir.to_owned()));
+    }
+    Ok((identity.node_id, journal))
+}
+
+fn accepts_connections(address: &str) -> bool {
+    let mut resolved = address.to_socket_addrs().into_iter().flatten();
+    resolved.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+}

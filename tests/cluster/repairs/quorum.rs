@@ -1,0 +1,108 @@
+//! Shards that are short of voters: they stay available where they can, and readiness tells the truth.
+
+use std::time::Duration;
+
+use harness::cluster::{Cluster, SOON};
+use harness::http::{Client, Request};
+use harness::{client, temp_dir, wait};
+
+use super::{
+    ILL, QUIET, blobs, change_members, cluster_of, damage_old_event, join_new_node, newest,
+    start_ready, store_old_events, wait_voters,
+};
+
+fn readiness(cluster: &Cluster, node: u64) -> u16 {
+    cluster.ask(node, &Request::get("/readyz")).status
+}
+
+#[test]
+fn a_flipped_bit_on_the_leader_and_a_dead_follower_leave_the_shard_available() {
+    let directory = temp_dir();
+    let mut cluster = cluster_of(directory.path(), 3, 1);
+    cluster.start_ready();
+    store_old_events(&mut cluster.anywhere());
+    // More entries than a new replica may lack when it gets its vote.
+    let mut http = cluster.anywhere();
+    for n in 0..300 {
+        client::store(&mut http, &client::deposit("first", 1).key(&n.to_string()));
+    }
+    // An orderly stop moves the log into blob files.
+    cluster.nodes[2].take().expect("it runs").stop();
+    start_ready(&mut cluster, &[ILL]);
+    cluster.transfer(0, ILL);
+    cluster.kill(2);
+    // Long enough for the leader to know that it is needed, so that only the new replica meets the damage.
+    wait::let_pass(Duration::from_secs(3));
+    damage_old_event(&cluster.setups[2].data_dir);
+
+    join_new_node(&mut cluster, directory.path(), 1, 1);
+    change_members(&cluster, 1, &Request::new("DELETE", "/v1/nodes/2"));
+    cluster.wait_log(ILL, "the shard is refused");
+
+    for node in [1, ILL] {
+        cluster.store_at(node, &client::deposit(QUIET, 5).key(&format!("at-{node}")));
+    }
+    cluster.wait_log(ILL, "the replica is repaired");
+    wait_voters(&cluster, 1, &[1, ILL, 4]);
+    for node in [ILL, 4] {
+        cluster.wait_ready(node);
+        cluster.transfer(0, node);
+        let history = client::history(&mut Client::new(cluster.address(node)), QUIET);
+        assert_eq!(
+            client::balances(&history.expect("a history")),
+            [0, 0, 5, 10]
+        );
+    }
+}
+
+#[test]
+fn a_connected_voter_that_cannot_vote_makes_nobody_ready() {
+    let directory = temp_dir();
+    let mut cluster = cluster_of(directory.path(), 3, 1);
+    cluster.start_ready();
+    store_old_events(&mut cluster.anywhere());
+    cluster.transfer(0, 2);
+    cluster.nodes[2].take().expect("it runs").stop();
+    // Damage at the end of the log: what the replica acknowledged is unknown, so it starts no group.
+    blobs::damage(&newest(&blobs::rows(&cluster.setups[2].data_dir), 0));
+    cluster.kill(2);
+    cluster.start(ILL);
+    cluster.wait_log(ILL, "the shard is refused");
+
+    let mut unready_for = 0;
+    wait::until("node 1 stays unready", SOON, || {
+        wait::let_pass(Duration::from_millis(100));
+        unready_for = if readiness(&cluster, 1) == 503 {
+            unready_for + 1
+        } else {
+            0
+        };
+        (unready_for >= 30).then_some(())
+    });
+    cluster.start(2);
+    cluster.wait_ready(1);
+}
+
+#[test]
+fn two_dead_nodes_of_five_leave_the_others_ready() {
+    let directory = temp_dir();
+    let mut cluster = cluster_of(directory.path(), 5, 8);
+    start_ready(&mut cluster, &[1, 2, 3, 4, 5]);
+    let lost = |shard: &serde_json::Value| {
+        let voters = shard["voters"].as_array().expect("voters");
+        voters.contains(&4.into()) && voters.contains(&5.into())
+    };
+    assert!(cluster.shards(1).expect("it answers").iter().any(lost));
+    cluster.kill(4);
+    cluster.kill(5);
+
+    // Longer than a shard without a leader counts as ready anyway.
+    wait::let_pass(Duration::from_secs(5));
+    for node in 1..=3 {
+        cluster.wait_ready(node);
+    }
+    cluster.kill(3);
+    wait::until("a minority is not ready", SOON, || {
+        (readiness(&cluster, 1) == 503).then_some(())
+    });
+}

@@ -1,0 +1,57 @@
+//! The scrub finds damage that nobody reads.
+
+use std::time::Instant;
+
+use harness::cluster::SOON;
+use harness::node::NodeSetup;
+use harness::{client, temp_dir, wait};
+
+use super::{ILL, cluster_of, damage_old_event, start_ready, store_old_events, wait_voters};
+
+#[test]
+fn damage_on_a_follower_is_repaired_as_soon_as_the_others_can_stand_in() {
+    let directory = temp_dir();
+    let mut cluster = cluster_of(directory.path(), 3, 1);
+    cluster.set_up(|setup| setup.set("JOURNAL__SCRUB_INTERVAL_S", 1));
+    cluster.start_ready();
+    store_old_events(&mut cluster.anywhere());
+    cluster.nodes[2].take().expect("it runs").stop();
+    start_ready(&mut cluster, &[ILL]);
+    cluster.transfer(0, 1);
+    damage_old_event(&cluster.setups[2].data_dir);
+
+    cluster.wait_log(ILL, "the scrub found damage");
+    cluster.wait_log(ILL, "the replica is repaired");
+    wait_voters(&cluster, 1, &[1, 2, ILL]);
+    assert!(cluster.node(ILL).metric("phalanx_scrub_damage_total") >= Some(1.0));
+}
+
+#[test]
+fn a_single_node_reports_damage_at_the_configured_rate_and_goes_on_serving() {
+    const RATE: f64 = 8192.0;
+    let directory = temp_dir();
+    let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
+    let mut node = setup.start();
+    store_old_events(&mut node.client());
+    node.stop();
+    let began = Instant::now();
+    let node = setup
+        .clone()
+        .set("JOURNAL__SCRUB_INTERVAL_S", 1)
+        .set("JOURNAL__SCRUB_BYTES_PER_SECOND", RATE)
+        .start();
+    let at_least_one =
+        |name: &str| wait::until(name, SOON, || node.metric(name).filter(|n| *n >= 1.0));
+    at_least_one("phalanx_scrub_passes_total");
+    let bytes = at_least_one("phalanx_scrub_bytes_total");
+    // The next pass may have read a chunk that it has not paid for yet.
+    assert!(
+        bytes / 2.0 <= RATE * began.elapsed().as_secs_f64(),
+        "{bytes} bytes"
+    );
+    assert_eq!(node.metric("phalanx_scrub_damage_total"), Some(0.0));
+
+    damage_old_event(&setup.data_dir);
+    at_least_one("phalanx_scrub_damage_total");
+    client::expect_success(&mut node.client(), &client::deposit("first", 1));
+}
