@@ -140,7 +140,7 @@ async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std
 }
 
 async fn leads(address: SocketAddr) -> Result<bool, ClientError> {
-    let status = connect(address).await?.status().await?;
+    let status = Box::pin(connect(address).await?.status()).await?;
     let member = status.header().map(etcd_client::ResponseHeader::member_id);
     Ok(status.leader() != 0 && Some(status.leader()) == member)
 }
@@ -150,5 +150,6 @@ async fn connect(address: SocketAddr) -> Result<etcd_client::Client, ClientError
     let options = ConnectOptions::new()
         .with_connect_timeout(CALL_TIMEOUT)
         .with_timeout(CALL_TIMEOUT);
-    Ok(etcd_client::Client::connect([address.to_string()], Some(options)).await?)
+    let connecting = etcd_client::Client::connect([address.to_string()], Some(options));
+    Ok(Box::pin(connecting).await?)
 }

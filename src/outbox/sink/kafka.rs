@@ -94,7 +94,7 @@ impl Kafka {
             client.await.map_err(classify)
         };
         let attempt = Box::pin(async {
-            let client = topic.partitions[partition].get(|_| true, open).await?;
+            let client = Box::pin(topic.partitions[partition].get(|_| true, open)).await?;
             let stored = client.produce(records, Compression::NoCompression).await;
             stored.map(drop).map_err(classify)
         });

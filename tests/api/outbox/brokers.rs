@@ -114,7 +114,7 @@ impl Nats {
                 .user_and_password("phalanx".to_owned(), PASSWORD.to_owned())
                 .add_root_certificates(self.ca.clone())
                 .retry_on_initial_connect();
-            let client = options.connect(self.server.address.to_string()).await;
+            let client = Box::pin(options.connect(self.server.address.to_string())).await;
             let config = stream::Config {
                 name: "payments".to_owned(),
                 subjects: vec!["payments".to_owned()],
