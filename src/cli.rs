@@ -8,6 +8,7 @@
 //! is not. Invariant: results go to standard
 //! output and messages to standard error; a reader that went away is no error.
 
+mod backup;
 #[doc(hidden)]
 pub mod bench;
 mod check_config;
@@ -91,6 +92,14 @@ enum Command {
     Entity(entity::Arguments),
     /// Make API tokens for the policy file
     Token(token::Arguments),
+    /// Show how far the backup is, name a point in it, or check it
+    Backup(backup::Arguments),
+    /// Fill an empty data directory from a backup
+    Restore(backup::restore::Arguments),
+    /// Print events as CloudEvents, one to a line
+    Export(backup::export::Arguments),
+    /// Fill an empty data directory from CloudEvents
+    Import(backup::import::Arguments),
     /// Drive a server with commands and fresh reads, and measure it
     Bench(Box<bench::Arguments>),
     /// Print a completion script for a shell
@@ -137,6 +146,10 @@ where
         Command::Entity(arguments) => arguments.run(),
         Command::Token(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
+        Command::Backup(arguments) => arguments.run(),
+        Command::Restore(arguments) => arguments.run(),
+        Command::Export(arguments) => arguments.run(node()),
+        Command::Import(arguments) => arguments.run(node()),
         Command::Completions(arguments) => arguments.run::<Cli>(),
     }
 }

@@ -20,6 +20,7 @@ mod server;
 
 pub(crate) use self::api::app::App;
 pub use self::api::app::HttpApp;
+pub(crate) use self::api::export::{ExportError, Exporter};
 pub use self::request::callers::Callers;
 pub use self::request::limits::HttpLimits;
 pub use self::server::accept::serve;

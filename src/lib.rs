@@ -65,6 +65,7 @@
 //! crate, which compiles without RocksDB.
 
 mod auth;
+mod backup;
 pub mod cli;
 mod client;
 pub mod cluster;

@@ -66,7 +66,7 @@ use self::state::metrics;
 use self::state::reader_activity::ReaderActivity;
 use self::state::store_status::StoreStatusCell;
 use self::store::database::Readers;
-use self::store::postgres::server::Server;
+use self::store::postgres::server::{Owner, Server};
 use self::store::postgres::tls_relay::TlsRelay;
 use self::store::postgres::{self, session};
 use self::store::sqlite::alarm::CorruptionAlarm;
@@ -74,6 +74,7 @@ use self::store::sqlite::disk_quota::DiskQuota;
 use self::store::sqlite::file::{self, connect_options, is_damage};
 use self::store::sqlite::list_slots::ListSlots;
 use self::store::{Place, Store};
+use crate::timeline::Timeline;
 
 /// How often the gauges are set.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -154,6 +155,18 @@ impl Projections {
         options: ProjectionOptions,
         ground: ProjectionDeps,
     ) -> Result<Self, StartError> {
+        let timeline = Timeline::default();
+        Box::pin(Self::start_on(&timeline, registry, options, ground)).await
+    }
+
+    /// [`Self::start`] for a node that refuses a shared database of another timeline.
+    pub(crate) async fn start_on(
+        timeline: &Timeline,
+        registry: &ProjectionRegistry,
+        options: ProjectionOptions,
+        ground: ProjectionDeps,
+    ) -> Result<Self, StartError> {
+        let owner = Owner::new(&options.cluster, options.shards, timeline.clone());
         let was_there = options.path.exists();
         let Opened {
             store,
@@ -167,7 +180,7 @@ impl Projections {
             alarm,
         } = match &options.address {
             StoreAddress::Sqlite => Box::pin(open_file(registry, &options)).await?,
-            StoreAddress::Postgres(server) => open_server(registry, &options, server)?,
+            StoreAddress::Postgres(server) => open_server(registry, &options, server, &owner)?,
         };
         let wanted = server.as_ref().map(|_| Arc::<Wanted>::default());
         let reader_activity = ReaderActivity::new(server.is_some());
@@ -221,7 +234,7 @@ impl Projections {
         shared.fill_all(planned);
         if let Some(server) = server {
             caretaker = Some(tokio::spawn(
-                writer_election(shared, server, &options).run(),
+                writer_election(shared, server, &options, owner).run(),
             ));
         }
         let tasks = [writing_task, tokio::spawn(gauges(views.clone()))];
@@ -348,6 +361,7 @@ fn open_server(
     registry: &ProjectionRegistry,
     options: &ProjectionOptions,
     server: &PgConnectOptions,
+    owner: &Owner,
 ) -> Result<Opened, StartError> {
     let open_error = |error: sqlx::Error| StartError::Open {
         path: "PostgreSQL".to_owned(),
@@ -366,8 +380,8 @@ fn open_server(
         (definition.name, Arc::new(entry))
     };
     let readers = session::readers(&server, options.read_connections, ACQUIRE_TIMEOUT);
-    let (cluster, node) = (&options.cluster, options.node.clone());
-    let shared = Server::new(server.clone(), cluster, node, shards, standing.clone());
+    let node = options.node.clone();
+    let shared = Server::new(server.clone(), owner.clone(), node, standing.clone());
     Ok(Opened {
         store: Store::on_server(shared, shards),
         readers: Readers::Postgres(readers),
@@ -386,9 +400,10 @@ fn writer_election(
     shared: &Arc<Shared>,
     server: PgConnectOptions,
     options: &ProjectionOptions,
+    owner: Owner,
 ) -> WriterElection {
     let (interval, node) = (options.follow_interval, options.node.clone());
-    WriterElection::new(Arc::clone(shared), server, interval, node, &options.cluster)
+    WriterElection::new(Arc::clone(shared), server, interval, node, owner)
 }
 
 /// Who looks after a file.

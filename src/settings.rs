@@ -29,6 +29,7 @@ pub use self::origin::Origin;
 pub(crate) use self::rules::{MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url};
 pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};
+pub use self::sections::backup::BackupSettings;
 pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode};
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::http::{HttpSettings, HttpTlsSettings};
@@ -70,6 +71,8 @@ pub struct Settings {
     pub projections: ProjectionSettings,
     /// `[sinks.NAME]`: the webhooks and brokers that subscriptions deliver to, by name.
     pub sinks: BTreeMap<String, SinkSettings>,
+    /// `[backup]`: the continuous backup.
+    pub backup: BackupSettings,
     /// `[log]`: what is logged and in which form.
     pub log: LogSettings,
 }

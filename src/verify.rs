@@ -18,6 +18,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use serde::Serialize;
 
 use crate::journal::{Identity, Journal, OpenError};
+use crate::timeline;
 
 /// Streams that a worker takes at once.
 const BATCH: usize = 64;
@@ -139,7 +140,7 @@ pub fn verify(
         journal.shard_health(shard)?;
     }
     let events = (0..identity.shards)
-        .map(|shard| journal.indexed(shard))
+        .map(|shard| timeline::events_between(&journal, shard, 0, journal.indexed(shard)))
         .sum();
     let source = match options.sample {
         None => {
@@ -189,6 +190,9 @@ fn work(
             return Ok(());
         }
         for (shard, stream) in batch {
+            if stream.aggregate_type() == timeline::GAP_TYPE {
+                continue;
+            }
             match types.verify(journal, shard, &stream) {
                 Some(check) => {
                     let check = check?;

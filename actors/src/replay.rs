@@ -3,5 +3,6 @@
 pub(crate) mod compare;
 pub mod fold;
 pub mod history;
+pub mod import;
 pub mod ports;
 pub mod verify;

@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use crate::auth::Authenticator;
+use crate::backup::Store;
 use crate::net::tls::{HttpsCertificate, TlsFiles};
 use crate::outbox::Sinks;
 use crate::settings::{LoadedSettings, Settings, SettingsError};
@@ -23,6 +24,8 @@ pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError>
     loaded.refuse_for(of_tls.chain(of_auth.map(|error| (error.key(), error.to_string()))))?;
     let of_sinks = Sinks::new(&loaded.settings.sinks).err();
     loaded.refuse_for_key(of_sinks.map(|error| (error.key(), error.to_string())))?;
+    let of_backup = Store::configured(&loaded.settings.backup).err();
+    loaded.refuse_for(of_backup.map(|error| ("backup.url", error.to_string())))?;
     Ok(loaded)
 }
 

@@ -120,6 +120,12 @@ pub(crate) enum Route {
     Pull,
     /// Commits a batch.
     Ack,
+    /// Committed events in pages.
+    Export,
+    /// How far the backup is.
+    Backup,
+    /// Makes a named point of the backup.
+    BackupPoints,
     /// Is the process alive?
     Live,
     /// Can it take requests?
@@ -155,7 +161,7 @@ const POST_DELETE: &str = "POST, DELETE, OPTIONS";
 
 impl Route {
     /// Every route, in the order of the variants.
-    pub(crate) const ALL: [Self; 60] = [
+    pub(crate) const ALL: [Self; 63] = [
         Self::Command,
         Self::State,
         Self::History,
@@ -206,6 +212,9 @@ impl Route {
         Self::SkipSubscriptionLetter,
         Self::Pull,
         Self::Ack,
+        Self::Export,
+        Self::Backup,
+        Self::BackupPoints,
         Self::Live,
         Self::Ready,
         Self::Started,
@@ -277,6 +286,9 @@ impl Route {
             }
             Self::Pull => "/v1/subscriptions/{subscription}/pull",
             Self::Ack => "/v1/subscriptions/{subscription}/ack",
+            Self::Export => "/v1/export",
+            Self::Backup => "/v1/backup",
+            Self::BackupPoints => "/v1/backup/points",
             Self::Live => "/livez",
             Self::Ready => "/readyz",
             Self::Started => "/startupz",
@@ -332,6 +344,7 @@ impl Route {
             | Self::DiscardEffect
             | Self::Transfer
             | Self::Nodes
+            | Self::BackupPoints
             | Self::PauseProjection
             | Self::ResumeProjection
             | Self::RebuildProjection
@@ -373,6 +386,8 @@ impl Route {
             | Self::Events
             | Self::WhoAmI
             | Self::Audit
+            | Self::Export
+            | Self::Backup
             | Self::Live
             | Self::Ready
             | Self::Started

@@ -23,6 +23,7 @@ pub use self::refusal::Refusal;
 use self::refusal::{EMPTIED, REMOVED, UNKNOWN_NODE};
 use super::NodeId;
 use super::tls::{Proof, Security, member_name};
+use crate::timeline::{self, Timeline};
 
 pub(super) mod duplicate_nodes;
 pub(super) mod frame;
@@ -151,6 +152,7 @@ impl Ways {
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) me: Introduction,
+    timeline: Timeline,
     pub(crate) security: Security,
     pub(crate) pins: KnownPeers,
     pub(crate) duplicates: Arc<DuplicateDetector>,
@@ -196,6 +198,8 @@ impl Identity {
 
     fn introduce(&self) -> Introduction {
         Introduction {
+            // In the name, so that older releases refuse another timeline too.
+            cluster: self.timeline.qualify(&self.me.cluster),
             protocol_min: self.protocol_min(),
             ..self.me.clone()
         }
@@ -212,6 +216,7 @@ impl Identity {
             ways: Ways::default(),
             others: RwLock::default(),
             me,
+            timeline: Timeline::default(),
             security,
             pins,
             duplicates: Arc::new(DuplicateDetector::new(process)),
@@ -229,6 +234,11 @@ impl Identity {
     /// The same node with these settings.
     pub(crate) fn with_ways(self, ways: Ways) -> Self {
         Self { ways, ..self }
+    }
+
+    /// The same node on this timeline.
+    pub(crate) fn on_timeline(self, timeline: Timeline) -> Self {
+        Self { timeline, ..self }
     }
 
     /// A frame of the handshake.
@@ -419,7 +429,7 @@ impl Identity {
 
     fn check(&self, other: &Introduction) -> Result<u32, Refusal> {
         let (node, me) = (other.node, self.me.node);
-        if other.cluster != self.me.cluster {
+        if timeline::split_name(&other.cluster).0 != self.me.cluster {
             return Err(Refusal::Cluster {
                 node,
                 me,
@@ -449,9 +459,35 @@ impl Identity {
         Ok(newest)
     }
 
+    /// Refuses a node of another timeline. A node that knows no cluster yet adopts that timeline instead.
+    fn check_timeline(&self, other: &Introduction) -> Result<(), Refusal> {
+        let (node, me) = (other.node, self.me.node);
+        let (_, theirs) = timeline::split_name(&other.cluster);
+        if theirs == self.timeline.start() {
+            return Ok(());
+        }
+        if !self.founded.load(Ordering::Acquire) {
+            let adopted = self.timeline.adopt(theirs).map_err(|error| Refusal::Pin {
+                node,
+                reason: error.to_string(),
+            });
+            if adopted? {
+                return Ok(());
+            }
+        }
+        Err(Refusal::Cluster {
+            node,
+            me,
+            theirs: other.cluster.clone(),
+            ours: self.timeline.qualify(&self.me.cluster),
+        })
+    }
+
     fn pin(&self, other: &Introduction, process: u64) -> Result<Attendance, Refusal> {
         let (node, me) = (other.node, self.me.node);
+        // First: "stranger" is the refusal that keeps emptied nodes from bootstrapping beside a restored one.
         self.admits(node)?;
+        self.check_timeline(other)?;
         let found = Uuid::from_bytes(other.incarnation);
         self.pins.check(node, found).map_err(|error| match error {
             KnownPeersError::Other { known } => {

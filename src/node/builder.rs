@@ -24,6 +24,7 @@ use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
 use super::{Node, NodeError, hidden_types, members, open_files, outbox, read_side};
 use crate::auth::Catalog;
+use crate::backup::{Backup, Store};
 use crate::domain::publications::{Payments, Shipping};
 use crate::domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
@@ -256,10 +257,13 @@ impl NodeBuilder {
         crate::cluster::metrics::describe_replica_repairs();
         let access = Access::load(&settings, Catalog::new(&types, &projections))?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        let backup_store = Store::configured(&settings.backup)
+            .map_err(|error| NodeError::Runtime(io::Error::other(error)))?;
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let roster = Arc::new(members::roster(&settings, &journal)?);
-        let members = members::connect(&settings, &journal, &roster)?;
+        let timeline = members::timeline(&settings, &journal)?;
+        let members = members::connect(&settings, &journal, &roster, &timeline)?;
         let ground = CoreDeps {
             types,
             journal: journal.clone(),
@@ -281,11 +285,22 @@ impl NodeBuilder {
                 streams: Arc::new(core.streams.clone()),
                 clock,
             };
-            read_side::start(&settings, &projections, &journal, missing, ground).await?
+            read_side::start(
+                &settings,
+                &projections,
+                &journal,
+                &timeline,
+                missing,
+                ground,
+            )
+            .await?
         };
         let outbox = outbox::start(&settings, &mut core, &journal, publications, sinks);
         let services = core.services();
         let mut background = core.background;
+        let (router, local) = (core.router.clone(), Arc::new(journal.clone()));
+        let (backup, shippers) = Backup::start(&settings, backup_store, router, local, timeline);
+        background.extend(shippers);
         background.extend(members.listen(services));
         background.push(tokio::spawn(metrics::upkeep(prometheus.clone())));
         background.push(tokio::spawn(
@@ -318,7 +333,7 @@ impl NodeBuilder {
         } else {
             "http"
         };
-        let mut app = http::App::new(app, limits);
+        let mut app = http::App::new(app, limits).with_backup(backup);
         app.outbox = Some(Arc::clone(&outbox));
         let http = tokio::spawn(http::serve_app(listener, app, stopped(stopping)));
         tracing::info!(

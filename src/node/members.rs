@@ -14,12 +14,13 @@ use super::NodeError;
 use super::builder::listen;
 use crate::cluster::membership::cache::MembershipCache;
 use crate::cluster::membership::placement::place;
-use crate::journal::Journal;
+use crate::journal::{Journal, OpenError};
 use crate::net::NodeId;
 use crate::net::rpc::peers::{NoPeers, Peers};
 use crate::net::rpc::transport::{Services, Transport, TransportIdentity, TransportOptions};
 use crate::net::tls::{Security, Tls, TlsFiles};
 use crate::settings::Settings;
+use crate::timeline::Timeline;
 
 /// The way to the other members and from them.
 #[derive(Debug)]
@@ -58,6 +59,19 @@ pub(crate) fn is_alone(settings: &Settings, roster: &MembershipCache) -> bool {
     cluster.bootstrap && cluster.peers.is_empty() && roster.members().len() <= 1
 }
 
+/// The timeline of the data directory.
+pub(crate) fn timeline(settings: &Settings, journal: &Journal) -> Result<Timeline, NodeError> {
+    let is_blank = |shard| matches!(journal.log_bounds(shard), Ok(None));
+    let data_dir = &settings.node.data_dir;
+    let opened = Timeline::open(data_dir, (0..settings.cluster.shards).all(is_blank));
+    opened.map_err(|source| {
+        NodeError::Journal(OpenError::Io {
+            path: data_dir.clone(),
+            source: Arc::new(source),
+        })
+    })
+}
+
 /// What this node knows of the members; a new data directory notes the founders.
 pub(crate) fn roster(settings: &Settings, journal: &Journal) -> Result<MembershipCache, NodeError> {
     // What cannot be read may have been a log.
@@ -91,6 +105,7 @@ pub(crate) fn connect(
     settings: &Settings,
     journal: &Journal,
     roster: &MembershipCache,
+    timeline: &Timeline,
 ) -> Result<Members, NodeError> {
     let security = security(settings)?;
     let alone = is_alone(settings, roster);
@@ -106,8 +121,13 @@ pub(crate) fn connect(
         lease: Duration::from_millis(settings.raft.election_timeout_max_ms),
         copies: factor(settings),
     };
-    let transport = Transport::start_gated(who, options(settings), journal.format_2_flag())
-        .map_err(NodeError::KnownMembers)?;
+    let transport = Transport::start_gated(
+        who,
+        options(settings),
+        journal.format_2_flag(),
+        timeline.clone(),
+    )
+    .map_err(NodeError::KnownMembers)?;
     let address = settings.cluster.listen;
     let failed = |source| NodeError::ListenForMembers { address, source };
     let listener = (!alone)

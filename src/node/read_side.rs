@@ -13,6 +13,7 @@ use crate::journal::Journal;
 use crate::projection::{ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress};
 use crate::settings::Settings;
 use crate::settings::values::roles::Role;
+use crate::timeline::Timeline;
 
 /// The file with the read models, in the data directory.
 pub(super) const FILE: &str = "views.sqlite";
@@ -62,6 +63,7 @@ pub(crate) async fn start(
     settings: &Settings,
     registry: &ProjectionRegistry,
     journal: &Journal,
+    timeline: &Timeline,
     missing_shards: Arc<AtomicUsize>,
     ground: ProjectionDeps,
 ) -> Result<Option<Projections>, NodeError> {
@@ -91,6 +93,6 @@ pub(crate) async fn start(
         check_at_start: settings.projections.check_at_start,
         check_interval: Duration::from_secs(settings.projections.check_interval_s),
     };
-    let started = Box::pin(Projections::start(registry, options, ground)).await?;
+    let started = Box::pin(Projections::start_on(timeline, registry, options, ground)).await?;
     Ok(Some(started))
 }

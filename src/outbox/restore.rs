@@ -16,9 +16,8 @@ use super::model::{
     ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DEFINITION, Definition, PARKED, Parked,
     REGISTRY_SHARD, REVISION, Start, key,
 };
-use super::store::{
-    Changes, Content, LogEvent, OutboxLog, StoreError, encode, generation_of, stream_of,
-};
+pub(crate) use super::store::StoreError;
+use super::store::{Changes, Content, LogEvent, OutboxLog, encode, generation_of, stream_of};
 
 /// The hidden type that holds everything about subscriptions.
 pub(crate) const STREAM_TYPE: &str = OutboxLog::TYPE;

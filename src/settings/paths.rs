@@ -13,8 +13,10 @@ use super::Settings;
 use super::environment::unquoted;
 
 /// The keys whose values are paths, in the order of [`values`].
-pub(crate) const KEYS: [&str; 7] = [
+pub(crate) const KEYS: [&str; 9] = [
     "node.data_dir",
+    "backup.credentials_file",
+    "backup.ca_file",
     "transport.tls.certificate_file",
     "transport.tls.private_key_file",
     "transport.tls.ca_file",
@@ -28,6 +30,8 @@ pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
     let tls = &mut settings.transport.tls;
     [
         &mut settings.node.data_dir,
+        &mut settings.backup.credentials_file,
+        &mut settings.backup.ca_file,
         &mut tls.certificate_file,
         &mut tls.private_key_file,
         &mut tls.ca_file,

@@ -4,6 +4,7 @@
 //! keys.
 
 mod auth;
+mod backup;
 mod cluster;
 mod level;
 mod sinks;
@@ -64,6 +65,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("http.max_header_bytes", 8192, 1_048_576),
     ("http.max_event_streams", 0, 1_000_000),
     ("http.after_write_window_s", 0, 86_400),
+    ("backup.interval_s", 1, 86_400),
     ("cluster.shards", 1, 4096),
     ("cluster.replication_factor", 1, 9),
     ("cluster.leader_wait_ms", 0, 600_000),
@@ -132,6 +134,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     elections(settings, &mut found);
     messages(settings, &mut found);
     admission(settings, &mut found);
+    backup::check(settings, &mut found);
     cluster::check(settings, &mut found);
     sinks::check(settings, &mut found);
     tls::check(settings, &mut found);

@@ -11,6 +11,7 @@
 )]
 
 mod auth;
+mod backup;
 mod cases;
 mod cli;
 mod commands;

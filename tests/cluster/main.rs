@@ -5,6 +5,7 @@
 
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
+mod backup;
 mod effects;
 mod members;
 mod repairs;

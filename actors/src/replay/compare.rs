@@ -22,7 +22,7 @@ use crate::format::variant;
 
 mod request;
 
-pub(crate) use self::request::parse;
+pub(crate) use self::request::{parse, parse_event};
 
 /// So many events are named between two moments, and no more but for the parts of one that was split;
 /// the history shows all of them.

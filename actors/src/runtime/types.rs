@@ -20,6 +20,7 @@ use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
 use crate::format::variant;
 use crate::replay::history::RecordedEvent;
+use crate::replay::import::StreamImport;
 use crate::replay::ports::{Journal, JournalError};
 use crate::replay::verify::StreamCheck;
 
@@ -175,6 +176,14 @@ impl TypeRegistry {
     ) -> Option<Result<StreamCheck, JournalError>> {
         let known = self.erased(stream.aggregate_type())?;
         Some(known.verify(journal, shard, stream))
+    }
+
+    /// An aggregate without events, to import its history into; `None` when its type is not registered, or
+    /// is hidden.
+    #[must_use]
+    pub fn import(&self, aggregate_type: &str) -> Option<Box<dyn StreamImport>> {
+        let (_, known) = self.types.get(aggregate_type)?;
+        Some(known.import())
     }
 
     /// The version in which events of a type are stored now; 0 when the type is not registered.

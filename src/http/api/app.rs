@@ -16,6 +16,7 @@ use super::access::audit::Auditor;
 use super::aggregates::after_write::AfterWrite;
 use super::aggregates::types;
 use super::streams::watch::Hub;
+use crate::backup::Backup;
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::remote::queries::Queries;
 use crate::cluster::routing::Router;
@@ -30,6 +31,7 @@ use crate::outbox::Outbox;
 use crate::projection::Views;
 use crate::settings::values::public_url::PublicUrl;
 use crate::settings::values::roles::{self, Role};
+use crate::timeline::Timeline;
 use crate::util::log_throttle::LogThrottle;
 
 /// What the HTTP layer serves.
@@ -110,6 +112,9 @@ pub(crate) struct App {
     pub(crate) unauthenticated_log: LogThrottle,
     pub(crate) denial_log: LogThrottle,
     pub(crate) public_url: PublicUrl,
+    /// `None` in a server that is not part of a node.
+    pub(crate) backup: Option<Arc<Backup>>,
+    pub(crate) timeline: Timeline,
     /// Room for event streams.
     pub(crate) streams: Arc<Semaphore>,
     /// Tells streams and queries that the node stops, or was removed.
@@ -164,10 +169,21 @@ impl App {
             denial_log: LogThrottle::default(),
             callers: app.callers,
             public_url: app.public_url,
+            backup: None,
+            timeline: Timeline::default(),
             streams,
             farewell,
             started: AtomicBool::new(false),
             closing: AtomicBool::new(false),
+        }
+    }
+
+    /// The same with the node's backup and timeline.
+    pub(crate) fn with_backup(self, backup: Arc<Backup>) -> Self {
+        Self {
+            timeline: backup.timeline().clone(),
+            backup: Some(backup),
+            ..self
         }
     }
 }

@@ -5,6 +5,8 @@
 //! record agree up to it. That tells apart other clusters, wiped directories and the branches after
 //! a restore, and it is the same on every replica without anything being stored for it.
 //!
+//! Plain positions have no checksum, but those that a restore has lost lie in a gap (`crate::timeline`).
+//!
 //! Invariant: `position-unknown` is decided by the shard's leader or by a committed record, never
 //! because this node lags.
 
@@ -23,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::app::App;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
+use crate::timeline;
 
 /// How long a new id waits for a record that is on its way to this node. After that it is sent without
 /// a checksum.
@@ -78,11 +81,47 @@ impl fmt::Display for Checksum {
     }
 }
 
-/// Checks that the shard has reached a position. Asks the leader only if this node has not.
+/// Checks that the shard has reached a position, and has not lost it. Asks the leader only if this node
+/// has not reached it.
 ///
 /// # Errors
 /// 409 `position-unknown`; 503 when the leader cannot be asked.
 pub(crate) async fn require_reached(
+    app: &App,
+    position: Position,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    require_within_log(app, position, deadline).await?;
+    require_kept(app, position, deadline).await
+}
+
+/// Refuses a position that lies in the gap of a restore. Reads the log only for one that is older than
+/// this timeline.
+///
+/// # Errors
+/// 409 `position-unknown`; 503 when the record cannot be read here.
+pub(crate) async fn require_kept(
+    app: &App,
+    position: Position,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let is_inherited = (1..app.timeline.start()).contains(&position.number);
+    if !is_inherited || position.shard >= app.router.shards() {
+        return Ok(());
+    }
+    let found = Box::pin(Checksums::new(app).find(position, deadline)).await?;
+    // A reader that has passed a gap stands at its end.
+    if !found.is_gap || position.number == *found.positions.end() {
+        return Ok(());
+    }
+    let detail = format!(
+        "position {position} is not in this history: the cluster was restored or recovered, and what \
+         the position named was lost or has moved"
+    );
+    Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
+}
+
+async fn require_within_log(
     app: &App,
     position: Position,
     deadline: Instant,
@@ -128,7 +167,15 @@ pub(crate) struct Checksums {
 #[derive(Debug)]
 struct ReadAhead {
     cursor: FeedCursor,
-    records: VecDeque<(RangeInclusive<u64>, Checksum)>,
+    records: VecDeque<Found>,
+}
+
+/// What a lookup keeps of a record.
+#[derive(Debug, Clone)]
+struct Found {
+    positions: RangeInclusive<u64>,
+    checksum: Checksum,
+    is_gap: bool,
 }
 
 impl Checksums {
@@ -148,6 +195,10 @@ impl Checksums {
         position: Position,
         deadline: Instant,
     ) -> Result<Checksum, Problem> {
+        Ok(self.find(position, deadline).await?.checksum)
+    }
+
+    async fn find(&mut self, position: Position, deadline: Instant) -> Result<Found, Problem> {
         let unavailable = |reason: &dyn fmt::Display| {
             let detail = format!("the event at position {position} cannot be read here: {reason}");
             Problem::new(Code::NotReady, detail)
@@ -162,8 +213,8 @@ impl Checksums {
         };
         let ahead = self.shards.entry(shard).or_insert_with(before);
         loop {
-            if let Some(checksum) = ahead.skip_to(number) {
-                return Ok(checksum);
+            if let Some(found) = ahead.skip_to(number) {
+                return Ok(found);
             }
             let distance = number.saturating_sub(ahead.cursor.position());
             if !(1..=MAX_SCAN_EVENTS).contains(&distance) {
@@ -171,7 +222,11 @@ impl Checksums {
             }
             let records = feed.read_committed(&mut ahead.cursor, READ_BYTES);
             let records = records.map_err(|error| unavailable(&error))?;
-            let entry = |r: &Record| (r.first_position..=r.last_position(), Checksum::of(r));
+            let entry = |record: &Record| Found {
+                positions: record.first_position..=record.last_position(),
+                checksum: Checksum::of(record),
+                is_gap: timeline::is_gap(record),
+            };
             ahead.records.extend(records.iter().map(entry));
             if records.is_empty() {
                 let arrival = feed.wait_committed(shard, ahead.cursor.position());
@@ -184,12 +239,12 @@ impl Checksums {
 }
 
 impl ReadAhead {
-    /// Drops the records before a position, and returns the checksum of the one that holds it.
-    fn skip_to(&mut self, number: u64) -> Option<Checksum> {
-        let passed = self.records.partition_point(|(at, _)| *at.end() < number);
+    /// Drops the records before a position, and returns the one that holds it.
+    fn skip_to(&mut self, number: u64) -> Option<Found> {
+        let passed = (self.records).partition_point(|found| *found.positions.end() < number);
         self.records.drain(..passed);
-        let (at, checksum) = self.records.front()?;
-        at.contains(&number).then_some(*checksum)
+        let found = self.records.front()?;
+        found.positions.contains(&number).then(|| found.clone())
     }
 }
 

@@ -18,7 +18,7 @@ use crate::settings::values::roles::Role;
 pub(crate) fn check(app: &App, route: Route) -> Result<(), Box<Problem>> {
     let views = matches!(
         route,
-        Route::View | Route::ViewRow | Route::ViewChanges | Route::Events
+        Route::View | Route::ViewRow | Route::ViewChanges | Route::Events | Route::Export
     );
     // Commands and reads of a state hear the same from the router.
     if (views || route == Route::Watch) && app.manager.is_removed() {

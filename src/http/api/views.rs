@@ -16,6 +16,7 @@ use serde_json::json;
 use super::app::App;
 use super::query_proxy::HandedOn;
 use super::segments::decode;
+use crate::http::api::positions::require_kept;
 use crate::http::request::headers::{PREFER, PREFERENCE_APPLIED};
 use crate::http::request::query;
 use crate::http::response::code::Code;
@@ -30,6 +31,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 pub(crate) async fn list(app: &App, parts: &request::Parts, view: &str) -> Answered {
     let (views, view) = find(app, view)?;
     let (fresh, rest, applied) = freshness(app, parts)?;
+    check_positions(app, &fresh).await?;
     let limit = app.limits.request_timeout();
     let listed = tokio::time::timeout(limit, views.list(&view, &rest, &fresh)).await;
     let page = listed.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
@@ -47,6 +49,7 @@ pub(crate) async fn list(app: &App, parts: &request::Parts, view: &str) -> Answe
 pub(crate) async fn row(app: &App, parts: &request::Parts, view: &str, key: &str) -> Answered {
     let (views, view) = find(app, view)?;
     let (fresh, rest, applied) = freshness(app, parts)?;
+    check_positions(app, &fresh).await?;
     if let Some((name, _)) = rest.first() {
         let detail = format!("unknown query parameter `{name}`");
         return Err(Box::new(Problem::query(name, detail)));
@@ -105,6 +108,15 @@ fn freshness<'a>(app: &App, parts: &'a request::Parts) -> Result<Asked<'a>, Prob
         wait: handed_on.map_or(wait, |handed_on| handed_on.left_of(wait)),
     };
     Ok((fresh, rest, applied))
+}
+
+/// A view is beyond every position that a restore has lost, so waiting for one would prove nothing.
+async fn check_positions(app: &App, fresh: &Freshness) -> Result<(), Problem> {
+    let deadline = tokio::time::Instant::now() + app.limits.answer_within();
+    for position in &fresh.after {
+        require_kept(app, *position, deadline).await?;
+    }
+    Ok(())
 }
 
 /// One position, or several with commas between, each of another shard.

@@ -5,6 +5,7 @@
 //! forwards the requests that it cannot serve itself.
 
 mod access;
+mod backup;
 mod cluster;
 mod effects;
 mod parts;
@@ -183,6 +184,9 @@ fn general(route: Route) -> Value {
         | Route::SkipSubscriptionLetter
         | Route::Pull
         | Route::Ack => subscriptions::item(route),
+        Route::Export => backup::export(),
+        Route::Backup => backup::status(),
+        Route::BackupPoints => backup::points(),
         Route::Transfer => cluster::transfer(),
         Route::Nodes => cluster::add_node(),
         Route::Node => cluster::remove_node(),
@@ -340,6 +344,9 @@ fn shown(route: Route) -> Option<Shown> {
         | Route::RetryEffect
         | Route::DiscardEffect
         | Route::Events
+        | Route::Export
+        | Route::Backup
+        | Route::BackupPoints
         | Route::WhoAmI
         | Route::Audit
         | Route::Transfer

@@ -250,6 +250,12 @@ codes! {
         "The effect is not parked"
         "Only a parked effect can be discarded: a pending one may be on its way to its target."
         "Wait for its outcome. `POST /v1/effects/pause` holds all effects back.";
+    BackupRefused "backup-refused" CONFLICT false NotApplied
+        "The backup point is refused"
+        "`rejection` says why. `name-taken`: this timeline has a point of the name, and points never \
+         move; after a request without an answer, that request may have made it. `backup-off`: the \
+         node has no backup.url."
+        "Choose another name, or set backup.url on all members and restart them.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"
         "If-Match or If-None-Match stated a condition that does not hold: somebody else changed \

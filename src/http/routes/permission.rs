@@ -57,8 +57,8 @@ impl Route {
             }
             Self::Batch | Self::Scheduled => Permission::PerCommand,
             Self::View | Self::ViewRow | Self::ViewChanges => Permission::View,
-            Self::Events => Permission::Events,
             Self::Pull | Self::Ack => Permission::Subscription,
+            Self::Events | Self::Export => Permission::Events,
             Self::Metrics => Permission::Metrics,
             Self::Cluster
             | Self::Shards
@@ -87,6 +87,8 @@ impl Route {
             | Self::SubscriptionLetters
             | Self::RetrySubscriptionLetter
             | Self::SkipSubscriptionLetter
+            | Self::Backup
+            | Self::BackupPoints
             | Self::Audit => Permission::Operate,
         }
     }

@@ -3,8 +3,8 @@
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, Version, request};
 
-use crate::http::api::access;
 use crate::http::api::app::App;
+use crate::http::api::{access, timeline};
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
 use crate::http::response::code::Code;
@@ -20,7 +20,8 @@ pub(super) async fn admit(
 ) -> Result<(), Box<Problem>> {
     check_http2(app, parts)?;
     app.callers.browsers.check(route, parts)?;
-    access::admit(app, connection, route, parts).await
+    access::admit(app, connection, route, parts).await?;
+    timeline::check(app, &parts.headers)
 }
 
 /// What the guard sees to for HTTP/1.1.

@@ -24,14 +24,14 @@ use crate::cluster::routing::removed;
 use crate::effects::client::Resolution;
 use crate::http::api::access::{self, audit};
 use crate::http::api::admin::projections::{self, Action, act};
-use crate::http::api::admin::{cluster, health};
+use crate::http::api::admin::{backup, cluster, health};
 use crate::http::api::aggregates::{command, compare, history, state, types};
 use crate::http::api::app::App;
 use crate::http::api::effects::{batch, pending, scheduled};
 use crate::http::api::problem_reply::problem_reply_under;
 use crate::http::api::streams::{events, watch};
 use crate::http::api::views::{self, changes, etag};
-use crate::http::api::{body, query_proxy, roles, subscriptions};
+use crate::http::api::{body, export, query_proxy, roles, subscriptions, timeline};
 use crate::http::docs::{asyncapi, pages};
 use crate::http::request::buffers::SMALL_ANSWER_BYTES;
 use crate::http::request::conditions;
@@ -77,7 +77,8 @@ impl Site {
         let (mut parts, mut body) = request.into_parts();
         // Boxed: this future is moved for every request.
         let cors = self.app.callers.browsers.cors(&parts).map(Box::new);
-        let with_cors = |mut response: Outgoing| {
+        let with_headers = |mut response: Outgoing| {
+            timeline::announce(&self.app, response.headers_mut());
             if let Some(cors) = cors {
                 cors.apply(response.headers_mut());
             }
@@ -104,7 +105,7 @@ impl Site {
                 let asked = Asked(Route::Watch, &parts, started);
                 let response = streamed(&self.app, asked, opened, &mut body).await;
                 body::leave(parts.version, body);
-                return with_cors(without_content(&parts, response.map(Either::Right)));
+                return with_headers(without_content(&parts, response.map(Either::Right)));
             }
             let answer = match admitted {
                 Ok(()) => of_aggregate(&self.app, connection, &parts, target, &mut body).await,
@@ -114,12 +115,12 @@ impl Site {
             let reply = finished(&self.app, asked, answer, &mut body).await;
             body::leave(parts.version, body);
             let reply = reply.map(|body| outgoing(connection, parts.version, body));
-            return with_cors(without_content(&parts, reply));
+            return with_headers(without_content(&parts, reply));
         }
         parts.extensions.insert(connection.clone());
         let request = Request::from_parts(parts, body);
         match self.router.clone().call(request).await {
-            Ok(response) => with_cors(response.map(Either::Right)),
+            Ok(response) => with_headers(response.map(Either::Right)),
             Err(never) => match never {},
         }
     }
@@ -428,7 +429,12 @@ async fn other(
     }
     let acts =
         (posts || parts.method == Method::DELETE) && route.allow().contains(parts.method.as_str());
-    if acts && !matches!(route, Route::Transfer | Route::Nodes | Route::Batch) {
+    if acts
+        && !matches!(
+            route,
+            Route::Transfer | Route::Nodes | Route::Batch | Route::BackupPoints
+        )
+    {
         // Before anything is done: a body that nobody asked for has the limits of the others.
         body::read_for(app, connection, &parts.headers, body).await?;
     }
@@ -487,6 +493,11 @@ async fn other(
         Route::SkipLetter if posts => projections::retry(app, parts, first, second, true).await,
         Route::WhoAmI if reads => access::whoami(app, parts),
         Route::Audit if reads => audit::list(app, parts).await,
+        Route::Export if reads => Box::pin(export::page(app, parts)).await,
+        Route::Backup if reads => Box::pin(backup::status(app, parts)).await,
+        Route::BackupPoints if posts => {
+            Box::pin(backup::make_point(app, connection, parts, body)).await
+        }
         Route::Live if reads => health::live(parts),
         Route::Ready if reads => health::ready(app, parts),
         Route::Started if reads => health::started(app, parts),

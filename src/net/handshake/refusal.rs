@@ -50,7 +50,8 @@ pub enum Refusal {
     /// Another cluster.
     #[error(
         "node {node} belongs to the cluster {theirs:?}, and node {me} to {ours:?}; \
-         cluster.name must be the same, or the address of a peer is wrong"
+         cluster.name must be the same, or the address of a peer is wrong{}",
+        timeline_hint(theirs, ours)
     )]
     Cluster {
         /// The other node.
@@ -185,6 +186,14 @@ pub enum Refusal {
         /// Why.
         reason: String,
     },
+}
+
+fn timeline_hint(theirs: &str, ours: &str) -> &'static str {
+    if !theirs.contains('@') && !ours.contains('@') {
+        return "";
+    }
+    ". The number after `@` is the timeline of a restored cluster: a new node with an empty data \
+     directory adopts it when a member first calls, and a node with data of another timeline cannot join"
 }
 
 impl Refusal {

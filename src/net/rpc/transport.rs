@@ -29,6 +29,7 @@ use crate::net::handshake::known_peers::KnownPeers;
 use crate::net::handshake::peer_addresses::PeerAddresses;
 use crate::net::handshake::{Identity, Introduction, Ways, spoken};
 use crate::net::tls::Security;
+use crate::timeline::Timeline;
 use crate::util::log_throttle::LogThrottle;
 
 /// Which connection a call takes, so that large messages never delay small ones that others wait
@@ -297,14 +298,16 @@ impl Transport {
     /// # Errors
     /// When the note of the peers' incarnations cannot be read.
     pub fn start(who: TransportIdentity, options: TransportOptions) -> io::Result<Self> {
-        Self::start_gated(who, options, Arc::default())
+        Self::start_gated(who, options, Arc::default(), Timeline::default())
     }
 
     /// As [`Self::start`]. Once `has_format_2` is set, peers that cannot read that format are refused.
+    /// So are peers on another timeline.
     pub(crate) fn start_gated(
         who: TransportIdentity,
         options: TransportOptions,
         has_format_2: Arc<std::sync::atomic::AtomicBool>,
+        timeline: Timeline,
     ) -> io::Result<Self> {
         let (protocol_min, protocol_max) = spoken();
         let me = Introduction {
@@ -317,7 +320,8 @@ impl Transport {
         };
         let pins = KnownPeers::open(&who.data_dir)?;
         let mut identity = Identity::new(me, who.process, who.security, pins)
-            .with_ways(Ways::new(who.lease, who.copies));
+            .with_ways(Ways::new(who.lease, who.copies))
+            .on_timeline(timeline);
         identity.has_format_2 = has_format_2;
         let transport = Self(Arc::new(Inner {
             identity: Arc::new(identity),

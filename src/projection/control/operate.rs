@@ -12,7 +12,7 @@ use phalanx_actors::names::Position;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::status::sum;
+use super::status::offsets;
 use crate::projection::pipeline::plan::Planned;
 use crate::projection::pipeline::retry::Retried;
 use crate::projection::pipeline::supervisor::SupervisorMessage;
@@ -223,7 +223,7 @@ impl Shared {
         }
         *slot = Some(Rebuild {
             since: Instant::now(),
-            from: sum(build),
+            from: offsets(build),
             build: Arc::clone(build),
             task: None,
         });

@@ -7,6 +7,7 @@ use crate::projection::query::views::Views;
 use crate::projection::state::build::{Build, Progress};
 use crate::projection::state::entry::{Entry, Rebuild, Withheld};
 use crate::projection::state::lag::{Lag, Reached};
+use crate::timeline::events_between;
 
 /// What a projection is at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -159,12 +160,16 @@ impl Views {
     )]
     fn rebuild_status(&self, rebuild: &Rebuild) -> RebuildStatus {
         let build = &rebuild.build;
-        let done = sum(build);
-        let committed = |shard| self.0.feed.committed_position(shard);
+        let feed = &*self.0.feed;
+        let (mut done, mut since) = (0, 0);
+        for ((shard, progress), from) in build.by_shard().zip(&rebuild.from) {
+            done += events_between(feed, shard, 0, progress.reached());
+            since += events_between(feed, shard, *from, progress.reached());
+        }
+        let committed = |shard| events_between(feed, shard, 0, feed.committed_position(shard));
         let all: u64 = build.by_shard().map(|(shard, _)| committed(shard)).sum();
         let left = all.saturating_sub(done);
         let seconds = rebuild.since.elapsed().as_secs_f64();
-        let since = done.saturating_sub(rebuild.from);
         let rate = if seconds > 0.0 {
             since as f64 / seconds
         } else {
@@ -185,7 +190,7 @@ impl Views {
     }
 }
 
-/// The sum of a build's offsets.
-pub(crate) fn sum(build: &Build) -> u64 {
-    build.shards.iter().map(Progress::reached).sum()
+/// A build's offsets, by shard.
+pub(crate) fn offsets(build: &Build) -> Vec<u64> {
+    build.shards.iter().map(Progress::reached).collect()
 }

@@ -33,7 +33,7 @@ use crate::projection::state::demand::Wanting;
 use crate::projection::state::entry::Rebuild;
 use crate::projection::state::error::{OperationError, StoreError};
 use crate::projection::state::store_status::StoreRole;
-use crate::projection::store::postgres::server::{ShardEnd, WriterLock, is_unmade, owner};
+use crate::projection::store::postgres::server::{Owner, ShardEnd, WriterLock, is_unmade};
 use crate::projection::store::postgres::session::connect;
 use crate::util::Backoff;
 
@@ -70,7 +70,7 @@ pub(crate) struct WriterElection {
     /// What this node is called in the database.
     node: String,
     /// Whose read models it may show.
-    owner: String,
+    owner: Owner,
     /// How the history of each shard begins, which never changes.
     firsts: Vec<Option<String>>,
     connection: Option<PgConnection>,
@@ -136,12 +136,12 @@ impl WriterElection {
         options: PgConnectOptions,
         interval: Duration,
         node: String,
-        cluster: &str,
+        owner: Owner,
     ) -> Self {
         let now = Instant::now();
         let shards = shared.shards;
         Self {
-            owner: owner(cluster, shards),
+            owner,
             firsts: (0..shards).map(|_| None).collect(),
             shared,
             options,
@@ -250,7 +250,7 @@ impl WriterElection {
     async fn follow(&mut self) -> Result<(), StoreError> {
         let ends = self.ends();
         let seen = self.look().await.and_then(|seen| {
-            seen.check(&self.owner, &ends)?;
+            seen.check(&self.owner.to_string(), &ends)?;
             Ok(seen)
         });
         match seen {
@@ -463,7 +463,7 @@ impl Shared {
             _ => {
                 *slot = Some(Rebuild {
                     since: Instant::now(),
-                    from: super::status::sum(&build),
+                    from: super::status::offsets(&build),
                     build,
                     task: None,
                 });

@@ -19,8 +19,8 @@ use crate::projection::query::lookup_batcher::LookupBatcher;
 pub(crate) struct Rebuild {
     pub(crate) build: Arc<Build>,
     pub(crate) since: Instant,
-    /// The sum of its offsets then.
-    pub(crate) from: u64,
+    /// Its offsets then, by shard.
+    pub(crate) from: Vec<u64>,
     /// What puts it in its place, if this node does.
     pub(crate) task: Option<AbortHandle>,
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor};
 
 use super::build::Build;
+use crate::timeline::events_between;
 
 /// How far a view is behind what is committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
@@ -39,7 +40,7 @@ impl Reached {
         let mut events = 0;
         let mut oldest_us: Option<i64> = None;
         for ((shard, progress), reached) in build.by_shard().zip(&self.0) {
-            let behind = feed.committed_position(shard).saturating_sub(*reached);
+            let behind = events_between(feed, shard, *reached, feed.committed_position(shard));
             if behind == 0 {
                 continue;
             }

@@ -119,7 +119,12 @@ impl World {
             StoreAddress::Postgres(server) => {
                 let (cluster, node) = (&options.cluster, "beside".to_owned());
                 let standing = StoreStatusCell::new(StoreRole::Starting);
-                let server = Server::new((**server).clone(), cluster, node, SHARDS, standing);
+                let owner = crate::projection::Owner::new(
+                    cluster,
+                    SHARDS,
+                    crate::timeline::Timeline::default(),
+                );
+                let server = Server::new((**server).clone(), owner, node, standing);
                 let mut store = Store::on_server(server, SHARDS);
                 store.ensure().await.unwrap();
                 store

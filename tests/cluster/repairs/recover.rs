@@ -9,7 +9,7 @@ use super::{cluster_of, join_new_node, start_ready, wait_voters};
 
 /// Runs the command; returns its exit code and all that it printed.
 fn recover(setup: &NodeSetup, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = setup.subcommand("recover").args(arguments).output();
+    let output = setup.subcommand(&["recover"]).args(arguments).output();
     let output = output.expect("the binary can be started");
     let text = [output.stdout, output.stderr].concat();
     (

@@ -14,6 +14,7 @@
 
 pub mod audit;
 pub mod authority;
+pub mod backup;
 pub mod client;
 pub mod cluster;
 pub mod fault;
@@ -22,6 +23,7 @@ pub mod load;
 pub mod node;
 pub mod ports;
 pub mod postgres;
+pub mod s3;
 pub mod scratch_disk;
 pub mod sse;
 pub mod views;

@@ -148,11 +148,11 @@ impl NodeSetup {
 
     /// The command line of a node, for processes that are started by hand.
     pub fn command(&self) -> Command {
-        self.subcommand("serve")
+        self.subcommand(&["serve"])
     }
 
-    /// The command line of a subcommand that takes this node's settings.
-    pub fn subcommand(&self, name: &str) -> Command {
+    /// A command of the binary that takes this node's settings: `subcommand(&["restore"])`.
+    pub fn subcommand(&self, arguments: &[&str]) -> Command {
         let mut words = self.wrapper.clone();
         words.push(self.binary.clone());
         let mut command = Command::new(&words[0]);
@@ -164,7 +164,8 @@ impl NodeSetup {
             }
         }
         command
-            .args([name, "--config"])
+            .args(arguments)
+            .arg("--config")
             .arg(&self.config_file)
             .env("PHALANX__NODE__DATA_DIR", &self.data_dir)
             .env("PHALANX__HTTP__LISTEN", self.address.to_string())

@@ -64,7 +64,7 @@ pub(crate) fn parse<A: Aggregate>(
                 );
                 return Err(malformed(format!("/insert/{place}/type"), detail));
             }
-            let event = event::<A>(&event_type, &data, place)?;
+            let event = parse_event::<A>(&event_type, &data, &format!("/insert/{place}/data"))?;
             Ok(Inserted {
                 after_sequence,
                 event,
@@ -74,9 +74,13 @@ pub(crate) fn parse<A: Aggregate>(
         .collect()
 }
 
-/// Reads an event by its own type.
-fn event<A: Aggregate>(name: &str, data: &RawValue, place: usize) -> Result<A::Event, Failure> {
-    let at = |rest: &str| format!("/insert/{place}/data{rest}");
+/// Reads an event by its own type. `pointer` is where its data stands, for errors.
+pub(crate) fn parse_event<A: Aggregate>(
+    name: &str,
+    data: &RawValue,
+    pointer: &str,
+) -> Result<A::Event, Failure> {
+    let at = |rest: &str| format!("{pointer}{rest}");
     if !data.get().starts_with('{') {
         let detail = "an event's data must be a JSON object; `{}` for one without fields";
         return Err(malformed(at(""), detail));

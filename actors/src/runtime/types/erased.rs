@@ -17,6 +17,7 @@ use crate::format::variant;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
+use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Key};
@@ -66,6 +67,9 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
         shard: ShardId,
         stream: &StreamName,
     ) -> Result<StreamCheck, JournalError>;
+
+    /// An aggregate without events, to import its history into.
+    fn import(&self) -> Box<dyn StreamImport>;
 
     /// The version in which events of this type are stored now.
     fn event_version(&self, event: &str) -> u16;
@@ -184,6 +188,10 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         stream: &StreamName,
     ) -> Result<StreamCheck, JournalError> {
         verify::check::<A>(journal, shard, stream)
+    }
+
+    fn import(&self) -> Box<dyn StreamImport> {
+        Box::new(Importing::<A>::default())
     }
 
     fn event_version(&self, event: &str) -> u16 {

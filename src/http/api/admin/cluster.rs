@@ -116,7 +116,7 @@ fn changed(app: &App, outcome: Result<MemberChange, ChangeError>) -> Answered {
 }
 
 /// Reads a body of a few fields.
-async fn fields<T: serde::de::DeserializeOwned>(
+pub(super) async fn fields<T: serde::de::DeserializeOwned>(
     app: &App,
     connection: &ConnectionState,
     parts: &request::Parts,

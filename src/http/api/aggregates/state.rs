@@ -11,7 +11,7 @@ use phalanx_actors::request::{Answer, StateView};
 use tokio::time::Instant;
 
 use crate::http::api::app::App;
-use crate::http::api::positions::require_reached;
+use crate::http::api::positions::{require_kept, require_reached};
 use crate::http::api::segments::stream;
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{POSITION, ReadHeaders};
@@ -156,6 +156,11 @@ async fn fresh(
     });
     if let Some(after) = unproven {
         Box::pin(require_reached(app, after, Instant::now() + within)).await?;
+    } else if let (Some(after), Answer::State(view)) = (after, &read.0)
+        && after != view.position
+        && after.number < app.timeline.start()
+    {
+        Box::pin(require_kept(app, after, Instant::now() + within)).await?;
     }
     match read {
         (Answer::State(view), node) => Ok((view, node)),

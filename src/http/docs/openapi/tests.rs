@@ -59,7 +59,8 @@ fn every_route_appears_with_the_methods_it_answers() {
         let told = methods.filter(|method| !matches!(*method, "HEAD" | "OPTIONS"));
         for method in told.map(str::to_ascii_lowercase) {
             let answers = &item[&method]["responses"];
-            assert!(answers["200"].is_object(), "{method} {route:?}");
+            let succeeds = answers["200"].is_object() || answers["201"].is_object();
+            assert!(succeeds, "{method} {route:?}");
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::projection::store::database::Database;
 use crate::projection::store::fields::Fields;
 use crate::projection::store::{FORMAT, Place, Store};
 use crate::settings::values::store_address::SCHEMA;
+use crate::timeline::Timeline;
 
 /// Names the pen among the advisory locks of the database.
 const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
@@ -34,7 +35,7 @@ const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
 pub(crate) struct Server {
     options: PgConnectOptions,
     /// Whose read models they are.
-    owner: String,
+    owner: Owner,
     /// What this node is called in the database.
     node: String,
     pub(crate) standing: StoreStatusCell,
@@ -77,14 +78,13 @@ pub(crate) enum WriterLock {
 impl Server {
     pub(crate) fn new(
         options: PgConnectOptions,
-        cluster: &str,
+        owner: Owner,
         node: String,
-        shards: u32,
         standing: StoreStatusCell,
     ) -> Self {
         Self {
             options,
-            owner: owner(cluster, shards),
+            owner,
             node,
             standing,
             holds_pen: false,
@@ -93,9 +93,29 @@ impl Server {
     }
 }
 
-/// Whose read models those of a cluster are.
-pub(crate) fn owner(cluster: &str, shards: u32) -> String {
-    format!("{FORMAT} {cluster} {shards}")
+/// Whose read models those of a cluster are. A node may adopt its timeline after it has started.
+#[derive(Debug, Clone)]
+pub(crate) struct Owner {
+    cluster: String,
+    shards: u32,
+    timeline: Timeline,
+}
+
+impl Owner {
+    pub(crate) fn new(cluster: &str, shards: u32, timeline: Timeline) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            shards,
+            timeline,
+        }
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cluster = self.timeline.qualify(&self.cluster);
+        write!(f, "{FORMAT} {cluster} {}", self.shards)
+    }
 }
 
 /// The name of a table or view as functions of the server take it.
@@ -239,7 +259,7 @@ impl Store {
         let Place::Server(server) = &self.place else {
             return Ok(None);
         };
-        let owner = server.owner.clone();
+        let owner = server.owner.to_string();
         let found = self.claim_for(&owner).await?;
         if found != owner {
             return Err(foreign(&found, &owner));

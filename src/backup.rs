@@ -1,0 +1,37 @@
+//! Continuous backup to an object store, and the ways to make a data directory from outside data.
+//!
+//! The log is the whole truth and everything else derives from it, so a backup is each shard's
+//! committed records, cut into immutable segments. It holds no votes and no node identity.
+//!
+//! ```text
+//! leader: journal -> shipper -> store -> reader -> cut -> restore -> new data directory
+//!                                          CloudEvents -> import --^
+//! ```
+//!
+//! Invariants: a segment is written once and never changed; a restore either yields a history in which
+//! every effect has its cause, or leaves nothing behind.
+
+mod catalog;
+mod cut;
+mod error;
+mod import;
+mod new_directory;
+mod objects;
+mod reader;
+mod restore;
+mod rewrite;
+mod service;
+mod shipper;
+mod status;
+mod store;
+mod verify;
+
+pub(crate) use self::catalog::{Target, is_point_name};
+pub(crate) use self::cut::{Cut, Progress};
+pub(crate) use self::error::BackupError;
+pub(crate) use self::import::{Imported, import};
+pub(crate) use self::restore::{RestoreOptions, Restored, restore};
+pub(crate) use self::service::{Backup, PointError};
+pub(crate) use self::status::{State, Status};
+pub(crate) use self::store::Store;
+pub(crate) use self::verify::{Verified, verify};

@@ -1,0 +1,172 @@
+//! Reads all shards of a backup up to a consistent cut.
+//!
+//! Shards are copied at different moments and their clocks differ, so their prefixes at some time may
+//! hold a deposit without its withdrawal. Here a shard advances only while everything that its next
+//! record depends on has been read. Dependencies follow causality and have no cycles, so when no shard
+//! can advance, the result is the longest consistent cut within the target, found in one pass.
+
+use phalanx_actors::format::effects;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{Position, ShardId};
+
+use super::catalog::{self, Target};
+use super::error::BackupError;
+use super::objects::{self, Manifest, Point, ShardFolder};
+use super::reader::ShardReader;
+use super::store::Store;
+
+/// Segments that are fetched ahead, in all shards together; at least one in each.
+const READ_AHEAD_SEGMENTS: u32 = 16;
+/// Records between two reports of progress.
+const PROGRESS_RECORDS: u64 = 4096;
+
+/// How far a long read is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) percent: usize,
+    pub(crate) events: u64,
+}
+
+impl Progress {
+    pub(super) fn new(segments: usize, segments_left: usize, events: u64) -> Self {
+        let percent = 100 * (segments - segments_left) / segments.max(1);
+        Self { percent, events }
+    }
+}
+
+/// The records within a cut: each shard's in order, and each after those that it depends on.
+#[derive(Debug)]
+pub(crate) struct Cut {
+    pub(super) manifest: Manifest,
+    readers: Vec<ShardReader>,
+    /// The last position of each shard, if the target is given as positions.
+    ends: Option<Vec<u64>>,
+    until_us: i64,
+    turn: usize,
+    segments: usize,
+    records: u64,
+    events: u64,
+}
+
+impl Cut {
+    /// Finds the target in the `wanted` timeline, or in the only one that fits.
+    pub(crate) async fn open(
+        store: &Store,
+        target: &Target,
+        wanted: Option<u64>,
+    ) -> Result<Self, BackupError> {
+        let manifest = catalog::choose(store, target, wanted).await?;
+        let (ends, until_us) = match target {
+            Target::Newest => (None, i64::MAX),
+            Target::Time(time) => (None, time.as_microsecond()),
+            Target::Point(name) => {
+                let name = Point::name(manifest.timeline, name);
+                let object = store.locate(&name);
+                let point: Option<Point> = objects::read(store, &name).await?;
+                let point = point.ok_or(BackupError::Missing { object })?;
+                (Some(point.positions), i64::MAX)
+            }
+        };
+        let read_ahead = (READ_AHEAD_SEGMENTS / manifest.shards.max(1)).max(1);
+        let mut readers = Vec::new();
+        for shard in 0..manifest.shards {
+            let folder = ShardFolder {
+                store: store.clone(),
+                timeline: manifest.timeline,
+                shard,
+            };
+            readers.push(ShardReader::open(folder, read_ahead as usize).await?);
+        }
+        Ok(Self {
+            segments: readers.iter().map(ShardReader::segments_left).sum(),
+            manifest,
+            readers,
+            ends,
+            until_us,
+            turn: 0,
+            records: 0,
+            events: 0,
+        })
+    }
+
+    /// The next record with its shard; `None` when the cut is complete.
+    pub(crate) async fn next(
+        &mut self,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Option<(ShardId, Record)>, BackupError> {
+        for _ in 0..self.readers.len() {
+            let Some(record) = self.advance().await? else {
+                self.turn = (self.turn + 1) % self.readers.len();
+                continue;
+            };
+            self.records += 1;
+            self.events += visible_events(&record);
+            if self.records.is_multiple_of(PROGRESS_RECORDS) {
+                let left = self.readers.iter().map(ShardReader::segments_left).sum();
+                progress(Progress::new(self.segments, left, self.events));
+            }
+            let shard = ShardId::try_from(self.turn).unwrap_or(ShardId::MAX);
+            return Ok(Some((shard, record)));
+        }
+        Ok(None)
+    }
+
+    /// The last position that was read of each shard.
+    pub(super) fn positions(&self) -> Vec<u64> {
+        self.readers.iter().map(ShardReader::position).collect()
+    }
+
+    /// The highest position that any shard is known to have had, within the cut or beyond.
+    pub(super) fn highest(&self) -> u64 {
+        self.readers
+            .iter()
+            .map(ShardReader::highest)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// The events that were read, without the node's own bookkeeping.
+    pub(super) fn events(&self) -> u64 {
+        self.events
+    }
+
+    /// Takes the next record of the shard whose turn it is, if it belongs to the cut by now.
+    async fn advance(&mut self) -> Result<Option<Record>, BackupError> {
+        let end = self.ends.as_ref().and_then(|ends| ends.get(self.turn));
+        let end = end.copied();
+        let Some(reader) = self.readers.get_mut(self.turn) else {
+            return Ok(None);
+        };
+        if end.is_some_and(|end| reader.position() >= end) {
+            return Ok(None);
+        }
+        // What a timeline has inherited is never cut, whatever its times say.
+        let start = self.manifest.timeline;
+        let is_inherited = reader.position() + 1 < start && reader.first_copy_end() + 1 >= start;
+        let Some(record) = reader.peek(end.unwrap_or(0)).await? else {
+            return Ok(None);
+        };
+        if record.time_us > self.until_us && !is_inherited {
+            return Ok(None);
+        }
+        let dependencies = effects::dependencies(record)?;
+        if !dependencies.iter().all(|position| self.has_read(*position)) {
+            return Ok(None);
+        }
+        Ok(self.readers.get_mut(self.turn).and_then(ShardReader::take))
+    }
+
+    /// Positions from before a change of the shard count lie in a leading gap, or in no shard at all.
+    fn has_read(&self, position: Position) -> bool {
+        let reader = self.readers.get(position.shard as usize);
+        reader.is_none_or(|reader| reader.position() >= position.number)
+    }
+}
+
+/// The events of a record that clients can see.
+pub(super) fn visible_events(record: &Record) -> u64 {
+    if record.stream.as_str().starts_with('_') {
+        return 0;
+    }
+    u64::from(record.event_count)
+}

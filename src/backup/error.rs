@@ -1,0 +1,77 @@
+//! Why a backup cannot be written or read.
+
+use std::io;
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::replay::ports::JournalError;
+
+use super::store::CredentialsError;
+use crate::net::http_client::{HttpClientError, describe};
+use crate::settings::values::backup_url::BackupUrlError;
+
+/// Objects are named by their full URL.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error("the URL of the backup {0}")]
+    Url(#[from] BackupUrlError),
+    #[error("{} cannot be the backup's directory: {source}", path.display())]
+    Directory { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error(transparent)]
+    Client(#[from] HttpClientError),
+    #[error("the store failed for {object}: {}", describe(&**source))]
+    Store {
+        object: String,
+        source: Box<object_store::Error>,
+    },
+    #[error("{object} is missing")]
+    Missing { object: String },
+    #[error("{object} is damaged: {reason}")]
+    Damaged { object: String, reason: String },
+    #[error("{object} has format {found}; a newer release wrote it")]
+    Newer { object: String, found: u32 },
+    #[error("{object} was written by another node meanwhile")]
+    Conflict { object: String },
+    #[error(
+        "{object} belongs to another cluster or history, so nothing is added; give this cluster a \
+         backup.url of its own"
+    )]
+    Foreign { object: String },
+    #[error("failed to ask the leader of shard {shard}: {reason}")]
+    Leader { shard: u32, reason: String },
+    #[error("there is no backup in {url}")]
+    Empty { url: String },
+    #[error("the backup has no timeline {timeline}; it has {}", list(known))]
+    UnknownTimeline { timeline: u64, known: Vec<String> },
+    #[error("the backup has no point `{name}`; it has {}", list(known))]
+    UnknownPoint { name: String, known: Vec<String> },
+    #[error(
+        "more than one timeline fits, because clusters ran side by side or used the same point name; \
+         choose with --timeline from {}",
+        list(timelines)
+    )]
+    Ambiguous { timelines: Vec<String> },
+    #[error("the chosen backup has nothing as old as {time}")]
+    TooEarly { time: Timestamp },
+    #[error(
+        "the first copy of this shard was never completed ({head}); restore an earlier time or timeline, \
+         or delete that object to accept the part that is there"
+    )]
+    Incomplete { head: String },
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error("a background task failed: {0}")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+fn list(items: &[String]) -> String {
+    if items.is_empty() {
+        return "none".to_owned();
+    }
+    items.join(", ")
+}

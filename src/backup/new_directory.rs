@@ -1,0 +1,317 @@
+//! Builds the data directory of a cluster of one from records.
+//!
+//! The data directory may be a mount point, so it is filled in a folder inside, whose files move up at
+//! the end. Invariant: the format file moves last, and a node refuses a directory that has files but no
+//! format file, so no node ever starts on half of one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{Journal as _, JournalError, SystemClock};
+use rustix::fs::FlockOperation;
+use tokio::sync::{oneshot, watch};
+
+use crate::cluster::membership::cache::MembershipCache;
+use crate::journal::{
+    Done, FatalHook, Identity, Journal, JournalOptions, OpenError, Storage, StorageFailure,
+};
+use crate::replication::storage::seed::LogSeed;
+use crate::settings::Settings;
+use crate::timeline;
+
+const STAGING: &str = "unfinished";
+const LOCK: &str = "lock";
+const FORMAT: &str = "format";
+/// Bytes of records in one log entry, unless one record is larger.
+const ENTRY_BYTES: usize = 128 << 10;
+/// Entries that may wait for the disk and the index.
+const MAX_PENDING_ENTRIES: usize = 32;
+
+/// Why a data directory was not made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DirectoryError {
+    #[error("{} is not empty: it holds `{found}`; name an empty directory in node.data_dir", path.display())]
+    NotEmpty { path: PathBuf, found: String },
+    #[error("{} is in use by another process", path.display())]
+    InUse { path: PathBuf },
+    #[error(
+        "the new node starts as a cluster of one, so its settings need cluster.bootstrap = true; other \
+         nodes join it afterwards"
+    )]
+    NotFounder,
+    #[error("failed to write to {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Storage(#[from] StorageFailure),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+}
+
+/// A data directory under construction. Dropping it removes what was written.
+#[derive(Debug)]
+pub(super) struct NewDirectory {
+    // Fields drop in this order: the journal closes before its files are removed.
+    shards: Vec<ShardBuffer>,
+    journal: Journal,
+    staging: Staging,
+    node: u64,
+    pending: VecDeque<Pending>,
+    failure: watch::Receiver<Option<StorageFailure>>,
+}
+
+#[derive(Debug)]
+struct ShardBuffer {
+    log: LogSeed,
+    records: Vec<Record>,
+    bytes: usize,
+    last_position: u64,
+}
+
+/// An entry on its way to the disk.
+#[derive(Debug)]
+struct Pending {
+    shard: ShardId,
+    last_position: u64,
+    written: oneshot::Receiver<Result<(), StorageFailure>>,
+}
+
+impl Pending {
+    fn new(shard: ShardId, last_position: u64) -> (Self, Done) {
+        let (sender, written) = oneshot::channel();
+        let pending = Self {
+            shard,
+            last_position,
+            written,
+        };
+        (pending, Box::new(move |result| drop(sender.send(result))))
+    }
+}
+
+impl NewDirectory {
+    /// Takes `node.data_dir`, which must be empty or absent.
+    pub(super) fn create(settings: &Settings, shards: u32) -> Result<Self, DirectoryError> {
+        if !settings.cluster.bootstrap {
+            return Err(DirectoryError::NotFounder);
+        }
+        let staging = Staging::create(&settings.node.data_dir)?;
+        let node = settings.node.id;
+        let identity = Identity {
+            cluster_name: settings.cluster.name.clone(),
+            node_id: node,
+            shards,
+        };
+        let (failed, failure) = watch::channel(None);
+        let options = JournalOptions {
+            reserve_free_bytes: 0,
+            write_buffer_bytes: settings.journal.write_buffer_bytes,
+            index_write_buffer_bytes: settings.journal.index_write_buffer_bytes,
+            block_cache_bytes: 8 << 20,
+            log_cache_bytes_per_shard: 0,
+            idempotency_retention: Duration::from_secs(settings.journal.idempotency_retention_s),
+            max_open_files: settings.journal.max_open_files,
+            // The default ends the process, which would leave the files behind.
+            fatal: FatalHook::new(move |error| drop(failed.send_replace(Some(error.clone())))),
+            ..JournalOptions::new(staging.path(), identity)
+        };
+        let journal = Journal::open(&options, Storage::RocksDb, Arc::new(SystemClock::default()))?;
+        let mut directory = Self {
+            shards: Vec::new(),
+            journal,
+            staging,
+            node,
+            pending: VecDeque::new(),
+            failure,
+        };
+        for shard in 0..shards {
+            let (pending, done) = Pending::new(shard, 0);
+            directory.pending.push_back(pending);
+            directory.shards.push(ShardBuffer {
+                log: LogSeed::begin(directory.journal.clone(), shard, node, done)?,
+                records: Vec::new(),
+                bytes: 0,
+                last_position: 0,
+            });
+        }
+        Ok(directory)
+    }
+
+    /// The position of the last event that a shard was given.
+    pub(super) fn last_position(&self, shard: ShardId) -> u64 {
+        let buffer = self.shards.get(shard as usize);
+        buffer.map_or(0, |buffer| buffer.last_position)
+    }
+
+    /// Appends a record, which must continue the shard's positions.
+    pub(super) async fn push(
+        &mut self,
+        shard: ShardId,
+        record: Record,
+    ) -> Result<(), DirectoryError> {
+        let is_full = |buffer: &ShardBuffer| buffer.bytes + record.bytes.len() > ENTRY_BYTES;
+        if self.shards.get(shard as usize).is_some_and(is_full) {
+            self.write_entry(shard)?;
+            self.settle(MAX_PENDING_ENTRIES).await?;
+        }
+        let Some(buffer) = self.shards.get_mut(shard as usize) else {
+            let reason = "there is no such shard".to_owned();
+            return Err(StorageFailure::Refused { shard, reason }.into());
+        };
+        buffer.bytes += record.bytes.len();
+        buffer.last_position = record.last_position();
+        buffer.records.push(record);
+        Ok(())
+    }
+
+    /// Makes the directory usable, on the timeline with this start.
+    pub(super) async fn finish(mut self, timeline: u64) -> Result<(), DirectoryError> {
+        for shard in (0..).take(self.shards.len()) {
+            self.write_entry(shard)?;
+        }
+        self.settle(0).await?;
+        self.journal.shutdown();
+        if let Some(failure) = self.failure.borrow().clone() {
+            return Err(failure.into());
+        }
+        let Self {
+            shards,
+            journal,
+            staging,
+            node,
+            ..
+        } = self;
+        drop((shards, journal));
+        let path = staging.path();
+        // The only founder, whichever peers its settings name: those have to join.
+        let founders = BTreeMap::from([(node, String::new())]);
+        MembershipCache::open(&path, node, founders, true, true).map_err(io_error(&path))?;
+        if timeline > 0 {
+            timeline::store(&path, timeline).map_err(io_error(&path))?;
+        }
+        staging.commit().map_err(io_error(&path))
+    }
+
+    fn write_entry(&mut self, shard: ShardId) -> Result<(), CodecError> {
+        let buffer = self.shards.get_mut(shard as usize);
+        let Some(buffer) = buffer.filter(|buffer| !buffer.records.is_empty()) else {
+            return Ok(());
+        };
+        let (pending, done) = Pending::new(shard, buffer.last_position);
+        self.pending.push_back(pending);
+        buffer.bytes = 0;
+        buffer.log.append(std::mem::take(&mut buffer.records), done)
+    }
+
+    /// Waits until no more than `allowed` entries are unwritten or unindexed.
+    async fn settle(&mut self, allowed: usize) -> Result<(), DirectoryError> {
+        while self.pending.len() > allowed
+            && let Some(pending) = self.pending.pop_front()
+        {
+            let written = pending.written.await;
+            written.unwrap_or(Err(StorageFailure::Closed))?;
+            tokio::select! {
+                indexed = self.journal.wait_indexed(pending.shard, pending.last_position) => indexed?,
+                failure = self.failure.wait_for(Option::is_some) => {
+                    let failure = failure.ok().and_then(|failure| failure.clone());
+                    return Err(failure.unwrap_or(StorageFailure::Closed).into());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The locked data directory with the folder in which it is built.
+#[derive(Debug)]
+struct Staging {
+    data_dir: PathBuf,
+    existed: bool,
+    is_committed: bool,
+    _lock: File,
+}
+
+impl Staging {
+    fn create(data_dir: &Path) -> Result<Self, DirectoryError> {
+        let existed = data_dir.exists();
+        fs::create_dir_all(data_dir).map_err(io_error(data_dir))?;
+        let path = data_dir.to_owned();
+        for entry in fs::read_dir(data_dir).map_err(io_error(data_dir))? {
+            let name = entry.map_err(io_error(data_dir))?.file_name();
+            if ![LOCK, STAGING, "lost+found"]
+                .iter()
+                .any(|ours| name == *ours)
+            {
+                let found = name.to_string_lossy().into_owned();
+                return Err(DirectoryError::NotEmpty { path, found });
+            }
+        }
+        let lock = File::options()
+            .create(true)
+            .append(true)
+            .open(path.join(LOCK));
+        let lock = lock.map_err(io_error(data_dir))?;
+        if rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
+            return Err(DirectoryError::InUse { path });
+        }
+        let staging = Self {
+            data_dir: path,
+            existed,
+            is_committed: false,
+            _lock: lock,
+        };
+        // What a killed attempt has left.
+        if staging.path().exists() {
+            fs::remove_dir_all(staging.path()).map_err(io_error(data_dir))?;
+        }
+        Ok(staging)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.data_dir.join(STAGING)
+    }
+
+    fn commit(mut self) -> io::Result<()> {
+        let (from, to) = (self.path(), &self.data_dir);
+        fs::remove_file(from.join(LOCK))?;
+        for entry in fs::read_dir(&from)?.collect::<io::Result<Vec<_>>>()? {
+            if entry.file_name() != FORMAT {
+                fs::rename(entry.path(), to.join(entry.file_name()))?;
+            }
+        }
+        File::open(to)?.sync_all()?;
+        fs::rename(from.join(FORMAT), to.join(FORMAT))?;
+        self.is_committed = true;
+        fs::remove_dir(from)?;
+        File::open(to)?.sync_all()?;
+        File::open(to.join(".."))?.sync_all()
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        if self.is_committed {
+            return;
+        }
+        // Whatever stays is refused by a node and removed by the next attempt.
+        fs::remove_dir_all(self.path()).ok();
+        fs::remove_file(self.data_dir.join(LOCK)).ok();
+        if !self.existed {
+            fs::remove_dir(&self.data_dir).ok();
+        }
+    }
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {
+    let path = path.to_owned();
+    move |source| DirectoryError::Io { path, source }
+}

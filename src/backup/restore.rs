@@ -1,0 +1,260 @@
+//! Fills an empty data directory from a backup, as a cluster of one on a new timeline.
+//!
+//! ```text
+//! same shard count:  | the cut, at its positions | gap | pauses | new events
+//! another one:       | gap over all old positions | the cut, rehashed | gap | pauses | new events
+//! ```
+//!
+//! Effects and subscriptions start paused, because the original cluster may still be running.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::record::{Draft, Record};
+use phalanx_actors::names::{InvalidId, ShardId, StreamName};
+use serde::Serialize;
+
+use super::catalog::Target;
+use super::cut::{Cut, Progress, visible_events};
+use super::error::BackupError;
+use super::new_directory::{DirectoryError, NewDirectory};
+use super::rewrite;
+use super::store::Store;
+use crate::cluster::membership::members::Members;
+use crate::outbox::restore::{Carryover, STREAM_TYPE as OUTBOX_TYPE, StoreError};
+use crate::settings::Settings;
+use crate::timeline;
+
+/// What to restore.
+#[derive(Debug)]
+pub(crate) struct RestoreOptions {
+    pub(crate) target: Target,
+    /// The timeline to read; needed only if several fit.
+    pub(crate) timeline: Option<u64>,
+    /// The new shard count, if it is to change.
+    pub(crate) shards: Option<u32>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error(
+        "the backup has {stored} shards and cluster.shards is {configured}; set it to {stored}, or change \
+         the count with --shards {configured}"
+    )]
+    Shards { stored: u32, configured: u32 },
+    #[error("failed to carry the subscriptions over: {0}")]
+    Subscriptions(#[from] StoreError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error(transparent)]
+    Name(#[from] InvalidId),
+}
+
+/// What was restored.
+#[derive(Debug, Serialize)]
+pub(crate) struct Restored {
+    pub(crate) from_timeline: u64,
+    pub(crate) timeline: u64,
+    pub(crate) shards: u32,
+    pub(crate) events: u64,
+    /// By shard of the backup.
+    pub(crate) cut: Vec<ShardCut>,
+}
+
+/// Where a shard of the backup was cut.
+#[derive(Debug, Serialize)]
+pub(crate) struct ShardCut {
+    pub(crate) shard: ShardId,
+    pub(crate) position: u64,
+    /// The time of its last event.
+    pub(crate) time: Option<Timestamp>,
+}
+
+/// Restores into `node.data_dir`. If it fails or is dropped, the directory is left as it was.
+pub(crate) async fn restore(
+    store: &Store,
+    settings: &Settings,
+    options: &RestoreOptions,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Restored, RestoreError> {
+    let mut cut = Cut::open(store, &options.target, options.timeline).await?;
+    let (stored, configured) = (cut.manifest.shards, settings.cluster.shards);
+    if options.shards.is_none() && stored != configured {
+        return Err(RestoreError::Shards { stored, configured });
+    }
+    let shards = options.shards.unwrap_or(stored);
+    let mut log = NewLog::new(NewDirectory::create(settings, shards)?, shards)?;
+    if shards != stored {
+        log.skip_beyond(cut.highest()).await?;
+    }
+    let mut subscriptions = Carryover::default();
+    let mut times = vec![None; stored as usize];
+    while let Some((shard, record)) = cut.next(progress).await? {
+        subscriptions.observe(shard, &record)?;
+        if let Some(time) = times.get_mut(shard as usize)
+            && visible_events(&record) > 0
+        {
+            *time = Timestamp::from_microsecond(record.time_us).ok();
+        }
+        if shards == stored {
+            log.copy(shard, record).await?;
+        } else {
+            log.rehash(shard, &record, &mut subscriptions).await?;
+        }
+    }
+    if let (Target::Time(time), 0) = (&options.target, cut.events()) {
+        return Err(BackupError::TooEarly { time: *time }.into());
+    }
+    let (from_timeline, events, highest) = (cut.manifest.timeline, cut.events(), cut.highest());
+    let ends = (0..).zip(cut.positions()).zip(times);
+    let ends = ends.map(|((shard, position), time)| ShardCut {
+        shard,
+        position,
+        time,
+    });
+    let ends = ends.collect();
+    // Directly after the cut: any other record there would take a lost position.
+    let timeline = log.skip_beyond(highest).await?;
+    let now_us = log.now.as_microsecond();
+    for (shard, draft) in subscriptions.finish(stored, shards, now_us)? {
+        log.append(shard, draft).await?;
+    }
+    for shard in 0..shards {
+        log.update_effects(shard, now_us, vec![Update::Pause(true)])
+            .await?;
+    }
+    log.directory.finish(timeline).await?;
+    Ok(Restored {
+        from_timeline,
+        timeline,
+        shards,
+        events,
+        cut: ends,
+    })
+}
+
+/// Writes the logs of the restored cluster.
+struct NewLog {
+    directory: NewDirectory,
+    shards: u32,
+    now: Timestamp,
+    /// The stream of the effect bookkeeping that this restore writes. Its id is new to the log.
+    bookkeeping: StreamName,
+    /// That stream's last sequence number in each shard.
+    sequences: BTreeMap<ShardId, u64>,
+    members: Option<StreamName>,
+}
+
+impl NewLog {
+    fn new(directory: NewDirectory, shards: u32) -> Result<Self, InvalidId> {
+        let now = Timestamp::now();
+        let id = format!("restore-{}", now.as_microsecond());
+        Ok(Self {
+            directory,
+            shards,
+            now,
+            bookkeeping: StreamName::new(BOOKKEEPING_TYPE, &id)?,
+            sequences: BTreeMap::new(),
+            members: Members::stream(),
+        })
+    }
+
+    /// Keeps a record's position. The old membership moves to a stream that nobody reads, so the new
+    /// cluster knows none of the old nodes, and their ids are free.
+    async fn copy(&mut self, shard: ShardId, mut record: Record) -> Result<(), RestoreError> {
+        if self.members.as_ref() == Some(&record.stream) {
+            record = rewrite::renamed(&record, self.bookkeeping.id(), record.first_sequence)?;
+        }
+        Ok(self.directory.push(shard, record).await?)
+    }
+
+    /// Appends a record to the shard that it belongs to under the new count.
+    async fn rehash(
+        &mut self,
+        old_shard: ShardId,
+        record: &Record,
+        subscriptions: &mut Carryover,
+    ) -> Result<(), RestoreError> {
+        let kind = record.stream.aggregate_type();
+        if [Members::TYPE, timeline::GAP_TYPE, OUTBOX_TYPE].contains(&kind) {
+            return Ok(());
+        }
+        let home = effects::home_stream(record)?;
+        if home.aggregate_type() == BOOKKEEPING_TYPE {
+            return self.split_updates(record).await;
+        }
+        let shard = home.shard(self.shards);
+        let position = self.directory.last_position(shard) + 1;
+        subscriptions.moved(old_shard, record, shard, position);
+        let mut moved = rewrite::moved(record, position);
+        if kind == BOOKKEEPING_TYPE {
+            // A receipt, whose name was unique only within its old shard.
+            let sequence = self.next_sequence(shard);
+            moved = rewrite::renamed(&moved, self.bookkeeping.id(), sequence)?;
+        }
+        Ok(self.directory.push(shard, moved).await?)
+    }
+
+    /// Sends each update of an effect to the new shard of the effect's source.
+    async fn split_updates(&mut self, record: &Record) -> Result<(), RestoreError> {
+        let mut by_shard: BTreeMap<ShardId, Vec<Update>> = BTreeMap::new();
+        for update in effects::section(record)?.updates {
+            let shard = match &update {
+                Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {
+                    id.source.shard(self.shards)
+                }
+                Update::Pause(_) => continue,
+            };
+            by_shard.entry(shard).or_default().push(update);
+        }
+        for (shard, updates) in by_shard {
+            self.update_effects(shard, record.time_us, updates).await?;
+        }
+        Ok(())
+    }
+
+    async fn update_effects(
+        &mut self,
+        shard: ShardId,
+        time_us: i64,
+        updates: Vec<Update>,
+    ) -> Result<(), RestoreError> {
+        let sequence = self.next_sequence(shard);
+        let draft = effects::update_record(&self.bookkeeping, sequence, time_us, updates, vec![])?;
+        self.append(shard, draft).await
+    }
+
+    fn next_sequence(&mut self, shard: ShardId) -> u64 {
+        let sequence = self.sequences.entry(shard).or_default();
+        *sequence += 1;
+        *sequence
+    }
+
+    async fn append(&mut self, shard: ShardId, draft: Draft) -> Result<(), RestoreError> {
+        let bytes = draft.finish(self.directory.last_position(shard) + 1);
+        Ok(self
+            .directory
+            .push(shard, Record::from_stored(bytes)?)
+            .await?)
+    }
+
+    /// Ends every shard with a gap that reaches far beyond position `highest`. Returns the next position.
+    async fn skip_beyond(&mut self, highest: u64) -> Result<u64, RestoreError> {
+        let ends = (0..self.shards).map(|shard| self.directory.last_position(shard));
+        let start = timeline::choose_start(ends.fold(highest, u64::max));
+        for shard in 0..self.shards {
+            let last = self.directory.last_position(shard);
+            for gap in timeline::gap_records(last, start, self.now)? {
+                self.directory.push(shard, gap).await?;
+            }
+        }
+        Ok(start)
+    }
+}

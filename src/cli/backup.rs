@@ -1,0 +1,168 @@
+//! `phalanx backup status|point|verify`, and the commands that move data in and out: `restore`, `export`
+//! and `import`.
+
+pub(super) mod export;
+pub(super) mod import;
+mod offline;
+pub(super) mod restore;
+mod verify;
+
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::progress::{ProgressLine, WithoutTerminal};
+use super::refusal::{self, Asked};
+use super::{output, table};
+use crate::backup::{State, Status};
+use crate::client::{self, AskError};
+
+/// How long a node may take to answer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Between two attempts at a point while the backup catches up.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 done and in order, 1 failed, refused or not in order, 2 wrong arguments."
+)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show how far the backup of a running cluster is
+    Status(Node),
+    /// Name the present state, once it is in the store
+    Point {
+        /// For `phalanx restore --point`: letters, digits and . _ : -
+        name: String,
+        #[command(flatten)]
+        node: Node,
+    },
+    /// Read a whole backup, check it, and list its timelines and points
+    Verify(verify::Arguments),
+}
+
+#[derive(Debug, Args)]
+struct Node {
+    /// Any member
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    url: String,
+    /// Print the node's answer instead of words
+    #[arg(long)]
+    json: bool,
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        match self.command {
+            Command::Status(node) => node.show_status(),
+            Command::Point { name, node } => node.make_point(name.trim()),
+            Command::Verify(arguments) => arguments.run(),
+        }
+    }
+}
+
+impl Node {
+    fn show_status(&self) -> ExitCode {
+        let answer = match client::get(&self.url, "/v1/backup", REQUEST_TIMEOUT) {
+            Ok(answer) => answer,
+            Err(error) => return self.refused(&error),
+        };
+        let status: Status = match serde_json::from_slice(&answer) {
+            Ok(status) => status,
+            Err(error) => {
+                return output::failed(&format_args!("the answer is not a node's: {error}"));
+            }
+        };
+        let written = self.print(answer, &describe(&status));
+        if status.state == State::Running {
+            written
+        } else {
+            ExitCode::FAILURE
+        }
+    }
+
+    /// A request gives up after a few seconds, so this asks again for as long as the backup advances.
+    fn make_point(&self, name: &str) -> ExitCode {
+        let body = json!({"name": name}).to_string();
+        let mut line = ProgressLine::new(WithoutTerminal::EachChange);
+        let mut stored = None;
+        let made = loop {
+            let made = client::post(&self.url, "/v1/backup/points", &body, REQUEST_TIMEOUT);
+            let problem = made.as_ref().err().and_then(refusal::problem);
+            let is_behind = problem.is_some_and(|problem| problem["code"] == "not-ready");
+            let Some(status) = is_behind.then(|| self.running_status()).flatten() else {
+                break made;
+            };
+            let now: u64 = status.shards.iter().filter_map(|shard| shard.stored).sum();
+            if stored.replace(now) == Some(now) {
+                break made;
+            }
+            let left = status.lag.unwrap_or_default().events;
+            line.show(&format!("waiting for the backup: {left} events to copy"));
+            std::thread::sleep(RETRY_PAUSE);
+        };
+        line.erase();
+        match made {
+            Ok(answer) => self.print(answer, &format!("point {name} is in the store\n")),
+            Err(error) => self.refused(&error),
+        }
+    }
+
+    fn running_status(&self) -> Option<Status> {
+        let answer = client::get(&self.url, "/v1/backup", REQUEST_TIMEOUT).ok()?;
+        let status: Status = serde_json::from_slice(&answer).ok()?;
+        (status.state == State::Running).then_some(status)
+    }
+
+    fn print(&self, mut answer: Vec<u8>, words: &str) -> ExitCode {
+        answer.push(b'\n');
+        output::result(if self.json { &answer } else { words.as_bytes() })
+    }
+
+    fn refused(&self, error: &AskError) -> ExitCode {
+        refusal::show(error, Asked::Node(&self.url), self.json)
+    }
+}
+
+fn describe(status: &Status) -> String {
+    let (Some(url), Some(lag)) = (&status.url, status.lag) else {
+        return "the backup is off: this node has no backup.url\n".to_owned();
+    };
+    let state = match status.state {
+        State::Failing => "FAILING",
+        State::Running | State::Off => "running",
+    };
+    let mut text = format!(
+        "backup to {}: {state}, timeline {}, every {} s\n{} events are not in the store, the oldest for {:.1} s\n\n",
+        output::printable(url),
+        status.timeline,
+        status.interval_s,
+        lag.events,
+        lag.seconds
+    );
+    let rows = status.shards.iter().map(|shard| {
+        vec![
+            shard.shard.to_string(),
+            shard.leader.to_string(),
+            shard.committed.to_string(),
+            shard.stored.map_or("?".to_owned(), |at| at.to_string()),
+            shard.lag.events.to_string(),
+        ]
+    });
+    let header = ["SHARD", "LEADER", "COMMITTED", "STORED", "LAG"];
+    table::table(&mut text, &header, rows.collect());
+    for shard in &status.shards {
+        if let Some(error) = &shard.error {
+            writeln!(text, "shard {}: {}", shard.shard, output::printable(error)).ok();
+        }
+    }
+    text
+}

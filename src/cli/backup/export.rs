@@ -1,0 +1,240 @@
+//! `phalanx export`: prints events as CloudEvents, one to a line, from a running cluster, a backup or a
+//! data directory.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use clap::Args;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use phalanx_actors::replay::ports::JournalError;
+
+use super::offline::{self, Stopped, TargetArguments};
+use crate::backup::{BackupError, Cut, Store};
+use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cli::{output, refusal};
+use crate::client::{self, AskError, Page};
+use crate::http::{ExportError, Exporter};
+use crate::journal::{Journal, LogPayload, OpenError};
+use crate::node::NodeBuilder;
+use crate::settings::PublicUrl;
+use crate::util::Backoff;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Attempts at one page while the node says that a retry may succeed.
+const MAX_ATTEMPTS: u32 = 10;
+/// Bytes that are read or printed at once.
+const CHUNK_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments."
+)]
+pub(crate) struct Arguments {
+    /// A running node, unless --from or --data-dir is given
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    url: String,
+    /// Read a backup: file:///directory or s3://bucket/prefix
+    #[arg(long, value_name = "URL", conflicts_with_all = ["url", "data_dir"])]
+    from: Option<String>,
+    /// A node's settings, for the S3 keys of --from
+    #[arg(long, short, value_name = "FILE", requires = "from")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArguments,
+    /// Read the data directory of a stopped node
+    #[arg(long, value_name = "DIR", conflicts_with = "url")]
+    data_dir: Option<PathBuf>,
+    /// Only this aggregate type; may be repeated
+    #[arg(long = "type", value_name = "TYPE")]
+    types: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error(transparent)]
+    Ask(#[from] AskError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(
+        "this directory has no replica of shard {0}; export from the running cluster or a backup"
+    )]
+    NoReplica(u32),
+    #[error("the link to the next page cannot be read")]
+    Link,
+    #[error("standard output cannot be written: {0}")]
+    Output(#[from] io::Error),
+}
+
+impl Arguments {
+    pub(crate) fn run(self, node: NodeBuilder) -> ExitCode {
+        if self.from.is_none() && self.target.is_given() {
+            return output::unusable(&"--to, --point and --timeline need --from");
+        }
+        let mut out = Output::new();
+        let wanted = self.types.join(",");
+        let done = if self.from.is_some() || self.data_dir.is_some() {
+            match self.read_offline(node, &wanted, &mut out) {
+                Ok(done) => done,
+                Err(code) => return code,
+            }
+        } else {
+            from_node(&self.url, &wanted, &mut out).map_err(Stopped::Failed)
+        };
+        out.finish();
+        match done {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(Stopped::Failed(Failed::Output(error)))
+                if error.kind() == io::ErrorKind::BrokenPipe =>
+            {
+                ExitCode::SUCCESS
+            }
+            Err(Stopped::Failed(Failed::Ask(error))) => {
+                refusal::show(&error, refusal::Asked::Node(&self.url), false)
+            }
+            Err(error) => output::failed(&error),
+        }
+    }
+
+    fn read_offline(
+        &self,
+        node: NodeBuilder,
+        wanted: &str,
+        out: &mut Output,
+    ) -> Result<Result<(), Stopped<Failed>>, ExitCode> {
+        let types = node.types_for_reading().map_err(|e| output::unusable(&e))?;
+        let url = PublicUrl::default();
+        let exporter = Exporter::new(&types, wanted, url.as_str());
+        let exporter = exporter.map_err(|error| output::unusable(&error))?;
+        if let Some(data_dir) = &self.data_dir {
+            return Ok(from_directory(data_dir, &exporter, out).map_err(Stopped::Failed));
+        }
+        let settings = offline::load_settings(self.config.as_deref())?;
+        let store = offline::open_store(&settings, self.from.as_deref())?;
+        Ok(offline::run(from_backup(
+            &store,
+            &self.target,
+            &exporter,
+            out,
+        )))
+    }
+}
+
+fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<(), Failed> {
+    let wanted = utf8_percent_encode(wanted, NON_ALPHANUMERIC);
+    let mut query = format!("aggregate_type={wanted}");
+    loop {
+        let page = get_page(url, &format!("/v1/export?{query}"))?;
+        out.write(&page.body)?;
+        let Some(link) = page.link else {
+            return Ok(());
+        };
+        let next = link
+            .split_once('?')
+            .and_then(|(_, rest)| rest.split_once('>'));
+        next.ok_or(Failed::Link)?.0.clone_into(&mut query);
+    }
+}
+
+/// Outlasts an election.
+fn get_page(url: &str, path: &str) -> Result<Page, AskError> {
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    loop {
+        let page = client::get_page(url, path, REQUEST_TIMEOUT);
+        let problem = page.as_ref().err().and_then(refusal::problem);
+        let may_pass = problem.is_some_and(|problem| problem["retryable"] == true);
+        if !may_pass || backoff.failures() + 1 >= MAX_ATTEMPTS {
+            return page;
+        }
+        std::thread::sleep(backoff.next());
+    }
+}
+
+async fn from_backup(
+    store: &Store,
+    target: &TargetArguments,
+    exporter: &Exporter<'_>,
+    out: &mut Output,
+) -> Result<(), Failed> {
+    let mut cut = Cut::open(store, &target.target(), target.timeline).await?;
+    let mut lines = BytesMut::new();
+    while let Some((shard, record)) = cut.next(&mut |_| {}).await? {
+        exporter.put(&mut lines, shard, &record)?;
+        if lines.len() >= CHUNK_BYTES {
+            out.write(&lines.split())?;
+            // Lets a signal be noticed.
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(out.write(&lines)?)
+}
+
+fn from_directory(
+    data_dir: &Path,
+    exporter: &Exporter<'_>,
+    out: &mut Output,
+) -> Result<(), Failed> {
+    let (journal, identity) = Journal::open_read_only(data_dir)?;
+    let mut lines = BytesMut::new();
+    for shard in 0..identity.shards {
+        let bounds = journal.log_bounds(shard)?.ok_or(Failed::NoReplica(shard))?;
+        let mut unread = bounds.first_index..bounds.last_index + 1;
+        loop {
+            let entries = journal.read_log(shard, unread.clone(), CHUNK_BYTES)?;
+            let Some(last) = entries.last() else {
+                break;
+            };
+            unread.start = last.index + 1;
+            for entry in &entries {
+                if let LogPayload::Records(records) = &entry.payload {
+                    for record in records.iter() {
+                        exporter.put(&mut lines, shard, record)?;
+                    }
+                }
+            }
+            out.write(&lines.split())?;
+        }
+    }
+    Ok(())
+}
+
+/// Standard output, with a count of its lines on a terminal.
+struct Output {
+    /// `None` if the events themselves go to a terminal.
+    progress: Option<ProgressLine>,
+    events: usize,
+}
+
+impl Output {
+    fn new() -> Self {
+        let is_redirected = !io::stdout().is_terminal();
+        Self {
+            progress: is_redirected.then(|| ProgressLine::new(WithoutTerminal::Nothing)),
+            events: 0,
+        }
+    }
+
+    fn write(&mut self, lines: &[u8]) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        out.write_all(lines).and_then(|()| out.flush())?;
+        if let Some(progress) = self.progress.as_mut().filter(|line| line.is_terminal()) {
+            self.events += lines.iter().filter(|byte| **byte == b'\n').count();
+            progress.show(&format!("{} events", self.events));
+        }
+        Ok(())
+    }
+
+    fn finish(self) {
+        if let Some(progress) = self.progress {
+            progress.finish();
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! `phalanx import`: fills a node's empty data directory from CloudEvents.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use tokio::io::BufReader;
+
+use super::offline;
+use crate::backup::{self, Imported, Progress};
+use crate::cli::output;
+use crate::node::NodeBuilder;
+
+const READ_BYTES: usize = 1 << 20;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 imported, 1 failed and nothing was left behind, 2 wrong arguments or settings."
+)]
+pub(crate) struct Arguments {
+    /// CloudEvents in JSON, one to a line; `-` reads standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Settings of the new node, for its id, cluster name and shard count
+    #[arg(long, short, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The empty directory to fill; by default node.data_dir
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Print one JSON object instead of lines
+    #[arg(long)]
+    json: bool,
+}
+
+impl Arguments {
+    pub(crate) fn run(self, node: NodeBuilder) -> ExitCode {
+        self.import(node).unwrap_or_else(|code| code)
+    }
+
+    fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
+        let types = node.types_for_reading().map_err(|e| output::unusable(&e))?;
+        let mut settings = offline::load_settings(self.config.as_deref())?;
+        if let Some(data_dir) = self.data_dir {
+            settings.node.data_dir = data_dir;
+        }
+        let file = open(&self.file).map_err(|error| {
+            output::unusable(&format_args!(
+                "failed to read {}: {error}",
+                self.file.display()
+            ))
+        })?;
+        // A pipe has no length.
+        let length = file.metadata().map_or(0, |metadata| metadata.len());
+        let input = BufReader::with_capacity(READ_BYTES, tokio::fs::File::from_std(file));
+        let mut line = offline::progress_line();
+        let mut show = |bytes: u64, events: u64| match (100 * bytes).checked_div(length) {
+            Some(percent) => {
+                let percent = usize::try_from(percent.min(100)).unwrap_or(100);
+                offline::show(&mut line, Progress { percent, events });
+            }
+            None => line.show(&format!("{events} events")),
+        };
+        let imported = offline::run(backup::import(input, &settings, &types, &mut show));
+        line.erase();
+        let imported = imported.map_err(|error| {
+            let reason = output::printable(&error.to_string());
+            output::failed(&format_args!("nothing was imported: {reason}"))
+        })?;
+        let data_dir = &settings.node.data_dir;
+        Ok(offline::print(&imported, self.json, |imported| {
+            describe(imported, data_dir)
+        }))
+    }
+}
+
+fn open(file: &Path) -> std::io::Result<File> {
+    if file == Path::new("-") {
+        let input = std::io::stdin();
+        return Ok(std::os::fd::AsFd::as_fd(&input)
+            .try_clone_to_owned()?
+            .into());
+    }
+    File::open(file)
+}
+
+fn describe(imported: &Imported, data_dir: &Path) -> String {
+    let Imported {
+        events,
+        aggregates,
+        renumbered,
+        retimed,
+    } = imported;
+    let data_dir = data_dir.display();
+    let mut text = format!("imported {events} events of {aggregates} aggregates into {data_dir}\n");
+    if *renumbered > 0 {
+        let why = "their aggregates' numbers did not run 1, 2, 3";
+        writeln!(
+            text,
+            "{renumbered} events have a new sequence number: {why}"
+        )
+        .ok();
+    }
+    if *retimed > 0 {
+        let what = "were older than their predecessor and got its time";
+        writeln!(text, "{retimed} events {what}").ok();
+    }
+    text
+}

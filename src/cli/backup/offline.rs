@@ -1,0 +1,126 @@
+//! What the commands share that work without a running node: their source, runtime and progress.
+
+use std::io;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use jiff::Timestamp;
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::backup::{Progress, Store, Target};
+use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cli::{output, settings};
+use crate::settings::Settings;
+
+/// Which state of a backup is meant.
+#[derive(Debug, Args)]
+pub(super) struct TargetArguments {
+    /// The state at this time, in RFC 3339; without it or --point, the newest
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "point")]
+    to: Option<Timestamp>,
+    /// The state at this named point
+    #[arg(long, value_name = "NAME")]
+    point: Option<String>,
+    /// The timeline to read, if several fit
+    #[arg(long, value_name = "N")]
+    pub(super) timeline: Option<u64>,
+}
+
+impl TargetArguments {
+    pub(super) fn target(&self) -> Target {
+        match (self.to, &self.point) {
+            (Some(time), _) => Target::Time(time),
+            (None, Some(name)) => Target::Point(name.trim().to_owned()),
+            (None, None) => Target::Newest,
+        }
+    }
+
+    pub(super) fn is_given(&self) -> bool {
+        self.to.is_some() || self.point.is_some() || self.timeline.is_some()
+    }
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+    let parsed = text.trim().parse::<Timestamp>();
+    parsed.map_err(|_| "expected a date, a time and an offset, as in 2026-11-21T08:30:00Z")
+}
+
+/// Loads the settings, and reports what is wrong with them.
+pub(super) fn load_settings(file: Option<&Path>) -> Result<Settings, ExitCode> {
+    let loaded = settings::load(file).map_err(|error| output::unusable(&error))?;
+    for warning in loaded.warnings() {
+        settings::warn(warning);
+    }
+    Ok(loaded.settings)
+}
+
+/// The store at `from`, or else at `backup.url`, with the other keys of `[backup]`.
+pub(super) fn open_store(settings: &Settings, from: Option<&str>) -> Result<Store, ExitCode> {
+    let mut backup = settings.backup.clone();
+    if let Some(from) = from {
+        from.clone_into(&mut backup.url);
+    } else if backup.url.trim().is_empty() {
+        return Err(output::unusable(
+            &"name the backup with --from, or with backup.url in --config",
+        ));
+    }
+    Store::open(&backup).map_err(|error| output::unusable(&error))
+}
+
+/// Runs work until it ends or a signal comes. It is dropped then, which cleans up after it.
+pub(super) fn run<T, E: std::fmt::Display>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, Stopped<E>> {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.enable_all().build().map_err(Stopped::Runtime)?;
+    let work = Box::pin(work);
+    let outcome = runtime.block_on(async {
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(Stopped::Runtime)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(Stopped::Runtime)?;
+        tokio::select! {
+            done = work => done.map_err(Stopped::Failed),
+            _ = interrupt.recv() => Err(Stopped::Interrupted),
+            _ = terminate.recv() => Err(Stopped::Interrupted),
+        }
+    });
+    // A read of standard input may never return.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Why [`run`] has no result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Stopped<E: std::fmt::Display> {
+    #[error("{0}")]
+    Failed(E),
+    #[error("interrupted")]
+    Interrupted,
+    #[error("failed to start the runtime: {0}")]
+    Runtime(io::Error),
+}
+
+pub(super) fn progress_line() -> ProgressLine {
+    ProgressLine::new(WithoutTerminal::Every(Duration::from_secs(10)))
+}
+
+pub(super) fn show(line: &mut ProgressLine, Progress { percent, events }: Progress) {
+    line.show(&format!("{percent:>3} %  {events} events"));
+}
+
+/// Prints a result as JSON or in words.
+pub(super) fn print<T: Serialize>(
+    result: &T,
+    as_json: bool,
+    words: impl FnOnce(&T) -> String,
+) -> ExitCode {
+    if !as_json {
+        return output::result(words(result).as_bytes());
+    }
+    match serde_json::to_string_pretty(result) {
+        Ok(json) => output::result((json + "\n").as_bytes()),
+        Err(error) => output::failed(&error),
+    }
+}

@@ -1,0 +1,102 @@
+//! `phalanx restore`: fills a node's empty data directory from a backup, and prints the cut.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+
+use super::offline::{self, TargetArguments};
+use crate::backup::{self, RestoreOptions, Restored};
+use crate::cli::{output, table};
+use crate::settings::Settings;
+use crate::settings::values::store_address::StoreAddress;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings."
+)]
+pub(crate) struct Arguments {
+    /// The backup: file:///directory or s3://bucket/prefix; by default backup.url
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Settings of the node to restore; its node.data_dir must be empty
+    #[arg(long, short, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArguments,
+    /// Change the number of shards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    shards: Option<u32>,
+    /// Print one JSON object instead of lines
+    #[arg(long)]
+    json: bool,
+}
+
+impl Arguments {
+    pub(crate) fn run(self) -> ExitCode {
+        self.restore().unwrap_or_else(|code| code)
+    }
+
+    fn restore(self) -> Result<ExitCode, ExitCode> {
+        let settings = offline::load_settings(self.config.as_deref())?;
+        let store = offline::open_store(&settings, self.from.as_deref())?;
+        let options = RestoreOptions {
+            target: self.target.target(),
+            timeline: self.target.timeline,
+            shards: self.shards,
+        };
+        let mut line = offline::progress_line();
+        let mut show = |progress| offline::show(&mut line, progress);
+        let restored = offline::run(backup::restore(&store, &settings, &options, &mut show));
+        line.erase();
+        let restored =
+            restored.map_err(|e| output::failed(&format_args!("nothing was restored: {e}")))?;
+        Ok(offline::print(&restored, self.json, |restored| {
+            describe(restored, &settings)
+        }))
+    }
+}
+
+fn describe(restored: &Restored, settings: &Settings) -> String {
+    let mut text = format!(
+        "restored {} events of timeline {} into {}, at this cut:\n\n",
+        restored.events,
+        restored.from_timeline,
+        settings.node.data_dir.display()
+    );
+    let rows = restored.cut.iter().map(|cut| {
+        vec![
+            cut.shard.to_string(),
+            format!("{}:{}", cut.shard, cut.position),
+            cut.time.map_or("-".to_owned(), |time| time.to_string()),
+        ]
+    });
+    table::table(
+        &mut text,
+        &["SHARD", "POSITION", "LAST EVENT"],
+        rows.collect(),
+    );
+    let Restored {
+        timeline, shards, ..
+    } = restored;
+    writeln!(
+        text,
+        "\nNode {} is now a cluster of one with {shards} shards, on timeline {timeline}. Next:",
+        settings.node.id
+    )
+    .ok();
+    if *shards != settings.cluster.shards {
+        writeln!(text, "- set cluster.shards = {shards}").ok();
+    }
+    if matches!(
+        StoreAddress::parse(&settings.projections.store.0),
+        Ok(StoreAddress::Postgres(_))
+    ) {
+        text += "- give it a PostgreSQL database without the original's schema `phalanx`\n";
+    }
+    text += "- start it, and add empty nodes with `phalanx cluster join`\n\
+             - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) \
+             and subscriptions (`phalanx subscriptions resume NAME`), which are paused\n";
+    text
+}

@@ -1,0 +1,69 @@
+//! `phalanx backup verify`: reads a whole backup and says whether it can be restored.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+
+use super::offline;
+use crate::backup::{self, Verified};
+use crate::cli::output::{self, printable};
+
+#[derive(Debug, Args)]
+pub(super) struct Arguments {
+    /// The backup: file:///directory or s3://bucket/prefix; by default backup.url
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// A node's settings, for S3 keys and backup.url
+    #[arg(long, short, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Only this timeline
+    #[arg(long, value_name = "N")]
+    timeline: Option<u64>,
+    /// Print JSON instead of lines
+    #[arg(long)]
+    json: bool,
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        self.verify().unwrap_or_else(|code| code)
+    }
+
+    fn verify(self) -> Result<ExitCode, ExitCode> {
+        let settings = offline::load_settings(self.config.as_deref())?;
+        let store = offline::open_store(&settings, self.from.as_deref())?;
+        let mut line = offline::progress_line();
+        let mut show = |progress| offline::show(&mut line, progress);
+        let found = offline::run(backup::verify(&store, self.timeline, &mut show));
+        line.erase();
+        let found = found.map_err(|error| output::failed(&error))?;
+        let written = offline::print(&found, self.json, |all| all.iter().map(describe).collect());
+        if found.iter().all(|timeline| timeline.problems.is_empty()) {
+            return Ok(written);
+        }
+        Ok(ExitCode::FAILURE)
+    }
+}
+
+fn describe(found: &Verified) -> String {
+    let mut text = format!(
+        "timeline {} of cluster {:?}: {} shards, {} segments, {} events",
+        found.timeline, found.cluster, found.shards, found.segments, found.events
+    );
+    if let Some(newest) = found.newest {
+        write!(text, ", the newest at {newest}").ok();
+    }
+    text.push('\n');
+    for point in &found.points {
+        writeln!(text, "  point {} at {}", printable(&point.name), point.time).ok();
+    }
+    for problem in &found.problems {
+        writeln!(text, "  NOT OK: {}", printable(problem)).ok();
+    }
+    if found.problems.is_empty() {
+        text += "  ok: every segment is there and intact\n";
+    }
+    text
+}

@@ -1,0 +1,174 @@
+//! `GET /v1/export`: all committed events as CloudEvents, one to a line, in pages that come to an end.
+//!
+//! Pages go through the shards in turn, each up to where it was when its first page was asked for.
+
+use bytes::{BufMut as _, BytesMut};
+use http::header::LINK;
+use http::{HeaderValue, StatusCode, request};
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::replay::history::parts;
+use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_actors::runtime::types::TypeRegistry;
+use tokio::time::{Instant, timeout_at};
+
+use super::aggregates::history::put_event;
+use super::app::App;
+use super::positions::require_reached;
+use super::streams::events::nothing_to_read;
+use crate::http::request::query;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, typed};
+
+/// Stored bytes that one page covers.
+const PAGE_BYTES: usize = 256 << 10;
+const MEDIA_TYPE: &str = "application/x-ndjson";
+
+/// Why events cannot be exported.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExportError {
+    #[error("there is no aggregate type `{0}`")]
+    UnknownFilter(String),
+    #[error(
+        "this program has no aggregate type for {0}; use one that has, or name the types to export"
+    )]
+    UnknownType(StreamName),
+    #[error("the events of {stream} cannot be read: {reason}")]
+    Unreadable { stream: StreamName, reason: String },
+}
+
+/// Renders the records of some aggregate types.
+#[derive(Debug)]
+pub(crate) struct Exporter<'a> {
+    types: &'a TypeRegistry,
+    /// Empty for all.
+    wanted: Vec<&'a str>,
+    /// The base of `dataschema`.
+    url: &'a str,
+}
+
+impl<'a> Exporter<'a> {
+    /// `wanted` is a list of types with commas between; empty for all.
+    pub(crate) fn new(
+        types: &'a TypeRegistry,
+        wanted: &'a str,
+        url: &'a str,
+    ) -> Result<Self, ExportError> {
+        let wanted = wanted.split(',').map(str::trim);
+        let wanted: Vec<&str> = wanted.filter(|kind| !kind.is_empty()).collect();
+        match wanted.iter().find(|kind| types.get(kind).is_none()) {
+            Some(unknown) => Err(ExportError::UnknownFilter((*unknown).to_owned())),
+            None => Ok(Self { types, wanted, url }),
+        }
+    }
+
+    /// Appends a line for each event of a record, in the event's current form.
+    pub(crate) fn put(
+        &self,
+        out: &mut BytesMut,
+        shard: ShardId,
+        record: &Record,
+    ) -> Result<(), ExportError> {
+        let (stream, kind) = (&record.stream, record.stream.aggregate_type());
+        if kind.starts_with('_') || !(self.wanted.is_empty() || self.wanted.contains(&kind)) {
+            return Ok(());
+        }
+        if self.types.get(kind).is_none() {
+            return Err(ExportError::UnknownType(stream.clone()));
+        }
+        let events = self.types.events(shard, record);
+        let events = events.map_err(|reason| ExportError::Unreadable {
+            stream: stream.clone(),
+            reason: reason.to_string(),
+        })?;
+        for (part, event) in parts(&events) {
+            put_event(out, self.url, stream, event, part);
+            out.put_u8(b'\n');
+        }
+        Ok(())
+    }
+}
+
+/// Answers with one page, which may be empty although more follow.
+pub(crate) async fn page(app: &App, request: &request::Parts) -> Answered {
+    let names = ["aggregate_type", "after", "until"];
+    let [wanted, after, until] = query::parse(request.uri.query(), names)?;
+    let wanted = wanted.as_deref().unwrap_or_default();
+    let exporter = Exporter::new(app.router.types(), wanted, app.public_url.as_str())
+        .map_err(|error| Problem::query("aggregate_type", error.to_string()))?;
+    let shards = app.router.shards();
+    let after = after.as_deref().unwrap_or("0:0").parse::<Position>().ok();
+    let after = after.filter(|after| after.shard < shards).ok_or_else(|| {
+        Problem::query(
+            "after",
+            "`after` is a position from the link to the next page",
+        )
+    })?;
+    let (shard, within) = (after.shard, app.limits.answer_within());
+    let deadline = Instant::now() + within;
+    require_reached(app, after, deadline).await?;
+    let until = match until {
+        Some(until) => {
+            let number = query::number("until", &until, 0..=u64::MAX)?;
+            require_reached(app, Position { shard, number }, deadline).await?;
+            number
+        }
+        None => app
+            .router
+            .head(shard, within)
+            .await
+            .map_err(Problem::from)?,
+    };
+    let mut cursor = FeedCursor::after(shard, after.number);
+    let mut lines = BytesMut::new();
+    if after.number < until {
+        let records = read(app, &mut cursor, deadline).await?;
+        for record in records.iter().filter(|r| r.first_position <= until) {
+            let put = exporter.put(&mut lines, shard, record);
+            put.map_err(|error| Problem::new(Code::AggregateQuarantined, error.to_string()))?;
+        }
+    }
+    let next = if cursor.position() < until {
+        Some(format!("{shard}:{}&until={until}", cursor.position()))
+    } else {
+        (shard + 1 < shards).then(|| format!("{}:0", shard + 1))
+    };
+    let mut reply = typed(StatusCode::OK, MEDIA_TYPE, lines.freeze());
+    if let Some(next) = next {
+        let filter = match exporter.wanted.join(",") {
+            all if all.is_empty() => all,
+            some => format!("&aggregate_type={some}"),
+        };
+        let prefix = app.public_url.path();
+        let link = format!("<{prefix}/v1/export?after={next}{filter}>; rel=\"next\"");
+        let link = HeaderValue::try_from(link);
+        let link = link.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
+        reply.headers_mut().insert(LINK, link);
+    }
+    Ok(reply)
+}
+
+/// At least one record, which may have to come from another member first.
+async fn read(
+    app: &App,
+    cursor: &mut FeedCursor,
+    deadline: Instant,
+) -> Result<Vec<Record>, Problem> {
+    let feed = app.feed.as_deref().ok_or_else(nothing_to_read)?;
+    loop {
+        let records = feed.read_committed(cursor, PAGE_BYTES);
+        let records = records.map_err(|error| Problem::new(Code::NotReady, error.to_string()))?;
+        if !records.is_empty() {
+            return Ok(records);
+        }
+        let arrival = feed.wait_committed(cursor.shard(), cursor.position());
+        if timeout_at(deadline, arrival).await.is_err() || Instant::now() > deadline {
+            let detail = format!(
+                "the events of shard {} do not reach this node",
+                cursor.shard()
+            );
+            return Err(Problem::new(Code::NotReady, detail));
+        }
+    }
+}

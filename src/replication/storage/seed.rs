@@ -1,0 +1,96 @@
+//! Writes the log of a new shard offline, as a Raft group of one voter would have left it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use openraft::{BasicNode, EntryPayload};
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::ShardId;
+
+use super::types::{self, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
+use crate::journal::{Applied, AppliedRecord, Done, Journal, LogEntry, LogPayload};
+use crate::net::NodeId;
+
+/// The term of the records. The membership is in term 0, as after a bootstrap.
+const TERM: u64 = 1;
+
+/// Appends to an empty shard that no Raft group is using. Entries are applied at once, so the journal
+/// is usable only after all of them are reported done.
+#[derive(Debug)]
+pub(crate) struct LogSeed {
+    journal: Journal,
+    shard: ShardId,
+    membership: RaftStoredMembership,
+    next_index: u64,
+}
+
+impl LogSeed {
+    /// Writes the vote, and the entry that makes `node` the only voter.
+    pub(crate) fn begin(
+        journal: Journal,
+        shard: ShardId,
+        node: NodeId,
+        done: Done,
+    ) -> Result<Self, CodecError> {
+        let voters = vec![BTreeSet::from([node])];
+        let nodes = BTreeMap::from([(node, BasicNode::default())]);
+        let membership = RaftMembership::new(voters, nodes).map_err(|_| {
+            CodecError::Encode(bincode::error::EncodeError::Other("not a membership"))
+        })?;
+        // A later term than the log's, so that the node never takes itself for that term's leader.
+        let vote = types::vote_to_bytes(&RaftVote::new(TERM + 1, node))?;
+        // Writes are ordered, so if this one fails, the next reports it.
+        journal.save_vote(shard, vote, Box::new(drop));
+        let payload = types::payload_to_bytes(&EntryPayload::Membership(membership.clone()))?;
+        let log_id = RaftLogId::new_term_index(0, 0);
+        let mut seed = Self {
+            journal,
+            shard,
+            membership: RaftStoredMembership::new(Some(log_id), membership),
+            next_index: 0,
+        };
+        let payload = LogPayload::Other(payload.unwrap_or_default());
+        seed.write(log_id, payload, Vec::new(), done)?;
+        Ok(seed)
+    }
+
+    /// Appends one entry. The records must continue the shard's positions, and there must be some.
+    pub(crate) fn append(&mut self, records: Vec<Record>, done: Done) -> Result<(), CodecError> {
+        let index = self.next_index;
+        let applied = (0..).zip(&records).map(|(slot, record)| AppliedRecord {
+            index,
+            slot,
+            record: record.clone(),
+        });
+        let applied = applied.collect();
+        let payload = LogPayload::Records(Arc::from(records));
+        self.write(
+            RaftLogId::new_term_index(TERM, index),
+            payload,
+            applied,
+            done,
+        )
+    }
+
+    fn write(
+        &mut self,
+        log_id: RaftLogId,
+        payload: LogPayload,
+        records: Vec<AppliedRecord>,
+        done: Done,
+    ) -> Result<(), CodecError> {
+        let index = self.next_index;
+        let entry = LogEntry {
+            index,
+            meta: types::log_id_to_bytes(log_id)?,
+            payload,
+        };
+        let state = types::applied_to_bytes(Some(log_id), &self.membership)?;
+        self.journal.append(self.shard, vec![entry], done);
+        self.journal
+            .apply(self.shard, records, Applied { index, state });
+        self.next_index += 1;
+        Ok(())
+    }
+}

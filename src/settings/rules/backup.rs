@@ -1,0 +1,45 @@
+//! Validates `[backup]`: the store's address, and that S3 has a source of credentials.
+
+use super::{Violation, is_name};
+use crate::settings::Settings;
+use crate::settings::values::backup_url::BackupUrl;
+
+pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
+    let backup = &settings.backup;
+    let mut refuse = |keys: &[&str], rule: &str| found.push(Violation::new(keys, rule.to_owned()));
+    if !backup.url.trim().is_empty() {
+        match BackupUrl::parse(&backup.url) {
+            Err(error) => refuse(&["backup.url"], &format!("`backup.url` {error}")),
+            Ok(BackupUrl::S3 { .. }) if backup.credentials_file.as_os_str().is_empty() => refuse(
+                &["backup.url", "backup.credentials_file"],
+                "an S3 `backup.url` needs `backup.credentials_file`; no other source of keys is used",
+            ),
+            Ok(_) => {}
+        }
+    }
+    let endpoint = backup.endpoint.trim();
+    if !endpoint.is_empty() && !is_endpoint(endpoint) {
+        refuse(
+            &["backup.endpoint"],
+            "`backup.endpoint` must be an http or https URL without user, query or fragment",
+        );
+    }
+    if !is_name(&backup.region, |c| {
+        c.is_ascii_alphanumeric() || "_-".contains(c)
+    }) {
+        refuse(
+            &["backup.region"],
+            "`backup.region` must be 1 to 64 characters of A-Z a-z 0-9 _ -",
+        );
+    }
+}
+
+fn is_endpoint(text: &str) -> bool {
+    let is_url = text.parse::<http::Uri>().is_ok_and(|uri| {
+        let has_host = uri.host().is_some_and(|host| !host.is_empty());
+        let port = uri.authority().and_then(|a| a.as_str().rsplit_once(':'));
+        let has_bad_port = port.is_some_and(|(_, p)| !p.ends_with(']') && uri.port().is_none());
+        matches!(uri.scheme_str(), Some("http" | "https")) && has_host && !has_bad_port
+    });
+    is_url && !text.contains(['@', '?', '#'])
+}

@@ -1,0 +1,180 @@
+//! Measures what a backup costs, how much it loses, and how fast it is restored. These tests are ignored,
+//! because their figures mean something only for an optimised node (`PHALANX_BINARY`) on a quiet machine.
+
+use std::fs;
+use std::io::{BufWriter, Write as _};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use harness::backup::{balance, restore};
+use harness::node::{Node, NodeSetup, binary};
+use harness::{client, measured, number_from_env, wait};
+use serde_json::Value;
+
+use super::{Site, phalanx};
+
+const ACCOUNTS: u64 = 10_000;
+
+fn under_test(setup: NodeSetup) -> NodeSetup {
+    let binary = std::env::var("PHALANX_BINARY").unwrap_or_else(|_| binary().to_owned());
+    setup.built_as(&binary).set("CLUSTER__SHARDS", 8)
+}
+
+/// Commands per second, and the node's processor time for each in microseconds.
+fn bench(node: &Node, seconds: u64, is_first: bool) -> (f64, f64) {
+    let (url, duration) = (format!("http://{}", node.address), format!("{seconds}s"));
+    let mut arguments = vec!["bench", &url, "--duration", &duration, "--warmup", "0s"];
+    arguments.extend(["--aggregates", "1000", "--json", "--quiet"]);
+    arguments.extend((!is_first).then_some("--skip-setup"));
+    let before = node.processor_time();
+    let report: Value = serde_json::from_str(&phalanx(&arguments).ok()).unwrap();
+    // The last commands have to be copied too.
+    wait::let_pass(Duration::from_millis(2200));
+    let used = (node.processor_time() - before).as_secs_f64();
+    let number = |name: &str| report["commands"][name].as_f64().unwrap();
+    (number("per_second"), 1e6 * used / number("count"))
+}
+
+#[test]
+#[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_ROUNDS=5"]
+fn the_cost_for_commands() {
+    let site = Site::new();
+    let without = under_test(site.plain("without")).start();
+    let with = under_test(site.node("with"))
+        .set("BACKUP__INTERVAL_S", 2)
+        .start();
+    bench(&without, 1, true);
+    bench(&with, 1, true);
+    let (mut rates, mut costs) = (Vec::new(), Vec::new());
+    for _ in 0..number_from_env("PHALANX_ROUNDS", 5) {
+        let (plain, backed) = (bench(&without, 4, false), bench(&with, 4, false));
+        rates.push(backed.0 / plain.0);
+        costs.push(backed.1 / plain.1);
+    }
+    for (what, mut ratios) in [
+        ("commands a second", rates),
+        ("processor time per command", costs),
+    ] {
+        ratios.sort_by(f64::total_cmp);
+        let median = ratios[ratios.len() / 2];
+        measured(
+            &format!("{what}, with a backup to without"),
+            format!("{median:.3} of {ratios:.3?}"),
+        );
+    }
+}
+
+#[test]
+#[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_ROUNDS=5"]
+fn the_loss_with_all_disks() {
+    let rounds = number_from_env("PHALANX_ROUNDS", 5);
+    let mut worst = Duration::ZERO;
+    for round in 0..rounds {
+        let site = Site::new();
+        let mut node = under_test(site.node("a"))
+            .set("BACKUP__INTERVAL_S", 2)
+            .start();
+        let mut http = node.client();
+        client::store(&mut http, &client::open("a-1"));
+        // The ends are spread over one interval.
+        let end = Instant::now() + Duration::from_millis(3000 + 2000 * round / rounds);
+        let mut acknowledged = Vec::new();
+        while Instant::now() < end {
+            client::store(&mut http, &client::deposit("a-1", 1));
+            acknowledged.push(Instant::now());
+        }
+        let killed = Instant::now();
+        node.kill();
+        let setup = under_test(site.plain("b"));
+        restore(&setup, &site.url, &[]).ok();
+        let kept = usize::try_from(balance(&mut setup.start().client(), "a-1")).unwrap();
+        worst = worst.max(
+            acknowledged
+                .get(kept)
+                .map_or(Duration::ZERO, |at| killed - *at),
+        );
+    }
+    measured(
+        "oldest lost command, with interval_s = 2",
+        format!("{worst:.2?}"),
+    );
+}
+
+/// Imports deposits that go round the accounts.
+fn import(setup: &NodeSetup, events: u64) {
+    let mut command = setup.subcommand(&["import", "-"]);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut input = BufWriter::with_capacity(1 << 20, child.stdin.take().unwrap());
+    for n in 0..events {
+        let event = if n < ACCOUNTS {
+            r#""AccountOpened","data":{"owner":"ada","currency":"EUR"}"#
+        } else {
+            r#""MoneyDeposited","data":{"amount_cents":1}"#
+        };
+        let account = n % ACCOUNTS;
+        writeln!(
+            input,
+            r#"{{"specversion":"1.0","source":"account/a-{account}","command":"Deposit","causationid":"{n:032}","type":{event}}}"#
+        )
+        .unwrap();
+    }
+    drop(input);
+    assert!(child.wait().unwrap().success());
+}
+
+#[test]
+#[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_EVENTS=1000000"]
+fn the_speed_and_memory_of_a_restore() {
+    let events = number_from_env("PHALANX_EVENTS", 1_000_000);
+    let site = Site::new();
+    let setup = under_test(site.node("a")).set("PROJECTIONS__ENABLED", false);
+    let began = Instant::now();
+    import(&setup, events);
+    let rate = |began: Instant| {
+        format!(
+            "{:.0} events/s",
+            events as f64 / began.elapsed().as_secs_f64()
+        )
+    };
+    measured(&format!("import of {events} events"), rate(began));
+    let (node, began) = (setup.start(), Instant::now());
+    phalanx(&[
+        "backup",
+        "point",
+        "all",
+        "--url",
+        &format!("http://{}", node.address),
+    ])
+    .ok();
+    measured(&format!("first copy of {events} events"), rate(began));
+    drop(node);
+    fs::remove_dir_all(&setup.data_dir).unwrap();
+
+    for shards in ["8", "16"] {
+        let began = Instant::now();
+        let mut command = setup.subcommand(&["restore", "--json", "--shards", shards]);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut peak = String::new();
+        while child.try_wait().unwrap().is_none() {
+            let status =
+                fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+            if let Some(line) = status.lines().find_map(|line| line.strip_prefix("VmHWM:")) {
+                peak = line.trim().to_owned();
+            }
+            wait::let_pass(Duration::from_millis(20));
+        }
+        let figures = format!("{}, at most {peak}", rate(began));
+        let restored: Value =
+            serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap();
+        assert_eq!(restored["events"], events);
+        measured(
+            &format!("restore of {events} events from 8 shards to {shards}"),
+            figures,
+        );
+        fs::remove_dir_all(&setup.data_dir).unwrap();
+    }
+}

@@ -1,0 +1,160 @@
+//! A restored cluster and its original never take each other's history for their own.
+
+use std::time::Duration;
+
+use harness::backup::{balance, point, restore, status_when};
+use harness::http::Request;
+use harness::postgres::Postgres;
+use harness::sse::Stream;
+use harness::{client, skipped, views, wait};
+
+use super::{Site, files, fund, split};
+use crate::cases::{self, case};
+
+#[test]
+fn a_lost_position_is_refused_however_far_the_log_grows_again() {
+    let site = Site::new();
+    let node = site.node("a").start();
+    let mut http = node.client();
+    let kept = fund(&mut http, "a-1", 1);
+    point(&mut http, "p");
+    let lost = client::store(&mut http, &client::deposit("a-1", 2));
+    let mut events = Stream::open(node.address, "/v1/events", None);
+    events.events(2);
+    let kept_id = events.last_id.clone();
+    events.event();
+    let lost_id = events.last_id.clone();
+    assert_eq!(http.get("/v1/backup").header("Phalanx-Timeline"), None);
+    drop((events, node));
+
+    let setup = site.plain("b");
+    restore(&setup, &site.url, &[]).ok();
+    let node = setup.start();
+    let mut http = node.client();
+    let answer = http.send(&client::deposit("a-1", 10));
+    let timeline = answer.header("Phalanx-Timeline").unwrap();
+    let new = client::store(&mut http, &client::deposit("a-1", 20));
+    assert!(split(&new).1 > split(&lost).1);
+    let view = |after: &str| Request::get(&format!("/v1/views/accounts/a-1?after={after}&wait=9s"));
+    let stream = |query: &str| {
+        Request::get(&format!("/v1/events{query}")).header("Accept", "text/event-stream")
+    };
+    let guarded = |timeline| {
+        client::deposit("a-1", 1)
+            .header("If-Match", "\"4\"")
+            .header("Phalanx-Timeline", timeline)
+    };
+    let unknown = "position-unknown";
+    cases::run(
+        &node,
+        &[
+            case("read, kept", client::fresh_after("a-1", &kept), 200, ""),
+            case("read, new", client::fresh_after("a-1", &new), 200, ""),
+            case(
+                "read, lost",
+                client::fresh_after("a-1", &lost),
+                409,
+                unknown,
+            ),
+            case("view, kept", view(&kept), 200, ""),
+            case("view, new", view(&new), 200, ""),
+            case("view, lost", view(&lost), 409, unknown),
+            case(
+                "stream, lost",
+                stream(&format!("?after={lost}")),
+                409,
+                unknown,
+            ),
+            case(
+                "stream, lost id",
+                stream("").header("Last-Event-ID", &lost_id),
+                409,
+                unknown,
+            ),
+            case("old timeline", guarded("0"), 409, unknown),
+            case("no number", guarded("x"), 400, "invalid-header"),
+            case("this timeline", guarded(timeline), 200, ""),
+        ],
+    );
+    let mut resumed = Stream::open(node.address, "/v1/events", Some(&kept_id));
+    assert_eq!(resumed.event()["data"]["amount_cents"], 10);
+    // Where the other shards stand: at the ends of their gaps.
+    let mut now = Stream::open(node.address, "/v1/events?after=now", None);
+    client::store(&mut http, &client::deposit("a-1", 7));
+    now.event();
+    Stream::open(node.address, "/v1/events", Some(&now.last_id));
+}
+
+#[test]
+fn a_restored_cluster_has_a_backup_of_its_own_and_can_be_restored_in_turn() {
+    let site = Site::new();
+    let original = site.node("a").start();
+    let (shard, _) = split(&fund(&mut original.client(), "a-1", 1));
+    point(&mut original.client(), "first");
+    let before = files(&site.shard(shard));
+
+    let setup = site.node("b");
+    restore(&setup, &site.url, &[]).ok();
+    let second = setup.start();
+    let mut http = second.client();
+    point(&mut http, "inherited");
+    client::store(&mut http, &client::deposit("a-1", 10));
+    let status = status_when(&mut http, |status| status["lag"]["events"] == 1);
+    point(&mut http, "second");
+    assert_eq!(files(&site.shard(shard)), before);
+
+    let restored = |name: &str, more: &[&str]| {
+        let setup = site.plain(name);
+        restore(&setup, &site.url, more).ok();
+        balance(&mut setup.start().client(), "a-1")
+    };
+    assert_eq!(restored("newest", &[]), 11);
+    assert_eq!(restored("older", &["--point", "first"]), 1);
+    // The original goes on beside it, as after a drill.
+    client::store(&mut original.client(), &client::deposit("a-1", 100));
+    point(&mut original.client(), "third");
+    let timeline = status["timeline"].to_string();
+    restore(&site.plain("unclear"), &site.url, &[]).fails(1, &timeline);
+    assert_eq!(restored("original", &["--timeline", "0"]), 101);
+    assert_eq!(restored("drill", &["--timeline", &timeline]), 11);
+}
+
+#[test]
+fn the_views_of_another_timeline_in_postgres_are_refused() {
+    let server = match Postgres::shared() {
+        Ok(server) => server,
+        Err(why) => return skipped("PostgreSQL after a restore", &why),
+    };
+    let (site, database) = (Site::new(), server.database());
+    let node = site
+        .node("a")
+        .set("PROJECTIONS__STORE", server.url(&database))
+        .start();
+    let mut http = node.client();
+    fund(&mut http, "a-1", 1);
+    point(&mut http, "p");
+    let lost = client::store(&mut http, &client::deposit("a-1", 2));
+    views::rows(&mut http, "accounts", &[lost]);
+    drop(node);
+
+    let setup = site
+        .plain("b")
+        .set("PROJECTIONS__STORE", server.url(&database));
+    let said = restore(&setup, &site.url, &[]).ok();
+    assert!(said.contains("PostgreSQL"), "{said}");
+    let node = setup.start();
+    let mut http = node.client();
+    wait::until("the database is refused", Duration::from_secs(60), || {
+        http.get("/v1/projections")
+            .text()
+            .contains("another cluster")
+            .then_some(())
+    });
+    assert_eq!(http.get("/v1/views/accounts/a-1").status, 503);
+    server.sql(&database, "DROP SCHEMA phalanx CASCADE");
+    let position = client::store(&mut http, &client::deposit("a-1", 10));
+    assert_eq!(
+        views::rows(&mut http, "accounts", &[position])[0]["balance_cents"],
+        11
+    );
+}

@@ -1,0 +1,218 @@
+//! The drill: three nodes under transfers and kills lose all their disks, and are restored.
+
+mod transfers;
+
+use std::fs;
+use std::path::Path;
+
+use harness::backup::{
+    Ran, balance, ended, file_url, point, restore, resume_effects, state, status_when,
+};
+use harness::cluster::{Cluster, SOON};
+use harness::http::{Client, Request};
+use harness::node::NodeSetup;
+use harness::s3::{BUCKET, S3};
+use harness::{client, load, ports, skipped, temp_dir, wait};
+use jiff::Timestamp;
+use serde_json::json;
+
+use self::transfers::{ACCOUNTS, FUNDS, Transfers, account};
+
+/// A moment of the drill, and the transfers that a restore to it must have and must not.
+struct Moment {
+    target: [String; 2],
+    acknowledged: usize,
+    started: usize,
+}
+
+#[test]
+fn a_cluster_is_restored_from_a_directory_and_grows_again() {
+    let directory = temp_dir();
+    let url = file_url(&directory.path().join("store"));
+    let mut cluster = drill(directory.path(), &url, |setup| setup);
+
+    // The other two come back under their old ids, with empty disks.
+    for node in 2..=3 {
+        let setup = &mut cluster.setups[node - 1];
+        *setup = setup.clone().set("CLUSTER__BOOTSTRAP", false);
+        let join = json!({"id": node, "address": setup.cluster_address.to_string()});
+        cluster.start(node as u64);
+        let join = Request::post("/v1/nodes", join.to_string());
+        wait::until("a node has joined", SOON, || {
+            (cluster.ask(1, &join).status == 200).then_some(())
+        });
+    }
+    wait::until("every shard has three voters", SOON, || {
+        let shards = cluster.ask(1, &Request::get("/v1/shards")).json();
+        let is_whole =
+            |shard: &serde_json::Value| shard["voters"].as_array().map(Vec::len) == Some(3);
+        let moves = cluster.ask(1, &Request::get("/v1/cluster")).json()["pending_moves"].take();
+        (moves == 0 && shards["shards"].as_array()?.iter().all(is_whole)).then_some(())
+    });
+    let timeline = |node| {
+        cluster
+            .ask(node, &Request::get("/livez"))
+            .header("Phalanx-Timeline")
+            .map(str::to_owned)
+    };
+    assert!(timeline(1).is_some() && timeline(1) == timeline(2) && timeline(1) == timeline(3));
+    cluster.kill(1);
+    let mut http = cluster.anywhere();
+    client::store(&mut http, &client::deposit(&account(0), 1).key("grown"));
+    point(&mut http, "grown");
+    assert_eq!(total(&mut http), ACCOUNTS * FUNDS + 1);
+    Ran::of(cluster.setups[1].subcommand(&["backup", "verify"])).ok();
+}
+
+#[test]
+fn a_cluster_is_restored_from_s3() {
+    let server = match S3::start(Path::new(env!("CARGO_TARGET_TMPDIR"))) {
+        Ok(server) => server,
+        Err(why) => return skipped("the drill on S3", &why.to_string()),
+    };
+    let directory = temp_dir();
+    let url = format!("s3://{BUCKET}/drill");
+    let cluster = drill(directory.path(), &url, |setup| server.reached_by(setup));
+
+    let mut http = Client::new(cluster.address(1));
+    server.set_keys_valid(false);
+    let status = status_when(&mut http, |status| status["state"] == "failing");
+    assert!(!status.to_string().contains("wrong-secret"), "{status}");
+    server.set_keys_valid(true);
+    point(&mut http, "rotated");
+    Ran::of(cluster.setups[0].subcommand(&["backup", "verify"])).ok();
+}
+
+/// Returns the cluster with node 1 running alone, restored to the point.
+fn drill(directory: &Path, url: &str, reach: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(|setup| {
+        reach(load::patient(setup))
+            .set("BACKUP__URL", url)
+            .set("BACKUP__INTERVAL_S", 1)
+    });
+    cluster.start_ready();
+    let mut http = cluster.anywhere();
+    for id in (0..ACCOUNTS).map(account) {
+        client::store(&mut http, &client::open(&id));
+        client::store(&mut http, &client::deposit(&id, FUNDS).key("fund"));
+    }
+    let transfers = Transfers::start(cluster.anywhere());
+    let restart = |cluster: &mut Cluster, node| {
+        transfers.progress(15);
+        cluster.kill(node);
+        transfers.progress(15);
+        cluster.start(node);
+        cluster.wait_ready(node);
+    };
+    restart(&mut cluster, 1);
+    let (acknowledged, time) = (transfers.acknowledged(), Timestamp::now());
+    let at_time = Moment {
+        target: ["--to".to_owned(), time.to_string()],
+        acknowledged,
+        started: transfers.acknowledged() + 1,
+    };
+    restart(&mut cluster, 2);
+    let acknowledged = transfers.acknowledged();
+    point(&mut http, "drill");
+    let at_point = Moment {
+        target: ["--point".to_owned(), "drill".to_owned()],
+        acknowledged,
+        started: transfers.acknowledged() + 1,
+    };
+    transfers.progress(15);
+    let all = transfers.stop();
+    for node in 1..=3 {
+        cluster.kill(node);
+    }
+    for moment in [at_time, at_point] {
+        cluster.nodes[0] = None;
+        for setup in cluster
+            .setups
+            .iter()
+            .filter(|setup| setup.data_dir.exists())
+        {
+            fs::remove_dir_all(&setup.data_dir).expect("a data directory can be deleted");
+        }
+        restore(
+            &cluster.setups[0],
+            url,
+            &[&moment.target[0], &moment.target[1]],
+        )
+        .ok();
+        cluster.start(1);
+        cluster.wait_ready(1);
+        audit(&mut Client::new(cluster.address(1)), &moment, all);
+    }
+    cluster
+}
+
+fn total(http: &mut Client) -> i64 {
+    (0..ACCOUNTS).map(|n| balance(http, &account(n))).sum()
+}
+
+fn audit(http: &mut Client, moment: &Moment, all: usize) {
+    // Effects are paused, so this is the cut itself. Money may be on its way, but none is made.
+    let mut under_way = 0;
+    for n in 0..all {
+        let found = state(http, "transfer", &format!("t-{n}"));
+        assert!(found.is_some() || n >= moment.acknowledged, "t-{n} is lost");
+        assert!(found.is_none() || n < moment.started, "t-{n} came later");
+        let open = found.filter(|state| {
+            ["started", "debited", "refunding"]
+                .iter()
+                .any(|s| state["status"] == *s)
+        });
+        under_way += open.map_or(0, |state| {
+            state["amount_cents"].as_i64().expect("an amount")
+        });
+    }
+    let missing = ACCOUNTS * FUNDS - total(http);
+    assert!(
+        (0..=under_way).contains(&missing),
+        "{missing} missing, {under_way} under way"
+    );
+    resume_effects(http);
+    let completed = (0..all).filter_map(|n| ended(http, &format!("t-{n}")));
+    assert!(completed.filter(|status| status == "completed").count() >= 10);
+    assert_eq!(total(http), ACCOUNTS * FUNDS);
+}
+
+#[test]
+fn a_restored_node_and_the_original_nodes_refuse_each_other() {
+    let directory = temp_dir();
+    let url = file_url(&directory.path().join("store"));
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| load::patient(setup).set("BACKUP__URL", &url));
+    cluster.start_ready();
+    let mut http = cluster.anywhere();
+    client::store(&mut http, &client::open("a-1"));
+    point(&mut http, "p");
+    cluster.kill(1);
+
+    // Under the id of node 1 and with its peers, while nodes 2 and 3 go on.
+    let home = directory.path().join("restored");
+    let members = [
+        (1, ports::free_address()),
+        (2, cluster.setups[1].cluster_address),
+    ];
+    let setup = NodeSetup::member(&home, 1, &members);
+    restore(&setup, &url, &[]).ok();
+    let restored = setup.start();
+    let join = json!({"id": 2, "address": members[1].1.to_string()}).to_string();
+    let mut there = restored.client();
+    wait::until("the mistaken join is refused by the node", SOON, || {
+        there.send(&Request::post("/v1/nodes", join.clone()));
+        there
+            .get("/v1/cluster")
+            .text()
+            .contains("timeline")
+            .then_some(())
+    });
+    client::store(&mut there, &client::deposit("a-1", 1));
+    client::store(&mut http, &client::deposit("a-1", 20).key("original"));
+    assert_eq!(
+        (balance(&mut there, "a-1"), balance(&mut http, "a-1")),
+        (1, 20)
+    );
+}

@@ -1,0 +1,152 @@
+//! A real S3 server on loopback: SeaweedFS, with one bucket and one pair of keys.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::http::{Client, Request};
+use crate::node::NodeSetup;
+use crate::{ports, temp_dir, wait};
+
+pub const BUCKET: &str = "backups";
+const KEY_ID: &str = "test-key";
+const SECRET: &str = "test-secret";
+const READY_WITHIN: Duration = Duration::from_secs(120);
+
+/// A running server. In its first 15 s it may stall writes. Dropping it ends the process and removes its data.
+pub struct S3 {
+    child: Child,
+    address: SocketAddr,
+    directory: tempfile::TempDir,
+}
+
+impl S3 {
+    /// Starts `weed` from the `PATH`, or installs it below `cache` with micromamba.
+    ///
+    /// # Errors
+    /// When there is neither, which is a reason to skip a test.
+    pub fn start(cache: &Path) -> io::Result<Self> {
+        let weed = find_or_install(cache)?;
+        let directory = temp_dir();
+        let home = directory.path();
+        let identity = json!({"identities": [{
+            "name": "phalanx",
+            "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}],
+            "actions": ["Read", "Write", "List"],
+        }]});
+        fs::write(home.join("s3.json"), identity.to_string())?;
+        let (address, filer) = (ports::free_address(), ports::free_address());
+        let mut command = Command::new(weed);
+        // Its default address is the machine's public one, and its default ports are fixed.
+        command.args([
+            "-logtostderr",
+            "server",
+            "-s3",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+        ]);
+        command.args([
+            "-master.telemetry=false",
+            "-s3.port.iceberg=0",
+            "-s3.config=s3.json",
+        ]);
+        command.args(["-dir=.", "-master.volumeSizeLimitMB=256", "-volume.max=32"]);
+        command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
+        command.arg(format!("-s3.port={}", address.port()));
+        command.arg(format!("-filer.port={}", filer.port()));
+        for flag in ["master.port", "volume.port"] {
+            command.arg(format!("-{flag}={}", ports::free_address().port()));
+        }
+        for part in ["master", "volume", "filer", "s3"] {
+            command.arg(format!(
+                "-{part}.port.grpc={}",
+                ports::free_address().port()
+            ));
+        }
+        let log = File::create(home.join("weed.log"))?;
+        command.current_dir(home).stdin(Stdio::null());
+        let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
+        let server = Self {
+            child,
+            address,
+            directory,
+        };
+        server.write_keys(SECRET);
+        // A bucket is a folder of the filer.
+        let folder = Request::new("POST", &format!("/buckets/{BUCKET}/"));
+        let ready = wait::poll(READY_WITHIN, || {
+            Client::new(address)
+                .try_send(&Request::get("/status"))
+                .ok()?;
+            let made = Client::new(filer).try_send(&folder).ok()?;
+            (made.status == 201).then_some(())
+        });
+        let log = || fs::read_to_string(server.directory.path().join("weed.log"));
+        assert!(ready.is_some(), "SeaweedFS does not start: {:?}", log());
+        Ok(server)
+    }
+
+    /// Gives a node the server's address and the file with the keys.
+    pub fn reached_by(&self, setup: NodeSetup) -> NodeSetup {
+        let keys = self.directory.path().join("keys");
+        setup
+            .set("BACKUP__ENDPOINT", format!("http://{}", self.address))
+            .set("BACKUP__CREDENTIALS_FILE", keys.display())
+    }
+
+    /// Makes the file with the keys right or wrong.
+    pub fn set_keys_valid(&self, are_valid: bool) {
+        self.write_keys(if are_valid { SECRET } else { "wrong-secret" });
+    }
+
+    fn write_keys(&self, secret: &str) {
+        let keys =
+            format!("[default]\naws_access_key_id = {KEY_ID}\naws_secret_access_key = {secret}\n");
+        fs::write(self.directory.path().join("keys"), keys).expect("the keys can be written");
+    }
+}
+
+impl Drop for S3 {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+fn find_or_install(cache: &Path) -> io::Result<PathBuf> {
+    if Command::new("weed").arg("version").output().is_ok() {
+        return Ok(PathBuf::from("weed"));
+    }
+    fs::create_dir_all(cache)?;
+    let lock = File::create(cache.join("seaweedfs.lock"))?;
+    lock.lock()?;
+    let home = cache.join("seaweedfs");
+    let weed = home.join("bin/weed");
+    if weed.exists() {
+        return Ok(weed);
+    }
+    let mut install = Command::new("micromamba");
+    install.args([
+        "create",
+        "--yes",
+        "--quiet",
+        "--channel",
+        "conda-forge",
+        "--prefix",
+    ]);
+    let installed = install.arg(&home).arg("seaweedfs").output();
+    let installed =
+        installed.map_err(|_| io::Error::other("neither weed nor micromamba is installed"))?;
+    if !installed.status.success() {
+        let said = String::from_utf8_lossy(&installed.stderr).replace('\n', " ");
+        return Err(io::Error::other(format!(
+            "failed to install SeaweedFS: {said}"
+        )));
+    }
+    Ok(weed)
+}
