@@ -1,27 +1,36 @@
-//! Given/when/then tests for aggregates, projections (see [`projecting`]) and hypothetical
-//! histories (see [`what_if()`]).
+//! Given/when/then tests for aggregates, sagas over several of them (see [`world()`]), projections
+//! (see [`projecting`]) and hypothetical histories (see [`what_if()`]).
 //!
 //! The kit runs the same pure functions as the runtime. Besides the test's own assertion, each
 //! `when` checks what the runtime relies on: events and state round-trip through their stored form,
 //! folding the stored events gives the live state, and deriving an event again where it was
 //! recorded does not change it.
+//!
+//! The examples about effects use a `Booking`. `Book` reserves a `Seat`, claims the guest's name and
+//! sets the timer `expiry`; `Pay` cancels the timer, and `Expire` releases the name.
 
+mod effects;
 mod projection;
 mod publication;
 mod what_if;
+mod world;
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::api::aggregate::{Aggregate, Context};
+use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::schema_of;
+use crate::format::effects::Action;
 use crate::format::payload::{self, Encoding};
 
 pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
 pub use self::what_if::{WhatIf, what_if};
+pub use self::world::{World, world};
 
 /// Starts a test with the events that happened before.
 #[must_use]
@@ -66,6 +75,27 @@ impl<A: Aggregate> Given<A> {
         self
     }
 
+    /// Moves the time that `decide` sees forward. It fires no timer; [`World::advance`] does.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*, std::time::Duration};
+    /// testkit::given::<Booking>([])
+    ///     .advance(Duration::from_secs(60))
+    ///     .when(book("12a", "ada"))
+    ///     .then_sets_timer("expiry", Timestamp::from_second(960)?, BookingCommand::Expire {});
+    /// # Ok::<(), jiff::Error>(())
+    /// ```
+    ///
+    /// # Panics
+    /// When the time would lie beyond the year 9999.
+    #[must_use]
+    #[track_caller]
+    pub fn advance(mut self, duration: Duration) -> Self {
+        self.now = later(self.now, duration);
+        self
+    }
+
     /// Sets who sends the next commands, as `decide` sees it.
     #[must_use]
     pub fn by(mut self, principal: &str) -> Self {
@@ -85,30 +115,56 @@ impl<A: Aggregate> Given<A> {
         &self.state
     }
 
-    /// Decides one command and folds what it produced.
+    /// Decides one command, folds what it produced, and collects its effects.
+    ///
+    /// # Panics
+    /// When an event or an effect could not be stored.
     #[must_use]
+    #[track_caller]
     pub fn when(mut self, command: A::Command) -> Outcome<A> {
-        let context = Context {
-            aggregate_id: &self.aggregate_id,
-            sequence_number: self.sequence_number,
-            now: self.now,
-            principal: self.principal.as_deref(),
-            occurred_at: self.occurred_at,
+        let (result, effects) = match self.decide(command, &[]) {
+            Ok((events, effects)) => (Ok(events), effects),
+            Err(rejection) => (Err(rejection), Vec::new()),
         };
-        let result = A::decide(&self.state, command, &context);
-        if let Ok(events) = &result {
-            for event in events {
-                assert_eq!(
-                    &A::reconsider(&self.state, event),
-                    event,
-                    "reconsidering an event where it was recorded must not change it"
-                );
-                self.fold(event);
-            }
-        }
         Outcome {
             after: self,
             result,
+            effects,
+        }
+    }
+
+    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
+    #[track_caller]
+    fn decide(
+        &mut self,
+        command: A::Command,
+        reactors: &[Reactor<A>],
+    ) -> Result<(Vec<A::Event>, Vec<Action>), A::Rejection> {
+        let (aggregate_id, principal) = (self.aggregate_id.clone(), self.principal.clone());
+        let context = Context {
+            aggregate_id: &aggregate_id,
+            sequence_number: self.sequence_number,
+            now: self.now,
+            principal: principal.as_deref(),
+            occurred_at: self.occurred_at,
+        };
+        let events = A::decide(&self.state, command, &context)?;
+        let mut effects = Effects::<A>::new(&context);
+        for event in &events {
+            assert_eq!(
+                &A::reconsider(&self.state, event),
+                event,
+                "reconsidering an event where it was recorded must not change it"
+            );
+            self.fold(event);
+            effects.collect(reactors, &self.state, event);
+        }
+        match effects.finish() {
+            Ok(list) => Ok((events, list.into_iter().map(|e| e.action).collect())),
+            Err((_, error)) => panic!(
+                "an effect of {}/{aggregate_id} is invalid: {error}",
+                A::TYPE
+            ),
         }
     }
 
@@ -134,6 +190,15 @@ impl<A: Aggregate> Given<A> {
     }
 }
 
+#[expect(clippy::panic, reason = "a test kit reports by panicking")]
+#[track_caller]
+fn later(time: Timestamp, duration: Duration) -> Timestamp {
+    match time.checked_add(duration) {
+        Ok(time) => time,
+        Err(error) => panic!("the time cannot advance by {duration:?}: {error}"),
+    }
+}
+
 /// What is shown over HTTP.
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 fn as_json(value: &impl Serialize) -> serde_json::Value {
@@ -145,6 +210,7 @@ fn as_json(value: &impl Serialize) -> serde_json::Value {
 pub struct Outcome<A: Aggregate> {
     after: Given<A>,
     result: Result<Vec<A::Event>, A::Rejection>,
+    effects: Vec<Action>,
 }
 
 impl<A: Aggregate> Outcome<A> {

@@ -8,6 +8,9 @@ use phalanx_actors::{Aggregate, Context, Justification};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+mod tests;
+
 const NAMESPACE: &str = "customer-email";
 
 /// A customer.

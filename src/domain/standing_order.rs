@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Transfer, TransferCommand};
 
+#[cfg(test)]
+mod tests;
+
 /// Ten years.
 const MAX_EVERY_S: i64 = 315_360_000;
 /// Leaves room in an id for a dot and the payment's number.

@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Account, AccountCommand};
 
+#[cfg(test)]
+mod tests;
+
 /// A transfer between two accounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transfer;

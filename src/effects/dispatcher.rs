@@ -12,6 +12,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use tokio::task::JoinSet;
 
@@ -50,6 +51,8 @@ struct Finished {
 pub(super) enum DispatchError {
     #[error(transparent)]
     Journal(#[from] JournalError),
+    #[error("{0}")]
+    Leadership(Failure),
     #[error("a delivery ended without a result: {0}")]
     Task(#[from] tokio::task::JoinError),
 }
@@ -102,8 +105,9 @@ impl<'a> Dispatcher<'a> {
         let Some(mut news) = journal.watch_effects(self.shard) else {
             return Ok(());
         };
-        let released = self.effects.deliverer.router.released_position(self.shard);
-        journal.wait_indexed(self.shard, released).await?;
+        // An effect that is unparked later would enter its queue behind the read position.
+        let indexed = self.leadership.updates_indexed().await;
+        indexed.map_err(DispatchError::Leadership)?;
         let mut settling: Option<BoxFuture<'static, Vec<Finished>>> = None;
         let mut next_timer = self.refill().await?;
         loop {

@@ -13,12 +13,15 @@ use std::fmt::{Debug, Write as _};
 
 use jiff::Timestamp;
 use phalanx::domain::account::AccountStatus;
+use phalanx::domain::customer::CustomerStatus;
 use phalanx::domain::order::{Coupon, OrderLine, OrderStatus};
 use phalanx::domain::prescription::PrescriptionStatus;
 use phalanx::domain::workshop_day::{Job, JobStatus};
 use phalanx::domain::{
-    Account, AccountEvent, AccountState, Order, OrderEvent, OrderState, Prescription,
-    PrescriptionEvent, PrescriptionState, WorkshopDay, WorkshopDayEvent, WorkshopDayState,
+    Account, AccountEvent, AccountState, Customer, CustomerEvent, CustomerState, Order, OrderEvent,
+    OrderState, Prescription, PrescriptionEvent, PrescriptionState, StandingOrder,
+    StandingOrderEvent, StandingOrderState, Transfer, TransferEvent, TransferState, WorkshopDay,
+    WorkshopDayEvent, WorkshopDayState,
 };
 use phalanx_actors::evolution::{Upcast, schema_of};
 use phalanx_actors::record::StoredEvent;
@@ -172,6 +175,78 @@ fn the_stored_bytes_of_a_workshop_day_are_unchanged() {
         }],
     };
     check::<WorkshopDay>(include_str!("../golden/workshop_day.txt"), &events, &state);
+}
+
+#[test]
+fn the_stored_bytes_of_a_transfer_are_unchanged() {
+    let reason = || text("account-not-open");
+    let events = [
+        TransferEvent::TransferStarted {
+            from: text("a-1"),
+            to: text("a-2"),
+            amount_cents: 70_000,
+        },
+        TransferEvent::TransferDebited {},
+        TransferEvent::TransferCompleted {},
+        TransferEvent::TransferFailed { reason: reason() },
+        TransferEvent::RefundStarted { reason: reason() },
+        TransferEvent::TransferRefunded {},
+        TransferEvent::TransferEscalated { reason: reason() },
+    ];
+    let mut state = TransferState::default();
+    events
+        .iter()
+        .for_each(|event| Transfer::evolve(&mut state, event));
+    check::<Transfer>(include_str!("../golden/transfer.txt"), &events, &state);
+}
+
+#[test]
+fn the_stored_bytes_of_a_standing_order_are_unchanged() {
+    let events = [
+        StandingOrderEvent::StandingOrderStarted {
+            from: text("a-1"),
+            to: text("a-2"),
+            amount_cents: 70_000,
+            every_s: 86_400,
+        },
+        StandingOrderEvent::PaymentStarted {
+            number: 300,
+            due: time("2026-11-21T09:00:00.5Z"),
+        },
+        StandingOrderEvent::StandingOrderStopped {},
+    ];
+    let mut state = StandingOrderState::default();
+    events
+        .iter()
+        .for_each(|event| StandingOrder::evolve(&mut state, event));
+    let recorded = include_str!("../golden/standing_order.txt");
+    check::<StandingOrder>(recorded, &events, &state);
+}
+
+#[test]
+fn the_stored_bytes_of_a_customer_are_unchanged() {
+    let events = [
+        CustomerEvent::RegistrationRequested {
+            name: text("Ada Müller"),
+            email: text("ada@example.org"),
+        },
+        CustomerEvent::RegistrationRejected {},
+        CustomerEvent::CustomerRegistered {},
+        CustomerEvent::EmailChanged {
+            email: text("ada@example.com"),
+            previous: text("ada@example.org"),
+        },
+        CustomerEvent::EmailChangeRejected {},
+        CustomerEvent::EmailChangeRequested {
+            email: text("ada@example.net"),
+        },
+    ];
+    let mut state = CustomerState::default();
+    events
+        .iter()
+        .for_each(|event| Customer::evolve(&mut state, event));
+    assert_eq!(state.status, CustomerStatus::Registered);
+    check::<Customer>(include_str!("../golden/customer.txt"), &events, &state);
 }
 
 fn text(words: &str) -> String {

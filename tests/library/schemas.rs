@@ -8,7 +8,9 @@ mod compat;
 
 use std::path::PathBuf;
 
-use phalanx::domain::{Account, Order, Prescription, WorkshopDay};
+use phalanx::domain::{
+    Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay,
+};
 use phalanx_actors::types::{TypeDescription, TypeRegistry, VariantDescription};
 use serde_json::{Map, Value, json};
 
@@ -26,6 +28,9 @@ fn samples() -> TypeRegistry {
     types.register::<Order>().unwrap();
     types.register::<Prescription>().unwrap();
     types.register::<WorkshopDay>().unwrap();
+    types.register::<Transfer>().unwrap();
+    types.register::<StandingOrder>().unwrap();
+    types.register::<Customer>().unwrap();
     types
 }
 

@@ -297,7 +297,7 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
 
 /// Whether a timer that is set at `now_us` starts a new chain, so that a periodic one never reaches the
 /// depth limit: it waits, or it is a later one of a series that is catching up after an outage.
-fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
+pub(crate) fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
     due_us > now_us || fired_due_us.is_some_and(|fired_us| fired_us < due_us && due_us < now_us)
 }
 

@@ -57,6 +57,18 @@ impl Leadership {
         self.indexed_after(receiver).await
     }
 
+    /// Waits until the index shows every released record and every update of effects, also one whose caller
+    /// has stopped waiting for it.
+    ///
+    /// # Errors
+    /// When the term has ended or the node is overloaded.
+    pub async fn updates_indexed(&self) -> Result<(), Failure> {
+        if self.term.bookkeeping.lock().is_some() {
+            return self.barrier().await;
+        }
+        self.released_indexed().await
+    }
+
     /// Stores updates of this shard's pending effects, and waits until the index shows them.
     /// `outcomes` are the positions at which the settled effects had their outcomes.
     ///
@@ -120,6 +132,10 @@ impl Leadership {
         if let Answer::Failed(failure) = answer.await.map_err(|_| closed())? {
             return Err(failure);
         }
+        self.released_indexed().await
+    }
+
+    async fn released_indexed(&self) -> Result<(), Failure> {
         let released = self.term.sequencer().released_position();
         let journal = &self.term.services().journal;
         let indexed = journal.wait_indexed(self.shard(), released).await;

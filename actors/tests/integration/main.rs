@@ -6,8 +6,10 @@
     reason = "a test fails by panicking"
 )]
 
+mod booking;
 mod compare;
 mod damage;
+mod effects;
 mod evolution;
 mod idempotency;
 mod model;
@@ -18,3 +20,4 @@ mod residency;
 mod serde_types;
 mod snapshots;
 mod support;
+mod testkit;

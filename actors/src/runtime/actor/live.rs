@@ -12,7 +12,7 @@ use super::message::CommandMessage;
 use super::quarantined;
 use super::request::{Content, Request};
 use super::room::{check_format_gate, check_room};
-use super::timers::RecentTimers;
+use super::timers::{RecentTimers, is_early};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Reactor};
 use crate::api::evolution::{self, EventSchema};
@@ -163,6 +163,11 @@ impl<A: Aggregate> Live<A> {
             .as_ref()
             .and_then(|key| key.timer.as_ref());
         let answer = match timer.map(|timer| self.timers.is_current(incarnation, stream, timer)) {
+            // A deposed leader whose clock is ahead may have sent it, or the clock was set back since.
+            Some(Ok(true)) if is_early(incarnation, &message.key) => {
+                let reason = "the timer is not due by the clock of the shard's leader";
+                Answer::Failed(Failure::new(FailureKind::NotReady, reason))
+            }
             None | Some(Ok(true)) => {
                 return self.decide_and_store(stream, incarnation, metrics, *message);
             }

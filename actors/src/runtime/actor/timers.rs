@@ -1,9 +1,10 @@
-//! Tells whether a timer that is about to fire has been replaced or cancelled.
+//! Tells whether a timer that is about to fire has been replaced or cancelled, or is early.
 //!
 //! The journal knows each aggregate's current timers. This holds the changes that it has not indexed yet.
 
 use std::collections::VecDeque;
 
+use super::message::Key;
 use crate::api::names::StreamName;
 use crate::format::effects::{Action, EffectId, StoredEffect};
 use crate::replay::ports::JournalError;
@@ -66,4 +67,11 @@ impl RecentTimers {
         };
         Ok(current == Some((id.sequence, id.number)))
     }
+}
+
+/// Whether the timer that sent a command under this key is due later than now.
+pub(super) fn is_early(term: &ShardTerm, key: &Key) -> bool {
+    let cause = key.lasting.as_ref().and_then(|key| key.cause.as_ref());
+    let due_us = cause.and_then(|cause| cause.timer_due_us);
+    due_us.is_some_and(|due_us| term.services().clock.now().as_microsecond() < due_us)
 }

@@ -1,0 +1,422 @@
+//! Runs several aggregates in memory, with their commands, timers and claims.
+//!
+//! Effects are delivered one at a time in the order in which they were decided, through the same JSON
+//! form as on a node. That is one of the orders that a cluster may choose.
+
+#![expect(clippy::panic, reason = "a test kit reports by panicking")]
+
+use std::any::Any;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{Given, given, later};
+use crate::api::aggregate::Aggregate;
+use crate::api::effects::claims::Claim;
+use crate::api::effects::{self, Effects, Reactor};
+use crate::api::names::StreamName;
+use crate::format::effects::{Action, Delivery, JsonCommand, starts_chain};
+use crate::format::variant;
+
+/// The default of `effects.max_depth`.
+const MAX_DEPTH: u32 = 100;
+/// A loop that branches would fill the memory long before it is too deep.
+const MAX_QUEUED: usize = 100_000;
+
+/// Starts a test of several aggregates, at the Unix epoch. Claims are built in.
+///
+/// ```
+/// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+/// # use {booking::*, phalanx_actors::prelude::*};
+/// let mut world = testkit::world().aggregate::<Booking>().aggregate::<Seat>();
+/// world.send::<Booking>("b-1", book("12a", "ada"))?;
+/// world.send::<Booking>("b-2", book("12a", "grace"))?;
+/// assert_eq!(world.state::<Booking>("b-1").problem, None);
+/// assert_eq!(world.state::<Booking>("b-2").problem.as_deref(), Some("taken"));
+/// # Ok::<(), BookingRejection>(())
+/// ```
+#[must_use]
+pub fn world() -> World {
+    let world = World {
+        types: BTreeMap::new(),
+        now: Timestamp::UNIX_EPOCH,
+        queue: VecDeque::new(),
+        timers: BTreeMap::new(),
+        timer_slots: BTreeMap::new(),
+        timers_set: 0,
+    };
+    world.aggregate::<Claim>()
+}
+
+/// Aggregates in memory, and a clock that only the test moves. See [`world()`].
+pub struct World {
+    types: BTreeMap<&'static str, Box<dyn AnyInstances>>,
+    now: Timestamp,
+    queue: VecDeque<Pending>,
+    timers: BTreeMap<TimerSlot, Pending>,
+    /// By aggregate and name. A slot may be empty: its timer has fired.
+    timer_slots: BTreeMap<(StreamName, String), TimerSlot>,
+    timers_set: u64,
+}
+
+/// When a timer is due, in microseconds, and how many were set before it.
+type TimerSlot = (i64, u64);
+
+struct Pending {
+    source: StreamName,
+    delivery: Delivery,
+    depth: u32,
+}
+
+impl fmt::Debug for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("World")
+            .field("types", &self.types.keys())
+            .field("now", &self.now)
+            .field("timers", &self.timers.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl World {
+    /// Adds a type. Every type that gets a command must be added.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// let world = testkit::world().aggregate::<Booking>().aggregate::<Seat>();
+    /// assert_eq!(world.events::<Seat>("12a"), []);
+    /// ```
+    #[must_use]
+    pub fn aggregate<A: Aggregate>(mut self) -> Self {
+        self.types.entry(A::TYPE).or_insert_with(|| {
+            Box::new(Instances::<A> {
+                by_id: BTreeMap::new(),
+                reactors: Vec::new(),
+            })
+        });
+        self
+    }
+
+    /// Attaches an effects hook to the events of `A`, as the node's builder does, and adds `A`.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// let mut world = testkit::world().reactor::<Seat>("distance", |_, _, effects| {
+    ///     if effects.aggregate_id() == "12a" {
+    ///         effects.send::<Seat>("12b", SeatCommand::Reserve {});
+    ///     }
+    /// });
+    /// world.send::<Seat>("12a", SeatCommand::Reserve {})?;
+    /// assert!(world.state::<Seat>("12b").is_reserved);
+    /// # Ok::<(), SeatRejection>(())
+    /// ```
+    #[must_use]
+    pub fn reactor<A: Aggregate>(
+        self,
+        name: &'static str,
+        hook: impl Fn(&A::State, &A::Event, &mut Effects<'_, A>) + Send + Sync + 'static,
+    ) -> Self {
+        let mut world = self.aggregate::<A>();
+        let hook = Arc::new(hook);
+        let reactor = Reactor { name, hook };
+        world.instances_mut::<A>().reactors.push(reactor);
+        world
+    }
+
+    /// Sets the clock and fires nothing, as in an outage. Timers that are overdue then fire, late, with the
+    /// next [`send`](Self::send) or [`advance`](Self::advance).
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// let world = testkit::world().at("2027-03-01T12:00:00Z".parse()?);
+    /// assert_eq!(world.now().to_string(), "2027-03-01T12:00:00Z");
+    /// # Ok::<(), jiff::Error>(())
+    /// ```
+    #[must_use]
+    pub fn at(mut self, now: Timestamp) -> Self {
+        self.now = now;
+        self
+    }
+
+    /// The time that `decide` sees.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// Decides a command and runs its effects to their end, timers that are already due included. Returns the
+    /// command's own events.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// let mut world = testkit::world().aggregate::<Booking>().aggregate::<Seat>();
+    /// assert_eq!(world.send::<Booking>("b-1", book("12a", "ada")), Ok(vec![booked("12a", "ada")]));
+    /// assert_eq!(world.send::<Seat>("12a", SeatCommand::Reserve {}), Err(SeatRejection::Taken));
+    /// ```
+    ///
+    /// # Errors
+    /// The command's own rejection. That of an effect goes to the effect's source.
+    ///
+    /// # Panics
+    /// When the id or an effect is invalid, a type was not added, or the effects run in a loop.
+    #[track_caller]
+    pub fn send<A: Aggregate>(
+        &mut self,
+        id: &str,
+        command: A::Command,
+    ) -> Result<Vec<A::Event>, A::Rejection> {
+        let stream = match StreamName::new(A::TYPE, id) {
+            Ok(stream) => stream,
+            Err(error) => panic!("{id:?} is no id: {error}"),
+        };
+        let now = self.now;
+        let decided = self.instances_mut::<A>().decide(id, command, now);
+        let result = decided.map(|(events, actions)| {
+            self.schedule(&stream, actions, None);
+            events
+        });
+        self.run_until(now);
+        result
+    }
+
+    /// Moves the clock forward. Timers fire in the order of their times, each at its time and with all of its
+    /// effects; so do those that they set.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// # use std::time::Duration;
+    /// let mut world = testkit::world().aggregate::<Booking>().aggregate::<Seat>();
+    /// world.send::<Booking>("b-1", book("12a", "ada"))?;
+    /// world.advance(Duration::from_secs(899));
+    /// assert!(!world.state::<Booking>("b-1").is_expired);
+    /// world.advance(Duration::from_secs(1));
+    /// assert!(world.state::<Booking>("b-1").is_expired);
+    /// # Ok::<(), BookingRejection>(())
+    /// ```
+    ///
+    /// # Panics
+    /// As [`send`](Self::send) does.
+    #[track_caller]
+    pub fn advance(&mut self, duration: Duration) {
+        self.run_until(later(self.now, duration));
+    }
+
+    /// An aggregate's state; the default if it has no events.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// let mut world = testkit::world().aggregate::<Seat>();
+    /// world.send::<Seat>("12a", SeatCommand::Reserve {})?;
+    /// assert!(world.state::<Seat>("12a").is_reserved);
+    /// # Ok::<(), SeatRejection>(())
+    /// ```
+    ///
+    /// # Panics
+    /// When the type was not added.
+    #[must_use]
+    #[track_caller]
+    pub fn state<A: Aggregate>(&self, id: &str) -> A::State {
+        let instance = self.instances::<A>().by_id.get(id);
+        instance.map_or_else(A::State::default, |one| one.given.state.clone())
+    }
+
+    /// All events of an aggregate, in order.
+    ///
+    /// ```
+    /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+    /// # use {booking::*, phalanx_actors::prelude::*};
+    /// let mut world = testkit::world().aggregate::<Booking>().aggregate::<Seat>();
+    /// world.send::<Booking>("b-1", book("12a", "ada"))?;
+    /// assert_eq!(world.events::<Seat>("12a"), [SeatEvent::Reserved {}]);
+    /// # Ok::<(), BookingRejection>(())
+    /// ```
+    ///
+    /// # Panics
+    /// When the type was not added.
+    #[must_use]
+    #[track_caller]
+    pub fn events<A: Aggregate>(&self, id: &str) -> Vec<A::Event> {
+        let instance = self.instances::<A>().by_id.get(id);
+        instance.map_or_else(Vec::new, |one| one.events.clone())
+    }
+
+    #[track_caller]
+    fn instances<A: Aggregate>(&self) -> &Instances<A> {
+        let all = self.types.get(A::TYPE).map(|all| &**all as &dyn Any);
+        match all.and_then(|all| all.downcast_ref()) {
+            Some(all) => all,
+            None => not_added(A::TYPE),
+        }
+    }
+
+    #[track_caller]
+    fn instances_mut<A: Aggregate>(&mut self) -> &mut Instances<A> {
+        let all = self.types.get_mut(A::TYPE);
+        match all.and_then(|all| (&mut **all as &mut dyn Any).downcast_mut()) {
+            Some(all) => all,
+            None => not_added(A::TYPE),
+        }
+    }
+
+    #[track_caller]
+    fn run_until(&mut self, end: Timestamp) {
+        loop {
+            while let Some(pending) = self.queue.pop_front() {
+                self.deliver(&pending);
+            }
+            let next = self.timers.first_entry();
+            let Some(next) = next.filter(|next| next.key().0 <= end.as_microsecond()) else {
+                break;
+            };
+            let ((due_us, _), timer) = next.remove_entry();
+            self.now = (self.now).max(Timestamp::from_microsecond(due_us).unwrap_or(end));
+            self.queue.push_back(timer);
+        }
+        self.now = end;
+    }
+
+    /// Delivers a command, and then the reply to its source.
+    #[track_caller]
+    fn deliver(&mut self, pending: &Pending) {
+        let (source, delivery) = (&pending.source, &pending.delivery);
+        let (command, target) = (&delivery.command.name, &delivery.target);
+        assert!(
+            pending.depth <= MAX_DEPTH && self.queue.len() <= MAX_QUEUED,
+            "the effects do not end, which looks like a loop: `{command}` from {source} to {target} is \
+             effect {} in a row, and {} more are waiting",
+            pending.depth,
+            self.queue.len()
+        );
+        let reply = match self.command(target, &delivery.command, pending) {
+            None => delivery.done.as_ref().map(|reply| reply.filled("")),
+            Some(code) => delivery.rejected.as_ref().map(|reply| reply.filled(&code)),
+        };
+        if let Some(reply) = reply {
+            self.command(source, &reply, pending);
+        }
+    }
+
+    /// Returns the rejection's code, if the command is rejected.
+    #[track_caller]
+    fn command(
+        &mut self,
+        to: &StreamName,
+        command: &JsonCommand,
+        cause: &Pending,
+    ) -> Option<String> {
+        let Some(instances) = self.types.get_mut(to.aggregate_type()) else {
+            not_added(to.aggregate_type())
+        };
+        match instances.deliver(to.id(), command, self.now) {
+            Delivered::Accepted(actions) => {
+                self.schedule(to, actions, Some(cause));
+                None
+            }
+            Delivered::Rejected { code } => Some(code),
+        }
+    }
+
+    fn schedule(&mut self, source: &StreamName, actions: Vec<Action>, cause: Option<&Pending>) {
+        let fired_due_us = cause.and_then(|cause| Some(cause.delivery.timer.as_ref()?.due_us));
+        for action in actions {
+            let delivery = match action {
+                Action::Deliver(delivery) => *delivery,
+                Action::Cancel(name) => {
+                    self.cancel(&(source.clone(), name));
+                    continue;
+                }
+            };
+            let mut pending = Pending {
+                source: source.clone(),
+                delivery,
+                depth: cause.map_or(0, |cause| cause.depth) + 1,
+            };
+            let Some(timer) = &pending.delivery.timer else {
+                self.queue.push_back(pending);
+                continue;
+            };
+            let name = (source.clone(), timer.name.clone());
+            let slot = (timer.due_us, self.timers_set);
+            if starts_chain(timer.due_us, self.now.as_microsecond(), fired_due_us) {
+                pending.depth = 1;
+            }
+            self.cancel(&name);
+            self.timers_set += 1;
+            self.timer_slots.insert(name, slot);
+            self.timers.insert(slot, pending);
+        }
+    }
+
+    fn cancel(&mut self, name: &(StreamName, String)) {
+        if let Some(slot) = self.timer_slots.remove(name) {
+            self.timers.remove(&slot);
+        }
+    }
+}
+
+#[track_caller]
+fn not_added(aggregate_type: &str) -> ! {
+    panic!("the world has no aggregate type `{aggregate_type}`: add it with `.aggregate::<..>()`")
+}
+
+/// The aggregates of one type.
+struct Instances<A: Aggregate> {
+    by_id: BTreeMap<String, Instance<A>>,
+    reactors: Vec<Reactor<A>>,
+}
+
+struct Instance<A: Aggregate> {
+    given: Given<A>,
+    events: Vec<A::Event>,
+}
+
+impl<A: Aggregate> Instances<A> {
+    #[track_caller]
+    fn decide(
+        &mut self,
+        id: &str,
+        command: A::Command,
+        now: Timestamp,
+    ) -> Result<(Vec<A::Event>, Vec<Action>), A::Rejection> {
+        let instance = self.by_id.entry(id.to_owned()).or_insert_with(|| Instance {
+            given: given::<A>([]).id(id),
+            events: Vec::new(),
+        });
+        instance.given.now = now;
+        let (events, actions) = instance.given.decide(command, &self.reactors)?;
+        instance.events.extend_from_slice(&events);
+        Ok((events, actions))
+    }
+}
+
+enum Delivered {
+    Accepted(Vec<Action>),
+    Rejected { code: String },
+}
+
+/// [`Instances`] of a type that is only known by its name.
+trait AnyInstances: Any {
+    fn deliver(&mut self, id: &str, command: &JsonCommand, now: Timestamp) -> Delivered;
+}
+
+impl<A: Aggregate> AnyInstances for Instances<A> {
+    fn deliver(&mut self, id: &str, command: &JsonCommand, now: Timestamp) -> Delivered {
+        let command = effects::parse::<A>(command).unwrap_or_else(|error| panic!("{error}"));
+        match self.decide(id, command, now) {
+            Ok((_, actions)) => Delivered::Accepted(actions),
+            Err(rejection) => match variant::code_and_fields(&rejection) {
+                Ok((code, _)) => Delivered::Rejected { code },
+                Err(error) => panic!("a rejection must be serializable as JSON: {error}"),
+            },
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! What an actor does about effects: invalid ones, timers that come at the wrong moment, receipts, and
+//! the bytes that it stores for them.
+
+use std::sync::Arc;
+
+use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
+use phalanx_actors::format::lasting::{Cause, LastingKey, Outcome};
+use phalanx_actors::names::Position;
+use phalanx_actors::prelude::*;
+use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
+
+use crate::booking::{Seat, SeatCommand};
+use crate::support::{
+    World, accepted, add, command, dry_run, eventually, failed, settle, soon, take, with_key,
+};
+
+/// When the probe's timer is due.
+const DUE_US: i64 = 5_000_000;
+
+/// Counts its events, each of which has the effect that its command names.
+#[derive(Debug)]
+struct Probe;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct Count {
+    total: i64,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+enum Command {
+    Run { effect: String },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+enum Event {
+    Ran { effect: String },
+}
+
+#[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
+enum Rejection {
+    #[error("no effect is named")]
+    Empty,
+}
+
+impl Aggregate for Probe {
+    const TYPE: &'static str = "tally";
+    const DESCRIPTION: &'static str = "Has any effect on request.";
+    type State = Count;
+    type Command = Command;
+    type Event = Event;
+    type Rejection = Rejection;
+
+    fn decide(_: &Count, command: Command, _: &Context<'_>) -> Result<Vec<Event>, Rejection> {
+        match command {
+            Command::Run { effect } if effect.is_empty() => Err(Rejection::Empty),
+            Command::Run { effect } => Ok(vec![Event::Ran { effect }]),
+        }
+    }
+
+    fn evolve(state: &mut Count, _: &Event) {
+        state.total += 1;
+    }
+
+    fn effects(_: &Count, Event::Ran { effect }: &Event, effects: &mut Effects<'_, Self>) {
+        let plain = || Command::Run {
+            effect: "none".to_owned(),
+        };
+        let due = Timestamp::from_microsecond(DUE_US).unwrap();
+        match effect.as_str() {
+            "timer" => effects.timer("t", due, plain()),
+            "cancel" => effects.cancel("t"),
+            "unnamed timer" => effects.timer("", due, plain()),
+            "too many" => (0..3).for_each(|_| effects.cancel("t")),
+            "send" => {
+                let replies = effects.send::<Self>("other", plain());
+                replies.done(plain()).rejected_with(plain(), "effect");
+            }
+            "invalid id" => {
+                effects.send::<Self>("no id", plain());
+            }
+            "unknown type" => {
+                effects.send::<Seat>("12a", SeatCommand::Reserve {});
+            }
+            "unknown field" => {
+                let replies = effects.send::<Self>("other", plain());
+                replies.rejected_with(plain(), "reason");
+            }
+            _ => {}
+        }
+    }
+}
+
+fn run(effect: &str) -> CommandRequest {
+    command("Run", &format!(r#"{{"effect":"{effect}"}}"#))
+}
+
+/// The first effect of the newest record.
+fn newest_effect(world: &World) -> PendingEffect {
+    let record = world.journal.log().pop().unwrap();
+    match effects::changes(&record).unwrap().remove(0) {
+        Change::Add(effect) => *effect,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The request under the effect's key, as a shard's leader sends it.
+fn delivery(effect: &PendingEffect, request: CommandRequest) -> CommandRequest {
+    let timer = effect.delivery.timer.as_ref();
+    let key = LastingKey {
+        key: effects::delivery_key(&effect.id, effect.time_us),
+        cause: Some(Cause {
+            event_id: format!("{}/{}", effect.id.source, effect.id.sequence),
+            correlation_id: effect.correlation_id.clone(),
+            depth: effect.depth,
+            timer_due_us: timer.map(|timer| timer.due_us),
+            position: Position {
+                shard: 0,
+                number: effect.position,
+            },
+        }),
+        timer: timer.map(|timer| (timer.name.clone(), effect.id.clone())),
+    };
+    with_key(&key.encode(), request)
+}
+
+#[tokio::test]
+async fn an_invalid_effect_stores_nothing_and_leaves_the_state_as_it_was() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    world.model.limit_effects(2);
+    let mistakes = [
+        ("invalid id", "the id of the target `tally` is invalid"),
+        ("unknown type", "the target type `seat` is not registered"),
+        ("unknown field", "lacks the field"),
+        ("unnamed timer", "the name of a timer"),
+        ("too many", "3 effects; effects.max_per_command allows 2"),
+    ];
+    for (stored, (effect, reason)) in (1..).zip(mistakes) {
+        // The command before it is not committed yet, so the journal alone cannot give the state back.
+        world.replicator.hold();
+        let before = world.send("a", run("none"));
+        let invalid = world.send("a", with_key("k", run(effect)));
+        let read = world.send_read("a");
+        settle().await;
+        world.replicator.let_go();
+        assert_eq!(accepted(soon(before).await).sequence_number, stored);
+        let Answer::Failed(failure) = soon(invalid).await else {
+            panic!("`{effect}` was not refused");
+        };
+        assert_eq!(failure.kind, FailureKind::Internal);
+        assert!(failure.detail.contains(reason), "{}", failure.detail);
+        let Answer::State(view) = soon(read).await else {
+            panic!("no state after `{effect}`");
+        };
+        assert_eq!(view.state.get(), format!(r#"{{"total":{stored}}}"#));
+        assert_eq!(world.journal.last_position(), stored);
+    }
+    let next = accepted(world.ask("a", with_key("k", run("none"))).await);
+    assert_eq!((next.sequence_number, next.replayed), (6, false));
+}
+
+#[tokio::test]
+async fn a_dry_run_stores_no_effect() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    accepted(world.ask("a", dry_run(run("timer"))).await);
+    assert_eq!(world.journal.log(), []);
+}
+
+#[tokio::test]
+async fn a_timer_that_arrives_early_waits_for_its_time_and_fires_once() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    accepted(world.ask("a", run("timer")).await);
+    let fire = delivery(&newest_effect(&world), run("none"));
+    world.clock.set_wall_us(DUE_US - 1);
+    let early = world.ask("a", fire.clone()).await;
+    assert_eq!(failed(early), FailureKind::NotReady);
+    assert_eq!(world.total("a").await, 1);
+    world.clock.set_wall_us(DUE_US);
+    for is_replay in [false, true] {
+        let fired = accepted(world.ask("a", fire.clone()).await);
+        assert_eq!((fired.sequence_number, fired.replayed), (2, is_replay));
+    }
+}
+
+#[tokio::test]
+async fn a_timer_that_is_replaced_or_cancelled_on_its_way_is_dropped() {
+    for change in ["timer", "cancel"] {
+        let world = World::of::<Probe>(Arc::default()).await;
+        world.clock.set_wall_us(DUE_US);
+        accepted(world.ask("a", run("timer")).await);
+        let fire = delivery(&newest_effect(&world), run("none"));
+        accepted(world.ask("a", run(change)).await);
+        assert!(accepted(world.ask("a", fire).await).events.is_empty());
+        assert_eq!(world.total("a").await, 2);
+    }
+}
+
+#[tokio::test]
+async fn a_rejection_under_a_lasting_key_stands_when_the_state_has_changed() {
+    let world = World::new(Default::default()).await;
+    // The journal of these tests knows no receipts; until they are indexed, the actor must.
+    accepted(world.ask("a", add(1)).await);
+    let hold_index = &world.journal.hold_index;
+    hold_index.store(true, std::sync::atomic::Ordering::Release);
+    let key = LastingKey {
+        key: "k".to_owned(),
+        cause: None,
+        timer: None,
+    };
+    let request = with_key(&key.encode(), take(5));
+    let first = Outcome::of(&accepted(world.ask("a", request.clone()).await)).unwrap();
+    assert!(first.refusal.is_some());
+    assert_eq!(accepted(world.ask("a", add(9)).await).sequence_number, 2);
+    let again = Outcome::of(&accepted(world.ask("a", request).await)).unwrap();
+    assert_eq!(again, first);
+    let ordinary = world.ask("a", with_key("k", take(5))).await;
+    assert!(matches!(ordinary, Answer::Rejected { .. }), "{ordinary:?}");
+    assert_eq!(world.total("a").await, 10);
+}
+
+#[tokio::test]
+async fn an_update_whose_caller_has_left_is_still_waited_for() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    accepted(world.ask("a", run("send")).await);
+    let updates = vec![Update::Unpark(newest_effect(&world).id)];
+    let leadership = world.model.leadership(0).unwrap();
+    world.replicator.hold();
+    let caller = leadership.clone();
+    let call = tokio::spawn(async move { caller.update_effects(updates, Vec::new()).await });
+    settle().await;
+    call.abort();
+    eventually(|| call.is_finished()).await;
+    let waiting = tokio::spawn(async move { leadership.updates_indexed().await });
+    settle().await;
+    assert!(!waiting.is_finished());
+    world.replicator.let_go();
+    soon(waiting).await.unwrap();
+    assert_eq!(world.journal.last_position(), 2);
+}
+
+/// A change here is a change of format. It also pins the keys of deliveries and the names of receipts.
+#[tokio::test]
+async fn the_stored_bytes_of_effects_causes_and_receipts_are_unchanged() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    world.clock.set_wall_us(1_000_000);
+    accepted(world.ask("a", with_key("k-1", run("timer"))).await);
+    accepted(world.ask("a", with_key("k-2", run("send"))).await);
+    let effect = newest_effect(&world);
+    accepted(world.ask("b", delivery(&effect, run("cancel"))).await);
+    accepted(world.ask("c", delivery(&effect, run(""))).await);
+    let names = ["timer", "send", "caused", "receipt"];
+    let lines = names.iter().zip(world.journal.log()).map(|(name, record)| {
+        let hex: String = record.bytes.iter().map(|b| format!("{b:02x}")).collect();
+        format!("{name} {hex}\n")
+    });
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/effects.txt");
+    let recorded = std::fs::read_to_string(file).unwrap();
+    let now: String = lines.collect();
+    assert!(now == recorded, "{file} differs from:\n{now}");
+}
