@@ -6,6 +6,7 @@ mod cost;
 mod damage;
 mod directory;
 mod discard;
+mod effects;
 mod failure;
 mod feed;
 mod golden;

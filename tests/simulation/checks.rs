@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use phalanx::cluster::members::Members;
 use phalanx::journal::{Journal, LogEntry, LogPayload};
-use phalanx_actors::Aggregate as _;
+use phalanx_actors::format::effects::{BOOKKEEPING_TYPE, home_stream};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::{Journal as _, JournalError};
 use phalanx_actors::record::{Record, hash_key};
@@ -17,7 +16,9 @@ use phalanx_actors::request::Precondition;
 
 use crate::chance::Trace;
 use crate::clients::{Operation, Outcome, Wish};
-use crate::model;
+use crate::{effects, model};
+use phalanx::cluster::members::Members;
+use phalanx_actors::Aggregate as _;
 
 /// An aggregate after its first `n` events, for each `n`.
 #[derive(Debug, Default)]
@@ -44,10 +45,14 @@ impl Copy {
             streams: BTreeMap::new(),
             keys: Vec::new(),
         };
+        journal.all_effect_rows(shard)?;
         for record in records(&copy.log) {
-            let at = Timestamp::from_microsecond(record.time_us).unwrap();
-            let found = journal.find_key(shard, &record.stream, record.key_hash, at)?;
-            copy.keys.push(found);
+            if has_key(record) {
+                let at = Timestamp::from_microsecond(record.time_us).unwrap();
+                let home = home_stream(record).unwrap();
+                copy.keys
+                    .push(journal.find_key(shard, &home, record.key_hash, at)?);
+            }
             if !copy.streams.contains_key(&record.stream) {
                 let read = read_stream(journal, shard, &record.stream)?;
                 copy.streams.insert(record.stream.clone(), read);
@@ -64,11 +69,16 @@ impl Copy {
             stream.push(record.clone());
         }
         let keys = self.keys.iter().map(Option::as_ref);
-        streams == self.streams && keys.eq(records(&self.log).map(Some))
+        streams == self.streams && keys.eq(records(&self.log).filter(|r| has_key(r)).map(Some))
     }
 }
 
-fn records(log: &[LogEntry]) -> impl Iterator<Item = &Record> {
+/// All records have one but those that settle effects.
+fn has_key(record: &Record) -> bool {
+    home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
+}
+
+pub(crate) fn records(log: &[LogEntry]) -> impl Iterator<Item = &Record> {
     let records = log.iter().filter_map(|entry| match &entry.payload {
         LogPayload::Records(records) => Some(records.iter()),
         LogPayload::Other(_) => None,
@@ -76,7 +86,7 @@ fn records(log: &[LogEntry]) -> impl Iterator<Item = &Record> {
     records.flatten()
 }
 
-fn read_log(journal: &Journal, shard: ShardId) -> Result<Vec<LogEntry>, JournalError> {
+pub(crate) fn read_log(journal: &Journal, shard: ShardId) -> Result<Vec<LogEntry>, JournalError> {
     let applied = journal.applied(shard)?.map_or(0, |a| a.index + 1);
     let mut entries = Vec::new();
     loop {
@@ -156,8 +166,9 @@ pub(crate) fn history_fits(
                     ));
                 }
                 next_position = record.first_position + u64::from(record.event_count);
-                if record.stream.aggregate_type() == Members::TYPE {
-                    // No client's business: who the members are.
+                if record.stream.aggregate_type() == Members::TYPE || effects::owns(&record.stream)
+                {
+                    // No business of these clients.
                     continue;
                 }
                 fold(trace, &mut streams, record, &wishes);

@@ -14,6 +14,7 @@ mod chance;
 mod checks;
 mod clients;
 mod connection;
+mod effects;
 mod faults;
 mod model;
 mod network;
@@ -104,7 +105,8 @@ fn one_seed() {
     println!(
         "SEED {seed} hash={:016x} steps={} acknowledged={} reads={} unknown={} crashes={} cuts={} \
          pauses={} slow_disks={} full_disks={} damages={} refusals={} repairs={} moves={} changes={} \
-         plots={} outage_ms={} simulated_ms={} real_ms={}",
+         plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
+         taken_values={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
         report.acknowledged,
@@ -121,6 +123,13 @@ fn one_seed() {
         report.mischief.moves,
         report.mischief.changes,
         report.mischief.plots,
+        report.effects.commands,
+        report.effects.receipts,
+        report.effects.transfers,
+        report.effects.refunds,
+        report.effects.timers,
+        report.effects.dropped_timers,
+        report.effects.taken_values,
         report.outage.as_millis(),
         report.simulated.as_millis(),
         began.elapsed().as_millis(),
@@ -200,6 +209,21 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
+fn the_checks_notice_an_effect_that_is_decided_twice() {
+    let is_noticed = |seed: u64| {
+        let output = Command::new(std::env::current_exe().unwrap())
+            .args(["one_seed", "--exact", "--nocapture"])
+            .env("PHALANX_SEED", seed.to_string())
+            .env(effects::FORGET_KEYS, "1")
+            .output()
+            .unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("VIOLATED money is not conserved")
+    };
+    // In some runs, no duplicate is a withdrawal or a deposit.
+    assert!((1..=8).any(is_noticed));
+}
+
+#[test]
 fn seeds_that_failed_once_hold() {
     for seed in FAILED_ONCE {
         if let Err(output) = in_process(seed) {
@@ -259,6 +283,16 @@ fn no_seed_breaks_a_promise() {
         sum("acknowledged") >= count * FLOOR_ON_AVERAGE,
         "a cluster that stands still passes"
     );
+    for name in [
+        "receipts",
+        "transfers",
+        "refunds",
+        "timers",
+        "dropped_timers",
+        "taken_values",
+    ] {
+        assert!(sum(name) >= count / 4, "too few {name} to say anything");
+    }
     let mut repairs = count / RUNS_PER_REPAIR;
     if count < SEEDS_FOR_A_SHARE {
         repairs = repairs.min(1);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -11,7 +12,7 @@ use phalanx::cluster::NodeId;
 use phalanx::cluster::peers::Peers;
 use phalanx::cluster::roster::Roster;
 use phalanx::cluster::router::Router;
-use phalanx::domain::Account;
+use phalanx::domain::{Account, Customer, StandingOrder, Transfer};
 use phalanx::journal::{
     FatalHook, Identity, Journal, JournalOptions, MemoryDisk, Storage, Survivors,
 };
@@ -25,20 +26,37 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::chance::{Dice, Trace};
+use crate::effects::alarm::Alarm;
 use crate::network::Network;
 use crate::watch::Terms;
 use crate::wounds::Wounds;
 
-/// Simulated time, for the core.
+/// Simulated time, the same on all nodes.
 #[derive(Debug)]
 pub(crate) struct SimulatedClock {
     began: Instant,
+    jumped_us: AtomicI64,
+}
+
+impl SimulatedClock {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            began: Instant::now(),
+            jumped_us: AtomicI64::new(0),
+        })
+    }
+
+    /// Sets the time of day forward. The monotonic clock does not notice.
+    pub(crate) fn jump(&self, by_us: i64) {
+        self.jumped_us.fetch_add(by_us, Ordering::Relaxed);
+    }
 }
 
 impl Clock for SimulatedClock {
     fn now(&self) -> Timestamp {
         let since = i64::try_from(self.began.elapsed().as_micros()).unwrap();
-        Timestamp::from_microsecond(1_700_000_000_000_000 + since).unwrap()
+        let jumped = self.jumped_us.load(Ordering::Relaxed);
+        Timestamp::from_microsecond(1_700_000_000_000_000 + since + jumped).unwrap()
     }
 
     fn monotonic_ns(&self) -> u64 {
@@ -96,7 +114,7 @@ impl Node {
         terms: Arc<Terms>,
         wounds: Arc<Wounds>,
         dice: Dice,
-        began: Instant,
+        clock: Arc<SimulatedClock>,
     ) -> Self {
         Self {
             id: settings.node.id,
@@ -106,7 +124,7 @@ impl Node {
             trace: Arc::clone(&network.trace),
             network,
             dice: Arc::new(dice),
-            clock: Arc::new(SimulatedClock { began }),
+            clock,
             terms,
             wounds,
             disk_us: Arc::new(Mutex::new(DISK_US)),
@@ -158,6 +176,11 @@ impl Node {
         self.wounds.inflict(self.id, shard);
     }
 
+    /// Makes the index durable, so that no deleted row can come back.
+    pub(crate) fn flush_index(&self) {
+        self.disk.flush_lazy_writes();
+    }
+
     /// Whether a flipped bit is left in a copy.
     pub(crate) fn has_flipped_bits(&self, shard: ShardId) -> bool {
         self.disk.has_flipped_bits(shard)
@@ -182,6 +205,10 @@ impl Node {
         ));
         let mut types = TypeRegistry::default();
         types.register::<Account>().unwrap();
+        types.register::<Transfer>().unwrap();
+        types.register::<StandingOrder>().unwrap();
+        types.register::<Customer>().unwrap();
+        types.register::<Alarm>().unwrap();
         let lines = self.network.join(self.id);
         let ground = Ground {
             types,

@@ -18,9 +18,10 @@ use tokio::time::Instant;
 use crate::chance::{Dice, Trace};
 use crate::checks::{self, Copy};
 use crate::clients::{Client, Desk, Doors, Habits, Outcome, Wish};
+use crate::effects::{self, checks::EffectTally};
 use crate::faults::{self, Mischief};
 use crate::network::{Manners, Network};
-use crate::node::{DISK_US, Node};
+use crate::node::{DISK_US, Node, SimulatedClock};
 use crate::siege;
 use crate::watch::Terms;
 use crate::wounds::{Tally, Wounds};
@@ -47,6 +48,7 @@ pub(crate) struct Report {
     pub(crate) unknown: usize,
     pub(crate) mischief: Mischief,
     pub(crate) tally: Tally,
+    pub(crate) effects: EffectTally,
     /// How long a majority took no commands in the siege.
     pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
@@ -60,6 +62,7 @@ pub(crate) struct World {
     pub(crate) trace: Arc<Trace>,
     pub(crate) desk: Arc<Desk>,
     pub(crate) dice: Dice,
+    pub(crate) clock: Arc<SimulatedClock>,
     /// A node that did not found the cluster and waits to be added.
     pub(crate) newcomer: Option<NodeId>,
     /// Changes of the members that were asked for.
@@ -87,11 +90,16 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     for _ in 0..dice.between(3, 6) {
         world.send_client(Habits::usual(STREAMS));
     }
+    let sagas = effects::Client::new(&world);
+    world.clients.push(tokio::spawn(sagas.run()));
     let mischief = Box::pin(faults::make(&mut world)).await;
     Box::pin(world.make_whole()).await;
     let outage = Box::pin(siege::lay(&mut world)).await;
     Box::pin(world.make_whole()).await;
-    world.check();
+    // Timers are still pending here, so there are rows to compare.
+    world.check_effect_rows();
+    let days = Box::pin(effects::let_days_pass(&mut world)).await;
+    let effects = world.check(days);
     let book = &world.desk.book;
     let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
     if acknowledged < FLOOR {
@@ -103,6 +111,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         unknown: book.count(|o| o.outcome == Outcome::Unknown),
         mischief,
         tally: world.wounds.tally(),
+        effects,
         outage,
         simulated: trace.elapsed(),
         hash: trace.hash(),
@@ -130,7 +139,7 @@ impl World {
         ));
         let transport = all[0].transport.clone();
         let network = Network::new(members, manners, transport, dice.fork(), Arc::clone(&trace));
-        let began = Instant::now();
+        let clock = SimulatedClock::new();
         let terms = Terms::new(Arc::clone(&trace));
         let wounds = Wounds::new(Arc::clone(&trace));
         let factor = usize::try_from(all[0].cluster.replication_factor).unwrap();
@@ -138,8 +147,8 @@ impl World {
             .into_iter()
             .map(|settings| {
                 let (network, terms) = (Arc::clone(&network), Arc::clone(&terms));
-                let wounds = Arc::clone(&wounds);
-                Node::new(settings, network, terms, wounds, dice.fork(), began)
+                let (wounds, clock) = (Arc::clone(&wounds), Arc::clone(&clock));
+                Node::new(settings, network, terms, wounds, dice.fork(), clock)
             })
             .collect();
         let stream = |number| StreamName::new("account", &format!("a{number}")).unwrap();
@@ -157,6 +166,7 @@ impl World {
             trace,
             desk,
             dice: dice.fork(),
+            clock,
             newcomer,
             changes_asked: 0,
             shards,
@@ -259,7 +269,7 @@ impl World {
     }
 
     /// Ends all harm.
-    async fn mend(&mut self) {
+    pub(crate) async fn mend(&mut self) {
         self.trace.note("all is mended");
         self.network.calm_down();
         for node in &mut self.nodes {
@@ -335,6 +345,8 @@ impl World {
         }
         self.open_doors();
         self.read_copies().await;
+        // A damaged row of an effect may have been deleted since, without being read.
+        self.nodes.iter().for_each(Node::flush_index);
         for (node, shard) in self
             .nodes
             .iter()
@@ -424,7 +436,7 @@ impl World {
 
     /// Waits until all copies of every shard are applied to the same end, at one moment: a late
     /// election adds an entry to a shard that had met before.
-    async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         self.arrive().await;
         let deadline = Instant::now() + RECOVERY;
         while let Some((shard, ends)) = self.apart() {
@@ -461,7 +473,7 @@ impl World {
     }
 
     /// The nodes that vote in a shard, as its leader says: every node runs a group for each shard.
-    fn copies(&self, shard: u32) -> impl Iterator<Item = &Node> {
+    pub(crate) fn copies(&self, shard: u32) -> impl Iterator<Item = &Node> {
         let voters = self.led(shard).map(|(_, at)| at.voters);
         let voters = voters.unwrap_or_default();
         self.nodes
@@ -469,7 +481,23 @@ impl World {
             .filter(move |node| voters.contains(&node.id))
     }
 
-    fn check(&self) {
+    /// All replicas of a shard have the same effect rows.
+    fn check_effect_rows(&self) {
+        for shard in 0..self.shards {
+            let rows = |node: &Node| node.journal().unwrap().all_effect_rows(shard).unwrap();
+            let all: Vec<_> = self.copies(shard).map(rows).collect();
+            if all.iter().any(|rows| *rows != all[0]) {
+                let counts: Vec<_> = all.iter().map(BTreeMap::len).collect();
+                self.trace.violated(format!(
+                    "shard {shard}: the replicas' effect rows differ; they have {counts:?}"
+                ));
+            }
+        }
+    }
+
+    /// `days` is how far the clock has jumped.
+    fn check(&self, days: i64) -> EffectTally {
+        self.check_effect_rows();
         let mut longest = BTreeMap::new();
         for shard in 0..self.shards {
             let read = |node: &Node| Copy::read(node.journal().unwrap(), shard).unwrap();
@@ -487,6 +515,7 @@ impl World {
         }
         let book = self.desk.book.operations();
         checks::history_fits(&self.trace, &longest, &book);
+        effects::checks::effects_fit(&self.trace, &longest, days)
     }
 }
 

@@ -238,6 +238,12 @@ impl MemoryDisk {
         Some(said)
     }
 
+    /// Makes all index rows and snapshots durable, as a flush of the write buffers does.
+    #[doc(hidden)]
+    pub fn flush_lazy_writes(&self) {
+        self.shared.state.lock().flush();
+    }
+
     /// Whether a flipped bit is left in a shard. One in a snapshot does not count: it is a cache.
     #[must_use]
     pub fn has_flipped_bits(&self, shard: ShardId) -> bool {

@@ -18,7 +18,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::rows::index_prefix;
+use super::rows::{self, index_prefix};
 
 /// Tells these values from the notes of Raft groups, which have the same envelope type.
 const SCHEMA: u16 = 0x100;
@@ -187,6 +187,15 @@ pub(crate) fn timer_name_key(shard: ShardId, source: &StreamName, name: &str) ->
 
 pub(crate) fn counts_key(shard: ShardId) -> Vec<u8> {
     queue_start(shard, COUNTS)
+}
+
+/// Whether a key of the index table is one of those above.
+pub(crate) fn is_effect_key(key: &[u8]) -> bool {
+    if rows::is_of_stream(key) {
+        let kind = key.get(rows::stream_prefix(key).len());
+        return matches!(kind, Some(&(KIND_EFFECT | KIND_TIMER_NAME)));
+    }
+    matches!(key.get(size_of::<ShardId>()), Some(READY..=COUNTS))
 }
 
 pub(crate) fn seal<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {

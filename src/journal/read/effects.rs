@@ -1,7 +1,9 @@
 //! Reads a shard's pending effects from the index, and tells when records with effects are committed.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::record::FLAG_EFFECTS;
 use phalanx_actors::names::{ShardId, StreamName};
@@ -12,6 +14,7 @@ use tokio::sync::watch;
 use crate::journal::Journal;
 use crate::journal::format::disk::{Scan, Table};
 use crate::journal::format::effect_rows::{self, EffectCounts, EffectRange};
+use crate::journal::format::rows;
 use crate::journal::format::types::AppliedRecord;
 use crate::journal::write::shard::{EffectNews, Shard};
 
@@ -19,6 +22,9 @@ const WHAT: &str = "the index of effects";
 
 /// Bytes of commands after which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
+
+/// Effects that are read at once by those who need all of a range.
+const PAGE_EFFECTS: usize = 1024;
 
 /// Some effects of a range, in its order.
 #[derive(Debug, Default)]
@@ -153,6 +159,67 @@ impl Journal {
             page.next = Some(key);
         }
         Ok(page)
+    }
+
+    /// Visits all effects of a range, in its order.
+    pub(crate) fn for_each_effect(
+        &self,
+        mut range: EffectRange,
+        mut visit: impl FnMut(PendingEffect),
+    ) -> Result<(), JournalError> {
+        loop {
+            let page = self.effects(&range, PAGE_EFFECTS, |_| false)?;
+            page.effects.into_iter().for_each(&mut visit);
+            match page.next {
+                Some(next) if page.has_more => range = range.starting_at(&next),
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// All effects of a shard, parked ones included. For tests: there is no limit.
+    ///
+    /// # Errors
+    /// When the shard is refused or a row is damaged.
+    #[doc(hidden)]
+    pub fn all_effects(&self, shard: ShardId) -> Result<Vec<PendingEffect>, JournalError> {
+        let mut all = Vec::new();
+        for range in [EffectRange::pending(shard), EffectRange::parked(shard)] {
+            self.for_each_effect(range, |effect| all.push(effect))?;
+        }
+        Ok(all)
+    }
+
+    /// The keys and values of a shard's effect rows. For tests: it scans the shard's whole index.
+    ///
+    /// # Errors
+    /// When the shard is refused or a row is damaged.
+    #[doc(hidden)]
+    pub fn all_effect_rows(
+        &self,
+        shard: ShardId,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, JournalError> {
+        let shared = &self.0.shared;
+        let (from, to) = rows::shard_range(shard);
+        let shard = shared.readable(shard)?;
+        let scan = Scan {
+            table: Table::Index,
+            from: &from,
+            to: &to,
+            within_stream: false,
+        };
+        let mut all = BTreeMap::new();
+        let scanned = shared.disk.scan(scan, &mut |key, value| {
+            if effect_rows::is_effect_key(key) {
+                all.insert(key.to_vec(), value.to_vec());
+            }
+            ControlFlow::Continue(())
+        });
+        scanned.map_err(|error| shard.read_failed(WHAT, error))?;
+        for value in all.values() {
+            codec::open(ValueType::Entry, value).map_err(|error| shard.corrupt(WHAT, error))?;
+        }
+        Ok(all)
     }
 
     fn effect_row<T: DeserializeOwned>(
