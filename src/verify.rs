@@ -2,7 +2,9 @@
 //! states as the build that wrote it.
 //!
 //! Scans a data directory read-only on all cores and totals the results.
-//! `phalanx_actors::replay::verify` checks each stream.
+//! `phalanx_actors::replay::verify` checks each stream, and `pending` the commands that it has yet to send.
+
+mod pending;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
 use phalanx_actors::format::record::hash_key;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
@@ -55,7 +58,7 @@ pub struct Finding {
     /// Where it departs from what was recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub divergence: Option<Divergence>,
-    /// Why it cannot be folded.
+    /// Why it cannot be folded, or which of its pending commands no longer parse.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -99,13 +102,13 @@ pub struct Report {
     pub without_recorded_state: u64,
     /// Aggregates that diverge.
     pub diverging: u64,
-    /// Aggregates that cannot be folded.
+    /// Aggregates that cannot be folded, or have a pending command that no longer parses.
     pub failing: u64,
     /// Aggregates of types that this build does not know, by type.
     pub unknown_types: BTreeMap<String, u64>,
     /// Every event type and version that occurs.
     pub event_types: Vec<TypeCount>,
-    /// The aggregates that diverge or cannot be folded, at most a hundred, by name.
+    /// The aggregates that diverge or fail, at most a hundred, by name.
     pub findings: Vec<Finding>,
     /// How long it took.
     pub seconds: f64,
@@ -195,7 +198,10 @@ fn work(
             }
             match types.verify(journal, shard, &stream) {
                 Some(check) => {
-                    let check = check?;
+                    let mut check = check?;
+                    if check.failure.is_none() {
+                        check.failure = pending::check(journal, types, shard, &stream)?;
+                    }
                     progress.events.fetch_add(check.events, Ordering::Relaxed);
                     total.lock().add(&stream, check);
                 }
@@ -244,7 +250,7 @@ impl<'a> Source<'a> {
             return Ok(chosen.split_off(rest));
         }
         while self.shard < self.shards {
-            let found = self
+            let mut found = self
                 .journal
                 .streams(self.shard, self.after.as_ref(), BATCH)?;
             let shard = self.shard;
@@ -253,6 +259,8 @@ impl<'a> Source<'a> {
                 self.shard += 1;
                 self.after = None;
             }
+            // Receipts and settlements are records of effects, not aggregates: they have no state.
+            found.retain(|stream| stream.aggregate_type() != BOOKKEEPING_TYPE);
             if !found.is_empty() {
                 self.seen += found.len() as u64;
                 return Ok(found.into_iter().map(|stream| (shard, stream)).collect());

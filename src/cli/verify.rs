@@ -167,7 +167,8 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     } else {
         writeln!(
             out,
-            "NOT OK: {} aggregates diverge, {} cannot be folded, {} types are not known",
+            "NOT OK: {} aggregates diverge, {} cannot be folded or have pending commands that do not parse, \
+             {} types are not known",
             report.diverging,
             report.failing,
             report.unknown_types.len()

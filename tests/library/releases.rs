@@ -3,6 +3,7 @@
 
 mod builds;
 mod documents;
+mod pending_commands;
 mod running;
 
 use harness::http::{Request, Response};

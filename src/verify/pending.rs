@@ -1,0 +1,78 @@
+//! Checks that the commands which an aggregate has yet to send still parse: they are stored data too.
+
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::evolution::schema_of;
+use phalanx_actors::format::effects::JsonCommand;
+use phalanx_actors::format::record::RecordView;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::runtime::types::TypeRegistry;
+
+use crate::effects::schedule::{Schedule, ScheduleEvent};
+use crate::journal::{EffectRange, Journal};
+
+/// Commands of one aggregate that are named; others are counted.
+const MAX_NAMED: usize = 10;
+
+/// Names the aggregate's pending commands that do not parse; `None` if all do.
+pub(super) fn check(
+    journal: &Journal,
+    types: &TypeRegistry,
+    shard: ShardId,
+    stream: &StreamName,
+) -> Result<Option<String>, JournalError> {
+    let (mut named, mut unnamed) = (Vec::new(), 0);
+    let mut parse = |what: &str, target: &StreamName, command: &JsonCommand| {
+        let (name, body) = (&command.name, command.body.as_bytes());
+        match types.check_command(target.aggregate_type(), name, body, true) {
+            Ok(()) => {}
+            Err(_) if named.len() >= MAX_NAMED => unnamed += 1,
+            Err(failure) => named.push(format!(
+                "{what}, `{name}` for {target}, does not parse: {}",
+                failure.detail
+            )),
+        }
+    };
+    let mut has_timer = false;
+    journal.for_each_effect(EffectRange::of_stream(shard, stream), |effect| {
+        let (id, delivery) = (&effect.id, &effect.delivery);
+        has_timer |= delivery.timer.is_some();
+        parse(&format!("effect {id}"), &delivery.target, &delivery.command);
+        for reply in delivery.done.iter().chain(&delivery.rejected) {
+            parse(
+                &format!("a reply to effect {id}"),
+                stream,
+                &reply.filled(""),
+            );
+        }
+    })?;
+    // Until its time, a scheduled command is in its schedule's first event, not in an effect.
+    if has_timer
+        && stream.aggregate_type() == Schedule::TYPE
+        && let Some((target, command)) = scheduled(journal, shard, stream)?
+    {
+        parse("the scheduled command", &target, &command);
+    }
+    if unnamed > 0 {
+        named.push(format!("and {unnamed} more"));
+    }
+    Ok((!named.is_empty()).then(|| named.join("; ")))
+}
+
+/// The target and command of a schedule whose events are known to be readable.
+fn scheduled(
+    journal: &Journal,
+    shard: ShardId,
+    stream: &StreamName,
+) -> Result<Option<(StreamName, JsonCommand)>, JournalError> {
+    let records = journal.read_stream(shard, stream, 1, 1)?;
+    Ok(records.first().and_then(|record| {
+        let view = RecordView::open(&record.bytes).ok()?;
+        let events = schema_of::<Schedule>().decode_all(&view).ok()?;
+        let ScheduleEvent::Scheduled { command, .. } = events.first()?.events().first()? else {
+            return None;
+        };
+        let (name, body) = (command.command.clone(), command.body.clone());
+        Some((command.target.clone(), JsonCommand { name, body }))
+    }))
+}
