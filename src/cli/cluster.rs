@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub(super) use super::table::table;
+use super::table::table;
 use super::{output, refusal};
 use crate::client::get;
 use crate::net::NodeId;
