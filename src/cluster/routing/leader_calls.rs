@@ -24,6 +24,9 @@ use crate::net::rpc::transport::{CallError, CallKind, Lane};
 
 /// The pause between two attempts at a call.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
+/// The pause after a term. A leader without a quorum refuses a proposal, which ends the term, and serves again
+/// at once; work that starts with a proposal would spin.
+const RESUME_PAUSE: Duration = Duration::from_millis(50);
 
 /// Answers calls on a shard's leader.
 pub(crate) trait LeaderService: Debug + Send + Sync + 'static {
@@ -53,6 +56,7 @@ impl Router {
                 () = leadership.ended() => {}
                 () = work(leadership.clone()) => leadership.ended().await,
             }
+            tokio::time::sleep(RESUME_PAUSE).await;
         }
     }
 
