@@ -1,9 +1,10 @@
 //! The token and the CA with which CLI commands reach a node. They hold for the whole process.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueHint};
 use http::HeaderValue;
 use parking_lot::Mutex;
 
@@ -20,7 +21,8 @@ static INSTALLED: Mutex<Option<ClientOptions>> = Mutex::new(None);
 pub(crate) struct ClientOptions {
     /// File with the bearer token; without it, the variable PHALANX_TOKEN holds the token
     #[arg(long, global = true, value_name = "FILE", env = "PHALANX_TOKEN_FILE")]
-    token_file: Option<PathBuf>,
+    #[arg(value_hint = ValueHint::FilePath)]
+    token_file: Option<OsString>,
     /// CA of the node's HTTPS certificate, in PEM; without it, the system's CAs
     #[arg(
         long,
@@ -29,7 +31,8 @@ pub(crate) struct ClientOptions {
         value_name = "FILE",
         env = "PHALANX_CA"
     )]
-    ca: Option<PathBuf>,
+    #[arg(value_hint = ValueHint::FilePath)]
+    ca: Option<OsString>,
     /// Read on first use, and once, because the file may be a pipe.
     #[arg(skip)]
     authorization: Option<HeaderValue>,
@@ -53,9 +56,9 @@ impl ClientOptions {
     }
 
     fn read_token(&self) -> Result<Option<HeaderValue>, OptionsError> {
-        let (text, origin) = match &self.token_file {
+        let (text, origin) = match given(self.token_file.as_ref()) {
             Some(file) => {
-                let text = std::fs::read_to_string(file).map_err(|source| {
+                let text = std::fs::read_to_string(&file).map_err(|source| {
                     let file = file.clone();
                     OptionsError::Unreadable { file, source }
                 })?;
@@ -96,5 +99,10 @@ pub(crate) fn authorization() -> Result<Option<HeaderValue>, OptionsError> {
 
 /// The CA file, if one was given.
 pub(crate) fn ca_file() -> Option<PathBuf> {
-    INSTALLED.lock().as_ref()?.ca.clone()
+    given(INSTALLED.lock().as_ref()?.ca.as_ref())
+}
+
+/// An empty variable counts as unset.
+fn given(path: Option<&OsString>) -> Option<PathBuf> {
+    path.filter(|path| !path.is_empty()).map(PathBuf::from)
 }

@@ -14,7 +14,7 @@ use super::{SOON, Secured, bearing, sha256};
 pub(super) fn phalanx(directory: &Path) -> Command {
     let mut command = Command::new(binary());
     for variable in ["PHALANX_TOKEN", "PHALANX_TOKEN_FILE", "PHALANX_CA"] {
-        command.env_remove(variable);
+        command.env(variable, "");
     }
     command.current_dir(directory);
     command

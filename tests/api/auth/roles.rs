@@ -1,11 +1,11 @@
 //! What each permission allows, and what it does not.
 
-use harness::client::{deposit, fresh};
+use harness::client::{deposit, fresh, store};
 use harness::http::Request;
 use harness::sse::Stream;
 use serde_json::json;
 
-use super::{Secured, ids, token};
+use super::{Secured, by, ids, token};
 use crate::cases::assert_problem;
 
 #[test]
@@ -150,4 +150,23 @@ fn the_token_names_the_principal_and_a_reply_is_replayed_only_to_it() {
     assert_eq!(events[1]["authid"], "till-1");
     let caller = secured.get("till-1", "/v1/whoami").json();
     assert_eq!(caller, json!({"principal": "till-1", "roles": ["teller"]}));
+}
+
+#[test]
+fn resuming_a_watch_shows_no_past_state_without_the_history_permission() {
+    let secured = Secured::new();
+    secured.open("ada", "ada");
+    let mut http = secured.node.client();
+    for _ in 0..260 {
+        store(&mut http, &by("ada", deposit("ada", 1)));
+    }
+    let resume = |principal, id: u64| {
+        let target = format!("/v1/aggregates/account/ada/watch?lastEventId={id}");
+        let message = Stream::open_as(secured.node.address, &target, &token(principal)).told();
+        let balance = message.json()["state"]["balance_cents"].as_i64().unwrap();
+        (message.kind, balance)
+    };
+    assert_eq!(resume("root", 1), ("change".to_owned(), 256));
+    assert_eq!(resume("ada", 1), ("state".to_owned(), 260));
+    assert_eq!(resume("ada", 250), ("change".to_owned(), 260));
 }

@@ -25,6 +25,8 @@ use tokio::time::Instant;
 pub(crate) use self::hub::Hub;
 use self::hub::Subscription;
 use super::events::{not_here, nothing_to_read, unreadable};
+use crate::auth::Need;
+use crate::http::api::access;
 use crate::http::api::app::App;
 use crate::http::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
 use crate::http::api::segments::stream;
@@ -71,7 +73,9 @@ pub(crate) async fn answer(
     // First listen, then look: what happens in between is heard.
     let news = hub.subscribe(shard, &stream);
     let limit = app.limits.request_timeout();
-    let begun = Box::pin(begin(app, &stream, known, checksums));
+    let history = Need::History(stream.aggregate_type(), Some(stream.id()));
+    let may_see_past = access::may(app, parts, history);
+    let begun = Box::pin(begin(app, &stream, known, checksums, may_see_past));
     let begun = tokio::time::timeout(limit, begun).await;
     let begun = begun.map_err(|_| timed_out(false, limit))?;
     let (seen, first) = begun?;
@@ -131,6 +135,7 @@ async fn begin(
     stream: &StreamName,
     known: Option<(u64, Option<Checksum>)>,
     checksums: bool,
+    may_see_past: bool,
 ) -> Result<(u64, Option<Bytes>), Problem> {
     if let Some((known, checksum)) = known {
         let resumed = resume(app, stream, known).await?;
@@ -141,7 +146,11 @@ async fn begin(
                 return Err(other_history(position));
             }
         }
-        return Ok(resumed);
+        // Catching up over several pages shows the state after each, and so any past state.
+        let missed = read(app, stream, known.saturating_add(1), MAX_EVENTS);
+        if may_see_past || missed.await?.next_sequence.is_none() {
+            return Ok(resumed);
+        }
     }
     let view = newest(app, stream).await?;
     let id = id_of(app, &view, checksums).await;
