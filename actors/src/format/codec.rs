@@ -141,6 +141,10 @@ impl CodecError {
 /// Stored little-endian with variable-length integers: bincode's standard configuration.
 const CONFIG: bincode::config::Configuration = bincode::config::standard();
 
+/// The most that decoding one value may allocate. bincode allocates a string's stated length before it
+/// reads, and a failed allocation aborts the process.
+const MAX_ALLOCATED_BYTES: usize = 1 << 30;
+
 /// Serializes without an envelope; for payloads inside one.
 ///
 /// # Errors
@@ -154,7 +158,8 @@ pub fn to_bytes<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError>
 /// # Errors
 /// When the bytes are of another shape or longer than the value.
 pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    whole(bytes, bincode::serde::decode_from_slice(bytes, CONFIG)?)
+    let config = CONFIG.with_limit::<MAX_ALLOCATED_BYTES>();
+    whole(bytes, bincode::serde::decode_from_slice(bytes, config)?)
 }
 
 /// [`from_bytes`] for bytes that anybody may have written: whatever lengths they name, no more than this is
@@ -282,7 +287,8 @@ pub fn take_sized(bytes: &[u8]) -> Result<(&[u8], &[u8]), CodecError> {
 /// # Errors
 /// When the bytes are of another shape.
 pub fn take_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
-    let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, CONFIG)?;
+    let config = CONFIG.with_limit::<MAX_ALLOCATED_BYTES>();
+    let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, config)?;
     Ok((value, bytes.get(used..).unwrap_or_default()))
 }
 

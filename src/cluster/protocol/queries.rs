@@ -125,6 +125,17 @@ mod tests {
         golden.end();
     }
 
+    /// Found by fuzzing: the allocation failed, which aborted the process.
+    #[test]
+    fn a_false_length_of_a_text_is_an_error() {
+        let length = 1_u64 << 55;
+        let question = housekeeping(&(false, length)).unwrap();
+        assert!(read_housekeeping::<QueryRequest>(&question).is_err());
+        let one_header = (200_u16, 1_u64, length);
+        let payload = codec::to_bytes(&one_header).unwrap();
+        assert!(codec::take_borrowed::<Head>(&payload).is_err());
+    }
+
     #[test]
     fn an_answer_that_is_cut_short_is_none() {
         let answer = QueryResponse {

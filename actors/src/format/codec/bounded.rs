@@ -11,9 +11,8 @@ use bincode::error::DecodeError;
 use bincode::serde::BorrowCompat;
 use serde::de::DeserializeOwned;
 
-use super::{CONFIG, CodecError, whole};
+use super::{CONFIG, CodecError, MAX_ALLOCATED_BYTES, whole};
 
-const MAX_ALLOCATED_BYTES: usize = 1 << 30;
 /// Half the stack of a runtime worker.
 const MAX_STACK_BYTES: usize = 1 << 20;
 
