@@ -197,6 +197,11 @@ impl Authenticator {
         }
     }
 
+    /// Whether the caller's token still has every permission that it was admitted with.
+    pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
+        self.time_left(caller).is_some()
+    }
+
     /// How long until the caller must be looked at again; `None` when it is no longer valid.
     fn time_left(&self, caller: &Caller) -> Option<Duration> {
         let snapshot = self.snapshot();

@@ -27,6 +27,8 @@ use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, rendered};
 use crate::http::routes::{Permission, Route};
 
+const INVALID_TOKEN: &str = r#"Bearer realm="phalanx", error="invalid_token""#;
+
 /// The verified caller of a request; `None` without `[auth]`.
 pub(crate) fn caller(parts: &request::Parts) -> Option<&Arc<Caller>> {
     parts.extensions.get()
@@ -82,6 +84,29 @@ pub(crate) fn may(app: &App, parts: &request::Parts, need: Need<'_>) -> bool {
     caller(parts).map_or(app.callers.authenticator.is_none(), |caller| {
         caller.may(need)
     })
+}
+
+/// Refuses a request by a rule of the handler's own, or without naming the permission.
+pub(crate) fn refuse(app: &App, parts: &request::Parts, detail: &'static str) -> Box<Problem> {
+    let principal = caller(parts).map_or("", |caller| caller.principal());
+    denied(app, "forbidden", principal, detail);
+    Box::new(Problem::new(Code::Forbidden, detail))
+}
+
+/// Withholds the answer to a long poll from a caller whose token was revoked while it waited.
+///
+/// # Errors
+/// 401 `unauthenticated`.
+pub(crate) fn recheck(app: &App, parts: &request::Parts) -> Result<(), Box<Problem>> {
+    match (&app.callers.authenticator, caller(parts)) {
+        (Some(authenticator), Some(caller)) if !authenticator.is_valid(caller) => {
+            denials("unauthenticated").increment(1);
+            let detail = "the token expired or lost a permission while the request waited";
+            let problem = Problem::new(Code::Unauthenticated, detail);
+            Err(Box::new(problem.challenge(INVALID_TOKEN)))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Counts one request, or one further item of a batch, against the caller's rate limit.
@@ -150,7 +175,7 @@ fn asks_for_the_past(parts: &request::Parts) -> Result<bool, Problem> {
 fn check_events(app: &App, caller: &Caller, parts: &request::Parts) -> Result<(), Box<Problem>> {
     let pairs = query::pairs(parts.uri.query())?;
     let lists = pairs.iter().filter(|(name, _)| name == "aggregate_type");
-    let types = lists.flat_map(|(_, list)| list.split(','));
+    let types = lists.flat_map(|(_, list)| list.split(',')).map(str::trim);
     let mut types = types.filter(|name| !name.is_empty()).peekable();
     if types.peek().is_none() {
         let hint =
@@ -190,8 +215,7 @@ fn unauthenticated(
     Box::new(match denial {
         Denial::KeysUnavailable => problem(Code::NotReady),
         Denial::NoToken => problem(Code::Unauthenticated).challenge(r#"Bearer realm="phalanx""#),
-        _ => problem(Code::Unauthenticated)
-            .challenge(r#"Bearer realm="phalanx", error="invalid_token""#),
+        _ => problem(Code::Unauthenticated).challenge(INVALID_TOKEN),
     })
 }
 
