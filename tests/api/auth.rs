@@ -34,12 +34,15 @@ allow = ["command:account/{subject}/*", "read:account/{subject}", "view:accounts
 allow = ["view:accounts?owner={subject}"]
 [roles.auditor]
 allow = ["history:account/*", "events:account", "metrics"]
+[roles.consumer]
+allow = ["subscription:billing"]
 [roles.slow]
+allow = ["command:account/*/Deposit"]
 rate_limit_per_second = 1
 "#;
 
 /// Principals and their roles.
-const CALLERS: [(&str, &str); 12] = [
+const CALLERS: [(&str, &str); 13] = [
     ("root", "admin"),
     ("nobody", "nothing"),
     ("ops", "operator"),
@@ -50,6 +53,7 @@ const CALLERS: [(&str, &str); 12] = [
     ("a&b=c d+", "owner"),
     ("grace", "owner"),
     ("audit", "auditor"),
+    ("billing", "consumer"),
     ("slow-1", "slow"),
     ("slow-2", "slow"),
 ];

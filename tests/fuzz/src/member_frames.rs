@@ -7,7 +7,7 @@ use phalanx_actors::format::codec::{self, HEADER_LEN};
 use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::names::StreamName;
 
-use crate::cluster::protocol::{self, QueryRequest, RecordsRequest};
+use crate::cluster::protocol::{self, QueryRequest, RecordsRequest, leader_calls};
 use crate::net::handshake::frame;
 use crate::net::status::NodeView;
 
@@ -47,12 +47,15 @@ fn messages(message: &Bytes) {
     drop(protocol::read_said(&stream, message));
     drop(protocol::read_records(message));
     drop(protocol::read_query_answer(message));
+    drop(leader_calls::read_call(message));
+    drop(leader_calls::read_answer(message));
     drop(protocol::read_housekeeping::<QueryRequest>(message));
     drop(protocol::read_housekeeping::<RecordsRequest>(message));
     drop(protocol::read_housekeeping::<NodeView>(message));
     drop(Record::from_stored(message.clone()));
     if let Ok(record) = RecordView::open(message) {
         drop((record.metadata(), record.request_id(), record.state_hash()));
+        drop(record.effects());
         record.events().take_while(Result::is_ok).count();
     }
 }
