@@ -3,6 +3,7 @@
 mod cli;
 mod cluster;
 mod https;
+mod indirect;
 mod jwt;
 mod reads;
 mod roles;

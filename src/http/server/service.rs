@@ -162,7 +162,7 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
         Ok(whom) => other(&app, &connection, &parts, route, whom, &mut body).await,
         Err(problem) => Err(problem),
     };
-    let answer = answer.and_then(|reply| for_caller(route, &parts, reply));
+    let answer = answer.and_then(|reply| for_caller(&app, route, &parts, reply));
     let asked = Asked(route, &parts, started);
     let reply = finished(&app, asked, answer, &mut body).await;
     if let Some(action) = action {
@@ -175,10 +175,11 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
     })
 }
 
-/// Hides rows that are not the caller's and tags the others, whichever member has read them.
-fn for_caller(route: Route, parts: &request::Parts, reply: Reply) -> Answered {
+/// Withholds what the caller may not see, and tags rows, whichever member has read them.
+fn for_caller(app: &App, route: Route, parts: &request::Parts, reply: Reply) -> Answered {
     let reply = match route {
         _ if query_proxy::is_handed_on(parts) => return Ok(reply),
+        Route::Pull => return access::recheck(app, parts).map(|()| reply),
         Route::View => reply,
         Route::ViewRow => access::hide_foreign_row(parts, reply)?,
         _ => return Ok(reply),

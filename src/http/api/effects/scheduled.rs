@@ -159,7 +159,8 @@ fn not_found() -> Problem {
     )
 }
 
-/// Whoever may send the command may see and cancel its schedule.
+/// A schedule is seen and cancelled by those who may send its command, and only by its own principal
+/// or an operator, because it holds a stored reply.
 async fn permitted(
     app: &App,
     parts: &request::Parts,
@@ -171,10 +172,12 @@ async fn permitted(
     let scheduled = state.command.as_ref().ok_or_else(not_found)?;
     let target = &scheduled.target;
     let need = Need::Command(target.aggregate_type(), target.id(), &scheduled.command);
-    if !access::may(app, parts, need) {
+    let caller = access::caller(parts).map(|caller| caller.principal());
+    let is_own = scheduled.principal.is_none() || scheduled.principal.as_deref() == caller;
+    if !access::may(app, parts, need) || !(is_own || access::may(app, parts, Need::Operate)) {
         // Not by `require`, whose problem would name the target.
-        let detail = "the caller may not send the command that is scheduled under this id";
-        return Err(Problem::new(Code::Forbidden, detail).into());
+        let detail = "the command under this id is somebody else's, or the caller may not send it";
+        return Err(access::refuse(app, parts, detail));
     }
     Ok((stream, state))
 }
