@@ -49,6 +49,9 @@ pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given
     given
 }
 
+/// A command's events with their effects, or its rejection.
+type Decided<A> = Result<(Vec<<A as Aggregate>::Event>, Vec<Action>), <A as Aggregate>::Rejection>;
+
 /// The situation before the command.
 #[derive(Debug, Clone)]
 pub struct Given<A: Aggregate> {
@@ -135,11 +138,7 @@ impl<A: Aggregate> Given<A> {
 
     #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     #[track_caller]
-    fn decide(
-        &mut self,
-        command: A::Command,
-        reactors: &[Reactor<A>],
-    ) -> Result<(Vec<A::Event>, Vec<Action>), A::Rejection> {
+    fn decide(&mut self, command: A::Command, reactors: &[Reactor<A>]) -> Decided<A> {
         let (aggregate_id, principal) = (self.aggregate_id.clone(), self.principal.clone());
         let context = Context {
             aggregate_id: &aggregate_id,

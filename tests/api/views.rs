@@ -384,9 +384,12 @@ fn projections_are_listed_and_rebuilt_while_they_answer() {
     let expected = [
         "account_totals",
         "accounts",
+        "customers",
         "maintenance_jobs",
         "orders",
         "prescriptions",
+        "standing_orders",
+        "transfers",
     ];
     assert_eq!(names, expected);
     let begun = http.send(&Request::post("/v1/projections/accounts/rebuild", ""));

@@ -381,12 +381,7 @@ struct Instance<A: Aggregate> {
 
 impl<A: Aggregate> Instances<A> {
     #[track_caller]
-    fn decide(
-        &mut self,
-        id: &str,
-        command: A::Command,
-        now: Timestamp,
-    ) -> Result<(Vec<A::Event>, Vec<Action>), A::Rejection> {
+    fn decide(&mut self, id: &str, command: A::Command, now: Timestamp) -> super::Decided<A> {
         let instance = self.by_id.entry(id.to_owned()).or_insert_with(|| Instance {
             given: given::<A>([]).id(id),
             events: Vec::new(),

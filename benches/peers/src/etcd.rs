@@ -128,7 +128,7 @@ async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std
     let give_up = Instant::now() + LEADER_WITHIN;
     loop {
         for &address in addresses {
-            if leads(address).await.is_ok_and(|leads| leads) {
+            if Box::pin(leads(address)).await.is_ok_and(|leads| leads) {
                 return Ok(address);
             }
         }

@@ -80,7 +80,16 @@ fn types_are_described_with_schemas() {
         .collect();
     assert_eq!(
         names,
-        ["account", "order", "prescription", "probe", "workshop_day"]
+        [
+            "account",
+            "customer",
+            "order",
+            "prescription",
+            "probe",
+            "standing_order",
+            "transfer",
+            "workshop_day"
+        ]
     );
     let account = client.get("/v1/types/account").json();
     assert_eq!(account, types["types"][0]);
