@@ -73,6 +73,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	@.ci/setup peers
 	$(CARGO) fmt --all --check
 	.ci/deny --or-skip licenses bans sources
+	.ci/console check
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --workspace --document-private-items
 

@@ -74,6 +74,11 @@ impl Caller {
         self.roles.iter().map(|role| role.name.as_str()).collect()
     }
 
+    /// What its roles allow, as the policy has it.
+    pub(crate) fn permissions(&self) -> Vec<String> {
+        self.grants().map(Grant::to_string).collect()
+    }
+
     /// Whether one of its roles allows this.
     pub(crate) fn may(&self, need: Need<'_>) -> bool {
         self.grants()

@@ -84,6 +84,34 @@ pub(super) enum Grant {
     Operate,
 }
 
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Any => "*",
+            Self::Subject => SUBJECT,
+            Self::Exactly(name) => name,
+        })
+    }
+}
+
+impl fmt::Display for Grant {
+    /// As the policy has it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Everything => f.write_str("*"),
+            Self::Command([kind, id, command]) => write!(f, "command:{kind}/{id}/{command}"),
+            Self::Read([kind, id]) => write!(f, "read:{kind}/{id}"),
+            Self::History([kind, id]) => write!(f, "history:{kind}/{id}"),
+            Self::View(view) => write!(f, "view:{view}"),
+            Self::Rows(view, column) => write!(f, "view:{view}?{column}={SUBJECT}"),
+            Self::Events(kind) => write!(f, "events:{kind}"),
+            Self::Subscription(name) => write!(f, "subscription:{name}"),
+            Self::Metrics => f.write_str("metrics"),
+            Self::Operate => f.write_str("operate"),
+        }
+    }
+}
+
 /// Why a text is no permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GrantError {

@@ -144,6 +144,10 @@ pub(crate) enum Route {
     Problem,
     /// The console.
     Console,
+    /// A module or the style sheet of the console.
+    ConsoleFile,
+    /// Finds the aggregates of a type.
+    Aggregates,
     /// No route matched. Not a route; it gives such requests a label in the metrics.
     None,
 }
@@ -161,7 +165,7 @@ const POST_DELETE: &str = "POST, DELETE, OPTIONS";
 
 impl Route {
     /// Every route, in the order of the variants.
-    pub(crate) const ALL: [Self; 63] = [
+    pub(crate) const ALL: [Self; 65] = [
         Self::Command,
         Self::State,
         Self::History,
@@ -224,6 +228,8 @@ impl Route {
         Self::Problems,
         Self::Problem,
         Self::Console,
+        Self::ConsoleFile,
+        Self::Aggregates,
         Self::None,
     ];
 
@@ -298,6 +304,8 @@ impl Route {
             Self::Problems => "/problems",
             Self::Problem => "/problems/{code}",
             Self::Console => "/",
+            Self::ConsoleFile => "/console/{folder}/{file}",
+            Self::Aggregates => "/v1/aggregates/{type}",
             Self::None => "none",
         }
     }
@@ -397,6 +405,8 @@ impl Route {
             | Self::Problems
             | Self::Problem
             | Self::Console
+            | Self::ConsoleFile
+            | Self::Aggregates
             | Self::None => GET,
         }
     }
@@ -504,7 +514,7 @@ mod tests {
             "/v1",
             "/v1/",
             "/v1/aggregates",
-            "/v1/aggregates/account",
+            "/v1/aggregates/",
             "/v1/aggregates/account/a/",
             "/v1/aggregates/account/a/commands",
             "/v1/aggregates/account/a/commands/X/",

@@ -2,6 +2,7 @@
 
 mod effects;
 mod feed;
+mod listing;
 pub(super) mod log;
 mod port;
 pub(super) mod scrub;

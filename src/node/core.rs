@@ -26,6 +26,7 @@ use super::routing::Routing;
 use super::starter::GroupStarter;
 use super::{NodeError, format_gate, hidden_types, members};
 use crate::cluster::dispatch::Receiver;
+use crate::cluster::listing;
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::membership::cache::MembershipCache;
 use crate::cluster::remote::feed::{ClusterFeed, LocalReplicas};
@@ -159,6 +160,8 @@ impl Core {
             query_limits(settings),
         );
         let mut background = started.background;
+        let searches = listing::serve(&routing.router, ground.journal.clone());
+        background.push(tokio::spawn(searches));
         background.extend(effects::start(
             &settings.effects,
             EffectsDeps {

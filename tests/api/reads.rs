@@ -4,5 +4,6 @@ mod basics;
 mod details;
 mod history;
 mod history_details;
+mod listing;
 mod positions;
 mod what_if;

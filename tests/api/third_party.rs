@@ -1,6 +1,7 @@
 //! Real counterparts: a browser, nginx, generated clients and stream libraries.
 
 mod browsers;
+mod console;
 pub(crate) mod generated_clients;
 mod proxy;
 mod stream_clients;

@@ -25,7 +25,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/replication", "election storage network group"),
     (
         "src/cluster",
-        "membership protocol routing remote manager dispatch",
+        "membership protocol routing listing remote manager dispatch",
     ),
     (
         "src/outbox",

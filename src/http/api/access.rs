@@ -255,8 +255,23 @@ pub(crate) fn keep_private(parts: &request::Parts, reply: &mut Reply) {
 
 /// `GET /v1/whoami`.
 pub(crate) fn whoami(app: &App, parts: &request::Parts) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
+    let [permissions] = query::parse(parts.uri.query(), ["permissions"])?;
+    let lists_permissions = match permissions.as_deref() {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(_) => {
+            let detail = "`permissions` is true or false";
+            return Err(Box::new(Problem::query("permissions", detail)));
+        }
+    };
     let roles = caller(parts).map(|caller| caller.role_names());
     let principal = app.callers.principal(parts)?;
-    rendered(&json!({"principal": principal, "roles": roles.unwrap_or_default()}))
+    let mut answer = json!({"principal": principal, "roles": roles.unwrap_or_default()});
+    if lists_permissions {
+        answer["permissions"] = match caller(parts) {
+            Some(caller) => json!(caller.permissions()),
+            None => json!(["*"]),
+        };
+    }
+    rendered(&answer)
 }

@@ -24,7 +24,10 @@ pub(crate) fn check(app: &App, route: Route) -> Result<(), Box<Problem>> {
     if (views || route == Route::Watch) && app.manager.is_removed() {
         return Err(Box::new(removed().into()));
     }
-    let types = matches!(route, Route::Types | Route::Type | Route::EventSchema);
+    let types = matches!(
+        route,
+        Route::Types | Route::Type | Route::EventSchema | Route::Aggregates
+    );
     let has = |role: Role| app.roles.contains(&role);
     let commands = matches!(route, Route::Batch | Route::Scheduled);
     let needs_none = !(views || route.is_of_aggregate() || commands || types);

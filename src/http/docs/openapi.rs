@@ -8,6 +8,7 @@ mod access;
 mod backup;
 mod cluster;
 mod effects;
+mod listing;
 mod parts;
 mod schemas;
 mod subscriptions;
@@ -169,6 +170,7 @@ fn general(route: Route) -> Value {
         Route::DiscardEffect => {
             effects::action("discardEffect", "Give a parked effect up", &["effect"])
         }
+        Route::Aggregates => listing::list_aggregates(),
         Route::WhoAmI => access::whoami(),
         Route::Audit => access::audit(),
         Route::Publications
@@ -216,6 +218,7 @@ fn general(route: Route) -> Value {
         | Route::Problems
         | Route::Problem
         | Route::Console
+        | Route::ConsoleFile
         | Route::None => simple(route),
     }
 }
@@ -325,11 +328,17 @@ fn shown(route: Route) -> Option<Shown> {
                 &["404"],
             )
         }
-        Route::Console => page(
-            "console",
-            "What the cluster does, and a place to send commands from",
+        Route::Console => page("console", "The console"),
+        Route::ConsoleFile => of(
+            "consoleFile",
+            ABOUT,
+            "A module or the style sheet of the console",
+            "text/javascript",
+            path(&["folder", "file"]),
+            &["404"],
         ),
         Route::Command
+        | Route::Aggregates
         | Route::State
         | Route::History
         | Route::Watch

@@ -1,4 +1,4 @@
-//! The HTML pages: the console, the API documentation and one page per problem code.
+//! The HTML pages: the API documentation and one page per problem code.
 //!
 //! They load no external resources, so they work offline; the content security policy enforces
 //! that.
@@ -15,9 +15,7 @@ use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, json as json_reply, typed};
 
 const STYLE: &str = include_str!("assets/page.css");
-/// What the scripts of both pages share.
 const SCRIPT: &str = include_str!("assets/page.js");
-const CONSOLE: &str = include_str!("assets/console.html");
 const DOCS: &str = include_str!("assets/docs.html");
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
@@ -28,31 +26,6 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 /// The documentation: a viewer that reads `/openapi.json`.
 pub(crate) fn docs(app: &App) -> Reply {
     html(drawn(DOCS, app.public_url.path()))
-}
-
-/// The console: what this node and its cluster do, and a place to send commands from.
-pub(crate) fn console(app: &App) -> Reply {
-    let prefix = app.public_url.path();
-    let mut types = String::new();
-    // The page itself needs no token, so under `[auth]` it must say nothing of the domain.
-    let is_open = app.callers.authenticator.is_none();
-    for description in app.router.types().iter().filter(|_| is_open) {
-        let name = escape(description.name);
-        let text = escape(description.description);
-        // Writing to a string cannot fail.
-        write!(
-            types,
-            "<li><a href=\"{prefix}/v1/types/{name}\"><code>{name}</code></a> {text}</li>"
-        )
-        .ok();
-    }
-    let node = app.node_id.to_string();
-    html(
-        drawn(CONSOLE, prefix)
-            .replace("{node}", &node)
-            .replace("{login}", if is_open { "hidden" } else { "" })
-            .replace("{types}", &types),
-    )
 }
 
 /// A page with a script of its own, complete.
@@ -213,16 +186,14 @@ mod tests {
 
     #[test]
     fn pages_load_nothing_from_elsewhere() {
-        for text in [DOCS, CONSOLE, SCRIPT, STYLE] {
+        for text in [DOCS, SCRIPT, STYLE] {
             for foreign in ["http://", "https://", "//cdn", "@import", "url("] {
                 assert!(!text.contains(foreign), "{foreign}");
             }
         }
         assert!(DOCS.contains("/openapi.json"));
-        for page in [DOCS, CONSOLE] {
-            let drawn = drawn(page, "");
-            assert!(!drawn.contains("/* page.") && drawn.contains("function make("));
-        }
+        let drawn = drawn(DOCS, "");
+        assert!(!drawn.contains("/* page.") && drawn.contains("function make("));
     }
 
     #[test]

@@ -123,7 +123,12 @@ impl Callers {
 pub(crate) fn needs_principal(route: Route) -> bool {
     let followers = matches!(
         route,
-        Route::View | Route::ViewRow | Route::ViewChanges | Route::Events | Route::Export
+        Route::View
+            | Route::ViewRow
+            | Route::ViewChanges
+            | Route::Events
+            | Route::Export
+            | Route::Aggregates
     );
     route.is_of_aggregate()
         || followers

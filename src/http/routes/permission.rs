@@ -36,7 +36,10 @@ impl Route {
     /// What a caller needs for it.
     pub(crate) fn permission(self) -> Permission {
         match self {
-            Self::Live | Self::Ready | Self::Started | Self::Console => Permission::Public,
+            Self::Live | Self::Ready | Self::Started | Self::Console | Self::ConsoleFile => {
+                Permission::Public
+            }
+            Self::Aggregates => Permission::History,
             Self::Types
             | Self::Type
             | Self::EventSchema

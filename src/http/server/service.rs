@@ -25,14 +25,14 @@ use crate::effects::client::Resolution;
 use crate::http::api::access::{self, audit};
 use crate::http::api::admin::projections::{self, Action, act};
 use crate::http::api::admin::{backup, cluster, health};
-use crate::http::api::aggregates::{command, compare, history, state, types};
+use crate::http::api::aggregates::{command, compare, history, list, state, types};
 use crate::http::api::app::App;
 use crate::http::api::effects::{batch, pending, scheduled};
 use crate::http::api::problem_reply::problem_reply_under;
 use crate::http::api::streams::{events, watch};
 use crate::http::api::views::{self, changes, etag};
 use crate::http::api::{body, export, query_proxy, roles, subscriptions, timeline};
-use crate::http::docs::{asyncapi, pages};
+use crate::http::docs::{asyncapi, console, pages};
 use crate::http::request::buffers::SMALL_ANSWER_BYTES;
 use crate::http::request::conditions;
 use crate::http::request::connection_state::ConnectionState;
@@ -324,7 +324,7 @@ fn held(app: &App, route: Route, reply: Reply) -> Result<Reply, Problem> {
     let (head, body) = reply.into_parts();
     let body = match route {
         // The same bytes for everybody.
-        Route::Types | Route::OpenApi | Route::Docs => body,
+        Route::Types | Route::OpenApi | Route::Docs | Route::ConsoleFile => body,
         Route::State
         | Route::History
         | Route::Diff
@@ -510,7 +510,9 @@ async fn other(
         Route::Docs if reads => Ok(pages::docs(app)),
         Route::Problems if reads => Ok(pages::problems(app, parts)),
         Route::Problem if reads => pages::problem(app, parts, first),
-        Route::Console if reads => Ok(pages::console(app)),
+        Route::Console if reads => Ok(console::page(app)),
+        Route::ConsoleFile if reads => console::file(first, second),
+        Route::Aggregates if reads => Box::pin(list::answer(app, parts, first)).await,
         Route::None if parts.method == Method::OPTIONS && parts.uri.path() == "*" => {
             Ok(options("GET, HEAD, POST, PUT, DELETE, OPTIONS"))
         }

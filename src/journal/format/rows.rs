@@ -77,6 +77,21 @@ pub(crate) fn behind_stream(shard: ShardId, stream: &StreamName) -> Vec<u8> {
     key
 }
 
+/// Where the rows lie of a type's streams whose ids begin with `prefix`: `from <= key < to`.
+pub(crate) fn id_prefix_range(
+    shard: ShardId,
+    aggregate_type: &str,
+    prefix: &str,
+) -> (Vec<u8>, Vec<u8>) {
+    let mut from = shard_start(shard).to_vec();
+    from.extend_from_slice(aggregate_type.as_bytes());
+    from.push(0);
+    from.extend_from_slice(prefix.as_bytes());
+    let mut to = from.clone();
+    to.push(u8::MAX);
+    (from, to)
+}
+
 /// Where the rows of a shard's streams begin, behind those of the shard as a whole.
 pub(crate) fn streams_start(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
     let [a, b, c, d] = shard.to_be_bytes();

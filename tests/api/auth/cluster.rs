@@ -10,7 +10,13 @@ use serde_json::{Value, json};
 use super::{SOON, bearing, by, ids, open_account, token, write_policy};
 use crate::cases::assert_problem;
 
-const PUBLIC: [&str; 4] = ["/", "/livez", "/readyz", "/startupz"];
+const PUBLIC: [&str; 5] = [
+    "/",
+    "/console/{folder}/{file}",
+    "/livez",
+    "/readyz",
+    "/startupz",
+];
 /// What any authenticated caller may read.
 const DESCRIPTIONS: [&str; 7] = [
     "/v1/types",
@@ -33,6 +39,8 @@ fn filled(template: &str) -> String {
         "{publication}" => "payments",
         "{event_type}" => "payment.received",
         "{code}" => "forbidden",
+        "{folder}" => "app",
+        "{file}" => "main.js",
         other if other.starts_with('{') => "1",
         other => other,
     };

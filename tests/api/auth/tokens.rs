@@ -1,16 +1,14 @@
 //! API tokens: their header, their expiry, reloading the policy, and rate limits.
 
 use std::fs;
-use std::process::Command;
 
 use harness::http::Request;
 use harness::sse::Stream;
-use harness::{client, temp_dir, wait};
+use harness::{client, wait};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{SOON, Secured, bearing, block, policy, token};
 use crate::cases::{Fixture, assert_problem};
-use crate::third_party::generated_clients::tools;
 
 const WHOAMI: &str = "/v1/whoami";
 
@@ -180,20 +178,4 @@ fn without_a_policy_nobody_is_asked_and_nothing_is_audited() {
     let document = fixture.send(&Request::get("/openapi.json")).json();
     assert!(document["security"].is_null());
     assert!(!fixture.node.log().contains("without authentication"));
-}
-
-#[test]
-fn the_console_works_with_a_token_and_without_a_policy() {
-    let Some(modules) = tools::node_modules("the console") else {
-        return;
-    };
-    let directory = temp_dir();
-    tools::copy_programs(directory.path());
-    std::os::unix::fs::symlink(modules, directory.path().join("node_modules")).unwrap();
-    let (secured, open) = (Secured::new(), Fixture::new());
-    for (node, token) in [(&secured.node, Some(token("root"))), (&open.node, None)] {
-        let mut console = Command::new("node");
-        console.args(["console.mjs", &format!("http://{}", node.address)]);
-        tools::run(console.args(token).current_dir(directory.path()));
-    }
 }

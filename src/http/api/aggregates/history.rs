@@ -8,6 +8,7 @@ use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent, parts};
 
+use crate::cluster::listing;
 use crate::http::api::app::App;
 use crate::http::api::segments::stream;
 use crate::http::request::connection_state::ConnectionState;
@@ -33,21 +34,39 @@ pub(crate) async fn answer(
     id: &str,
 ) -> Answered {
     let stream = stream(app, aggregate_type, id)?;
-    let [from, limit] = query::parse(parts.uri.query(), ["from_sequence", "limit"])?;
-    let from = from.map_or(Ok(1), |v| query::number("from_sequence", &v, 1..=u64::MAX))?;
+    let [from, limit, order] =
+        query::parse(parts.uri.query(), ["from_sequence", "limit", "order"])?;
+    let descends = match order {
+        Some(order) if order.eq_ignore_ascii_case("desc") => true,
+        Some(order) if !order.eq_ignore_ascii_case("asc") => {
+            return Err(Box::new(Problem::query("order", "`order` is asc or desc")));
+        }
+        _ => false,
+    };
+    let first = if descends { u64::MAX } else { 1 };
+    let from = from.map_or(Ok(first), |v| {
+        query::number("from_sequence", &v, 1..=u64::MAX)
+    })?;
     let limit = limit.map_or(Ok(DEFAULT_LIMIT), |v| {
         query::number("limit", &v, 1..=MAX_LIMIT)
     })?;
     let count = usize::try_from(limit).unwrap_or(usize::MAX);
     let mut timer = connection.borrow_timer();
     let time = app.limits.request_timeout();
-    let read = timer.within(time, read(app, &stream, from, count)).await;
+    let read = if descends {
+        let read = Box::pin(read_back(app, &stream, from, limit));
+        timer.within(time, read).await
+    } else {
+        timer.within(time, read(app, &stream, from, count)).await
+    };
     let page = read.unwrap_or_else(|_| Err(timed_out(false, time)))?;
-    let batch = batch(app.public_url.as_str(), &stream, &page.events).freeze();
+    let batch = batch(app.public_url.as_str(), &stream, &page.events, descends).freeze();
     let mut reply = typed(StatusCode::OK, MEDIA_TYPE, batch);
     if let Some(next) = page.next_sequence {
         let path = app.public_url.aggregate_path(&stream);
-        let link = format!("<{path}/events?from_sequence={next}&limit={limit}>; rel=\"next\"");
+        let order = if descends { "&order=desc" } else { "" };
+        let link =
+            format!("<{path}/events?from_sequence={next}&limit={limit}{order}>; rel=\"next\"");
         if let Ok(link) = HeaderValue::try_from(link) {
             reply.headers_mut().insert(LINK, link);
         }
@@ -77,12 +96,45 @@ async fn read(
     if exists { Ok(page) } else { Err(not_found()) }
 }
 
+/// Reads the page that ends at `newest` or at the end of the history. Its events are in ascending
+/// order, and its `next_sequence` is where the page before it ends.
+async fn read_back(
+    app: &App,
+    stream: &StreamName,
+    newest: u64,
+    limit: u64,
+) -> Result<HistoryPage, Problem> {
+    let (router, within) = (&app.router, app.limits.answer_within());
+    let last = listing::last_sequence(router, stream, within).await?;
+    let newest = newest.min(last.ok_or_else(not_found)?);
+    let mut span = limit.min(newest).max(1);
+    loop {
+        let before = newest.saturating_sub(span);
+        let count = usize::try_from(span).unwrap_or(usize::MAX);
+        let max_bytes = app.limits.max_history_bytes;
+        let page = router.history(stream, before + 1, count, max_bytes, within);
+        let mut page = page.await?;
+        // A page that is too large loses its newest events, which are those asked for.
+        if span > 1 && page.next_sequence.is_some_and(|next| next <= newest) {
+            span /= 2;
+            continue;
+        }
+        page.events.retain(|event| event.sequence_number <= newest);
+        page.next_sequence = (before > 0).then_some(before);
+        return Ok(page);
+    }
+}
+
 /// Renders a batch. Names and ids need no escaping; the text of metadata might.
-fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent]) -> BytesMut {
+fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent], descends: bool) -> BytesMut {
     let data: usize = events.iter().map(|event| event.data.get().len()).sum();
     let mut out = BytesMut::with_capacity(data + 512 * (events.len() + 1));
     out.put_u8(b'[');
-    for (part, event) in parts(events) {
+    let mut events: Vec<_> = parts(events).collect();
+    if descends {
+        events.reverse();
+    }
+    for (part, event) in events {
         if out.len() > 1 {
             out.put_u8(b',');
         }
@@ -187,13 +239,13 @@ mod tests {
             occurred_at: "2026-11-20T08:30:00Z".parse().ok(),
             ..event.clone()
         };
-        let rendered = batch("phalanx:", &stream, &[told]);
+        let rendered = batch("phalanx:", &stream, &[told], false);
         let json: serde_json::Value = serde_json::from_slice(&rendered).unwrap();
         assert_eq!(json[0]["authid"], "Zo\u{eb} \"Z\"");
         assert_eq!(json[0]["authtype"], "unknown");
         assert_eq!(json[0]["occurredat"], "2026-11-20T08:30:00Z");
         // As if it were the two parts of one that was split.
-        let rendered = batch("phalanx:", &stream, &[event.clone(), event]);
+        let rendered = batch("phalanx:", &stream, &[event.clone(), event], false);
         let mut json: serde_json::Value = serde_json::from_slice(&rendered).unwrap();
         let second = json.as_array_mut().unwrap().pop().unwrap();
         assert_eq!(second["id"], "account/a-1/3.2");

@@ -42,12 +42,19 @@ pub(super) fn whoami() -> Value {
         "properties": {
             "principal": {"type": ["string", "null"]},
             "roles": {"type": "array", "items": {"type": "string"}},
+            "permissions": {"type": "array", "items": {"type": "string"}},
         },
     });
     let mut responses = problems(&["400"]);
     responses.insert("200".to_owned(), answer("OK", JSON, &schema));
     json!({"get": {
         "operationId": "whoAmI",
+        "parameters": [{
+            "name": "permissions",
+            "in": "query",
+            "description": "Also list what the roles allow; `*` without `[auth]`.",
+            "schema": {"type": "boolean"},
+        }],
         "tags": ["description"],
         "summary": "The caller's principal and roles",
         "parameters": [],

@@ -312,8 +312,13 @@ pub(crate) fn events_parameters() -> Vec<Value> {
     vec![
         query(
             "from_sequence",
-            "The first event wanted.",
-            &json!({"type": "integer", "minimum": 1, "default": 1}),
+            "The first event wanted: by default the oldest, or with `order=desc` the newest.",
+            &json!({"type": "integer", "minimum": 1}),
+        ),
+        query(
+            "order",
+            "`desc` reads from the newest event backwards.",
+            &json!({"type": "string", "enum": ["asc", "desc"]}),
         ),
         query(
             "limit",

@@ -1,0 +1,119 @@
+//! Finds aggregates by type and id prefix. Each shard's leader reads its index, and the node that was
+//! asked merges the answers. No actor is loaded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use phalanx_actors::format::codec;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use serde::{Deserialize, Serialize};
+
+use super::routing::{LeaderService, Router};
+use crate::journal::Journal;
+
+const SERVICE: &str = "listing";
+/// Shards that one request asks at the same time.
+const CONCURRENT_SHARDS: usize = 16;
+
+/// Which aggregates to list. It travels between nodes in bincode.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Search {
+    pub(crate) aggregate_type: String,
+    pub(crate) prefix: String,
+    pub(crate) after: Option<StreamName>,
+    pub(crate) limit: usize,
+}
+
+/// An aggregate and its last sequence number.
+pub(crate) type Found = (StreamName, u64);
+
+#[derive(Debug)]
+struct Index(Journal);
+
+/// Answers searches in the shards that this node leads, until the future is dropped.
+pub(crate) fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + use<> {
+    let index = Arc::new(Index(journal));
+    router.serve_leader_calls(SERVICE, Arc::<Index>::downgrade(&index));
+    async move {
+        let _index = index;
+        std::future::pending::<()>().await;
+    }
+}
+
+/// The first matches of all shards, in the order of their ids. It includes every command that was
+/// answered before, and fails rather than leave a shard out.
+pub(crate) async fn search(
+    router: &Router,
+    search: &Search,
+    within: Duration,
+) -> Result<Vec<Found>, Failure> {
+    let calls = stream::iter(0..router.shards()).map(|shard| ask(router, shard, search, within));
+    let mut answers = calls.buffer_unordered(CONCURRENT_SHARDS);
+    let mut found: Vec<Found> = Vec::new();
+    while let Some(answer) = answers.next().await {
+        found.extend(answer?);
+        found.sort_by(|a, b| a.0.id().cmp(b.0.id()));
+        found.truncate(search.limit);
+    }
+    Ok(found)
+}
+
+/// The last sequence number of an aggregate; `None` if it does not exist.
+pub(crate) async fn last_sequence(
+    router: &Router,
+    stream: &StreamName,
+    within: Duration,
+) -> Result<Option<u64>, Failure> {
+    // An id sorts before all others that begin with it.
+    let search = Search {
+        aggregate_type: stream.aggregate_type().to_owned(),
+        prefix: stream.id().to_owned(),
+        after: None,
+        limit: 1,
+    };
+    let mut found = ask(router, stream.shard(router.shards()), &search, within).await?;
+    let found = found.pop().filter(|(name, _)| name == stream);
+    Ok(found.map(|(_, last)| last))
+}
+
+async fn ask(
+    router: &Router,
+    shard: ShardId,
+    search: &Search,
+    within: Duration,
+) -> Result<Vec<Found>, Failure> {
+    let request = codec::to_bytes(search).map_err(internal)?.into();
+    let answer = router.call_leader(shard, SERVICE, request, within).await?;
+    codec::from_bytes(&answer).map_err(internal)
+}
+
+impl LeaderService for Index {
+    fn call(
+        self: Arc<Self>,
+        leadership: Leadership,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            let search: Search = codec::from_bytes(&request).map_err(internal)?;
+            leadership.barrier().await?;
+            let shard = leadership.shard();
+            let found = tokio::task::spawn_blocking(move || {
+                let (kind, after) = (&search.aggregate_type, search.after.as_ref());
+                (self.0).list_streams(shard, kind, &search.prefix, after, search.limit)
+            });
+            let found = found.await.map_err(internal)?;
+            let found =
+                found.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))?;
+            codec::to_bytes(&found).map(Bytes::from).map_err(internal)
+        })
+    }
+}
+
+fn internal(error: impl ToString) -> Failure {
+    Failure::new(FailureKind::Internal, error.to_string())
+}

@@ -1,0 +1,98 @@
+// One verdict on the cluster, with its reasons. What could not be checked is a reason too.
+
+import { count, duration } from "../lib/format.js";
+import { monitor } from "./monitor.js";
+import { href } from "./router.js";
+import { may, session } from "./session.js";
+
+/** @import { Member, Shard, Tone } from "../lib/types.js" */
+/** @import { Status } from "./monitor.js" */
+/** @typedef {{tone: Tone, text: string, link?: string}} Reason */
+
+const MAX_VIEW_LAG_S = 10;
+const MAX_DELIVERY_LAG_S = 60;
+const MAX_REPLICA_LAG_ENTRIES = 10_000;
+
+/** @param {Member | undefined} member */
+export function isUp(member) {
+  return member?.state === "this" || member?.state === "connected";
+}
+
+/** Whether it has a leader that is up. @param {Shard} shard @param {Member[]} members */
+export function isLed(shard, members) {
+  return isUp(members.find((member) => member.id === shard.leader));
+}
+
+/** @param {Status} status @returns {Generator<Reason>} */
+function* ofCluster({ readiness, cluster, shards }) {
+  const failed = readiness?.checks.filter((check) => !check.ok) ?? [];
+  if (failed[0]) {
+    const others = failed.length > 1 ? ` (and ${count(failed.length - 1, "other check")})` : "";
+    yield { tone: "bad", text: `Node ${session.node} is not ready. ${failed[0].check}: ${failed[0].reason}${others}` };
+  }
+  if (!cluster) return;
+  for (const member of cluster.members) {
+    if (!isUp(member)) yield { tone: "warn", text: `Node ${member.id} is ${member.state}${member.reason ? `: ${member.reason}` : "."}` };
+    else if (member.role === "unknown") yield { tone: "warn", text: `Node ${member.id} does not report its state.` };
+    else if (member.role !== "serving") yield { tone: "info", text: `Node ${member.id} is ${member.role}.` };
+    if (member.disk_full) yield { tone: "warn", text: `The disk of node ${member.id} is full.` };
+  }
+  if (cluster.pending_moves) yield { tone: "info", text: `${count(cluster.pending_moves, "replica")} still to be moved.` };
+  const all = shards?.shards ?? [];
+  const leaderless = all.filter((shard) => !isLed(shard, cluster.members)).map((shard) => shard.shard);
+  if (leaderless.length) yield { tone: "bad", text: `No leader for ${count(leaderless.length, "shard")}: ${leaderless.join(", ")}.` };
+  for (const member of cluster.members.filter(isUp)) {
+    const lags = all.flatMap((shard) => shard.followers).filter(({ node, lag }) => node === member.id && lag > MAX_REPLICA_LAG_ENTRIES);
+    if (lags.length) yield { tone: "warn", text: `Node ${member.id} is far behind in ${count(lags.length, "shard")}.` };
+  }
+}
+
+/** @param {Status} status @returns {Generator<Reason>} */
+function* ofViews({ projections }) {
+  const standing = projections?.store?.standing;
+  if (standing?.state === "away") yield { tone: "warn", text: `The views' database is unavailable: ${standing.reason ?? "no connection"}` };
+  for (const { name, state, lag, dead_letters: letters, rebuild } of projections?.projections ?? []) {
+    const link = href(["views", name]);
+    if (state !== "running") yield { tone: "warn", text: `View ${name} is ${state}.`, link };
+    else if (lag.seconds > MAX_VIEW_LAG_S) yield { tone: "warn", text: `View ${name} is ${duration(lag.seconds)} behind.`, link };
+    if (letters) yield { tone: "warn", text: `View ${name} has ${count(letters, "dead letter")}.`, link };
+    if (rebuild) yield { tone: rebuild.failure ? "warn" : "info", text: `View ${name} is being rebuilt. ${rebuild.failure ?? ""}`, link };
+  }
+}
+
+/** @param {Status} status @returns {Generator<Reason>} */
+function* ofDelivery({ effects, subscriptions, backup }) {
+  if (effects?.paused) yield { tone: "warn", text: "Effects are paused.", link: href(["effects"]) };
+  if (effects?.totals.parked) {
+    yield { tone: "warn", text: `${count(effects.totals.parked, "effect")} parked.`, link: href(["effects"], { state: "parked" }) };
+  }
+  for (const { name, state, sink, breaker, parked, lag } of subscriptions?.subscriptions ?? []) {
+    const link = href(["subscriptions", name]);
+    if (state !== "running") yield { tone: "warn", text: `Subscription ${name} is ${state}.`, link };
+    else if (breaker !== "closed") yield { tone: "warn", text: `Subscription ${name} cannot deliver to ${sink}.`, link };
+    else if (lag.seconds > MAX_DELIVERY_LAG_S) yield { tone: "warn", text: `Subscription ${name} is ${duration(lag.seconds)} behind.`, link };
+    if (parked) yield { tone: "warn", text: `Subscription ${name} has ${count(parked, "dead letter")}.`, link };
+  }
+  const link = href(["backup"]);
+  if (backup?.state === "failing") yield { tone: "warn", text: "The backup is failing.", link };
+  else if (backup?.lag && backup.lag.seconds > MAX_DELIVERY_LAG_S + 2 * backup.interval_s) {
+    yield { tone: "warn", text: `The backup is ${duration(backup.lag.seconds)} behind.`, link };
+  }
+}
+
+/** @returns {{tone: Tone, title: string, reasons: Reason[]}} */
+export function verdict() {
+  const { status, errors } = monitor;
+  if (errors.has("readiness")) {
+    const text = `Node ${session.node} cannot be reached, so what is shown may be out of date. Other nodes serve this console too.`;
+    return { tone: "bad", title: "No connection", reasons: [{ tone: "bad", text }] };
+  }
+  if (!status.readiness) return { tone: "quiet", title: "Checking", reasons: [] };
+  const reasons = [...ofCluster(status), ...ofViews(status), ...ofDelivery(status)];
+  for (const [part, error] of errors) reasons.push({ tone: "warn", text: `Could not check the ${part}. ${error}` });
+  if (reasons.some((reason) => reason.tone === "bad")) return { tone: "bad", title: "Unavailable", reasons };
+  if (reasons.some((reason) => reason.tone === "warn")) return { tone: "warn", title: "Degraded", reasons };
+  if (may("operate")) return status.cluster ? { tone: "good", title: "Healthy", reasons } : { tone: "quiet", title: "Checking", reasons };
+  const text = "This covers one node. The health of the cluster needs the permission “operate”.";
+  return { tone: "info", title: `Node ${session.node} is ready`, reasons: [{ tone: "info", text }] };
+}

@@ -1,0 +1,143 @@
+// The frame around the views: sign-in, navigation, and the choice of view by address.
+
+import { authentication, describe, hasToken, setToken } from "../lib/api.js";
+import { h, patch, replace, svg } from "../lib/dom.js";
+import { toasts } from "../lib/feedback.js";
+import { empty, failure } from "../lib/widgets.js";
+import { aggregatesView } from "../views/aggregates.js";
+import { auditView } from "../views/audit.js";
+import { backupView } from "../views/backup.js";
+import { effectsView } from "../views/effects.js";
+import { eventsView } from "../views/events.js";
+import { overviewView } from "../views/overview.js";
+import { signInView } from "../views/sign-in.js";
+import { subscriptionsView } from "../views/subscriptions.js";
+import { viewsView } from "../views/views.js";
+import { verdict } from "./health.js";
+import { monitor, startMonitor } from "./monitor.js";
+import { current, href } from "./router.js";
+import { load, may, mayOpen, serves, session, viewNames } from "./session.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Page } from "../lib/types.js" */
+
+const RETRY_MS = 3000;
+const LOGO = "M4 4h4v12l-2 4-2-4zM10 4h4v12l-2 4-2-4zM16 4h4v12l-2 4-2-4z";
+
+/** @param {string} route */
+const operates = (route) => () => may("operate") && serves(route);
+
+/** @type {{title: string, icon: string, view: (page: Page) => Child, isOffered: () => boolean}[]} */
+const SECTIONS = [
+  { title: "Overview", icon: "M3 12h4l3-7 4 14 3-7h4", view: overviewView, isOffered: () => true },
+  {
+    title: "Aggregates",
+    icon: "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
+    view: aggregatesView,
+    isOffered: () => session.types.some((type) => mayOpen(type.name, null)),
+  },
+  { title: "Events", icon: "M13 3L5 14h6l-1 7 8-11h-6z", view: eventsView, isOffered: () => may("events", null) },
+  { title: "Views", icon: "M4 5h16v14H4zM4 10h16M10 10v9", view: viewsView, isOffered: () => viewNames().length > 0 },
+  { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates("/v1/effects") },
+  { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates("/v1/subscriptions") },
+  { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates("/v1/backup") },
+  { title: "Audit", icon: "M12 3l7 3v6c0 4-3 7-7 9-4-2-7-5-7-9V6zM9 12l2 2 4-4", view: auditView, isOffered: operates("/v1/audit") },
+];
+
+const navigation = h("nav", { "aria-label": "Sections" });
+const health = h("div", { class: "health", role: "status" });
+const main = h("main", { tabindex: -1 });
+const favicon = document.querySelector("link[rel=icon]");
+let signedIn = new AbortController();
+let opened = new AbortController();
+let pageTitle = "";
+
+/** @param {string} outline */
+function icon(outline) {
+  return svg("svg", { class: "icon", viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("path", { d: outline }));
+}
+
+/** Shows the verdict in the frame and on the browser's tab. */
+function showHealth() {
+  const { tone, title } = verdict();
+  patch(health, h("a", { class: `badge ${tone}`, href: "#/" }, title));
+  const alarm = tone === "bad" ? "#dc2626" : tone === "warn" && "#d97706";
+  document.title = `${alarm ? `${title} · ` : ""}${pageTitle} · Phalanx`;
+  const image = svg("svg", { viewBox: "2 2 20 20" }, svg("path", { d: LOGO, fill: alarm || "#6366f1" }));
+  const address = `data:image/svg+xml,${encodeURIComponent(new XMLSerializer().serializeToString(image))}`;
+  if (favicon?.getAttribute("href") !== address) favicon?.setAttribute("href", address);
+}
+
+function openView() {
+  opened.abort();
+  opened = new AbortController();
+  const { segments: [name = "overview", ...path], query } = current();
+  const section = SECTIONS.find(({ title }) => title.toLowerCase() === name);
+  patch(navigation, SECTIONS.filter((one) => one.isOffered()).map((one) =>
+    h("a", { href: href([one.title.toLowerCase()]), "aria-current": one === section && "page" }, icon(one.icon), one.title)));
+  pageTitle = path.slice(0, 2).join("/") || (section?.title ?? "Not found");
+  showHealth();
+  if (!section) replace(main, empty("There is no such page"));
+  else if (section.isOffered()) replace(main, section.view({ path, query, signal: opened.signal }));
+  else replace(main, empty(`${section.title} is not available`, "Your roles do not allow it, or this node does not offer it."));
+}
+
+/** @param {string} [reason] */
+function signOut(reason) {
+  signedIn.abort();
+  opened.abort();
+  setToken("");
+  document.title = "Sign in · Phalanx";
+  replace(document.body, signInView(reason, (token) => {
+    setToken(token);
+    start();
+  }));
+  document.querySelector("input")?.focus();
+}
+
+function frame() {
+  const { principal, roles } = session.caller;
+  const skip = h("button", { class: "skip" }, "Skip to the content");
+  skip.addEventListener("click", () => main.focus());
+  const leave = h("button", {}, "Sign out");
+  leave.addEventListener("click", () => signOut());
+  return h("div", { class: "frame" }, skip,
+    h("aside", {}, h("a", { class: "brand", href: "#/" }, icon(LOGO), "Phalanx"), health, navigation,
+      h("footer", {},
+        h("span", { title: roles.join(", ") }, principal && [h("strong", {}, principal), " on "], `node ${session.node}`),
+        // A link cannot carry a token.
+        session.needsToken ? leave : h("a", { href: "docs" }, "API reference"))),
+    main, toasts);
+}
+
+async function start() {
+  signedIn.abort();
+  signedIn = new AbortController();
+  const { signal } = signedIn;
+  try {
+    await load();
+  } catch (error) {
+    if (signal.aborted) return;
+    replace(document.body, h("main", { class: "sign-in" }, failure(error), h("p", { class: "quiet" }, "Trying again…")));
+    setTimeout(() => signal.aborted || start(), RETRY_MS);
+    return;
+  }
+  if (signal.aborted) return;
+  replace(document.body, frame());
+  startMonitor(signal);
+  monitor.addEventListener("update", showHealth, { signal });
+  window.addEventListener("hashchange", () => {
+    const before = pageTitle;
+    openView();
+    if (pageTitle !== before) window.scrollTo(0, 0);
+    if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
+  }, { signal });
+  openView();
+}
+
+authentication.addEventListener("unauthenticated", (event) => {
+  if (session.needsToken && hasToken()) signOut(describe(event instanceof CustomEvent ? event.detail : ""));
+});
+
+if (session.needsToken && !hasToken()) signOut();
+else start();

@@ -1,0 +1,120 @@
+// Polls the node for as long as the console is open, so that the verdict and the charts outlive a change of view.
+
+import { ApiError, describe, send } from "../lib/api.js";
+import { WINDOW_MS } from "../lib/chart.js";
+import { parse } from "../lib/json.js";
+import { poll } from "../lib/live.js";
+import { rates, scrape } from "./metrics.js";
+import { may, serves } from "./session.js";
+
+/** @import { Backup, Cluster, Effects, Projections, Shard, Subscription } from "../lib/types.js" */
+/** @import { Scrape } from "./metrics.js" */
+
+/** For routes that ask every shard's leader. */
+const SLOW_INTERVAL_MS = 5000;
+const TIMEOUT_MS = 8000;
+const MAX_MOVES = 8;
+
+/**
+ * @typedef {object} Status
+ * @property {{checks: {check: string, ok: boolean, reason?: string}[]}} [readiness]
+ * @property {Cluster} [cluster]
+ * @property {{shards: Shard[]}} [shards]
+ * @property {Projections} [projections]
+ * @property {Effects} [effects]
+ * @property {{subscriptions: Subscription[]}} [subscriptions]
+ * @property {Backup} [backup]
+ */
+
+/** Fires `update` after each round. */
+export const monitor = Object.assign(new EventTarget(), {
+  /** The last answers. @type {Status} */
+  status: {},
+  /** Why the last attempt at a part failed. @type {Map<keyof Status, string>} */
+  errors: new Map(),
+  /** @type {{time: number, commands: number | null, rejections: number | null, latency: number | null, lag: number | null}[]} */
+  samples: [],
+  /** Committed in the whole cluster, unlike the samples. @type {number | null} */
+  eventsPerSecond: null,
+  /** The sum of all shards' positions at the last sample. @type {number | null} */
+  committed: null,
+  /** Leader changes, newest first. @type {{time: string, shard: number, from: number, to: number}[]} */
+  moves: [],
+});
+
+/** @param {string} target */
+async function read(target) {
+  return (await send(target, { signal: AbortSignal.timeout(TIMEOUT_MS) })).text();
+}
+
+/** @param {keyof Status} part @param {string} target */
+async function update(part, target) {
+  try {
+    const answer = await read(target).then(parse, (error) => {
+      if (error instanceof ApiError && error.problem.checks) return error.problem;
+      throw error;
+    });
+    Object.assign(monitor.status, { [part]: answer });
+    monitor.errors.delete(part);
+  } catch (error) {
+    monitor.errors.set(part, describe(error));
+  }
+}
+
+/** @param {Map<number, number>} leaders The last known leader of each shard. */
+function recordMoves(leaders) {
+  for (const { shard, leader } of monitor.status.shards?.shards ?? []) {
+    if (leader === null) continue;
+    const from = leaders.get(shard) ?? leader;
+    if (from !== leader) monitor.moves.unshift({ time: new Date().toISOString(), shard, from, to: leader });
+    leaders.set(shard, leader);
+  }
+  monitor.moves.splice(MAX_MOVES);
+}
+
+/** @param {Scrape | null} before @param {Scrape | null} now */
+function recordSample(before, now) {
+  const views = monitor.errors.has("projections") ? undefined : monitor.status.projections?.projections;
+  const lag = views ? Math.max(0, ...views.map((view) => view.lag.seconds)) : null;
+  const time = Date.now();
+  const committed = views?.[0]?.shards.reduce((sum, shard) => sum + shard.committed, 0) ?? null;
+  const seconds = (time - (monitor.samples.at(-1)?.time ?? time)) / 1000;
+  monitor.eventsPerSecond = committed !== null && monitor.committed !== null && seconds > 0 ? Math.max(0, committed - monitor.committed) / seconds : null;
+  monitor.committed = committed;
+  monitor.samples = monitor.samples.filter((sample) => time - sample.time < WINDOW_MS);
+  monitor.samples.push({ time, lag, commands: null, rejections: null, latency: null, ...(before && now && rates(before, now)) });
+}
+
+/** @param {AbortSignal} signal */
+export function startMonitor(signal) {
+  Object.assign(monitor, { status: {}, errors: new Map(), samples: [], moves: [] });
+  const leaders = new Map();
+  /** @type {Scrape | null} */
+  let before = null;
+  poll(signal, async () => {
+    const [now] = await Promise.all([
+      may("metrics") ? read("/metrics").then(scrape, () => null) : null,
+      update("readiness", "/readyz?verbose"),
+      may("operate") && Promise.all([
+        update("cluster", "/v1/cluster"),
+        update("shards", "/v1/shards"),
+        update("projections", "/v1/projections"),
+      ]),
+    ]);
+    recordMoves(leaders);
+    // Rounds that follow a user's action are too close together for a rate.
+    if (!before || !now || now.time - before.time >= 1000) {
+      recordSample(before, now);
+      before = now;
+    }
+    monitor.dispatchEvent(new Event("update"));
+  });
+  if (!may("operate")) return;
+  poll(signal, async () => {
+    // One at a time: without a quorum each waits, and a browser has six connections.
+    if (serves("/v1/effects")) await update("effects", "/v1/effects?state=parked&limit=1");
+    if (serves("/v1/subscriptions")) await update("subscriptions", "/v1/subscriptions");
+    if (serves("/v1/backup")) await update("backup", "/v1/backup");
+    monitor.dispatchEvent(new Event("update"));
+  }, SLOW_INTERVAL_MS);
+}

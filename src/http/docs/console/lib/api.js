@@ -1,0 +1,91 @@
+// Requests to the node that served the page, with the user's token.
+
+import { isObject, parse, stringify } from "./json.js";
+
+/** @import { JsonObject } from "./types.js" */
+
+// Relative to this module, so it keeps any path prefix.
+const BASE = new URL("../..", import.meta.url).href.slice(0, -1);
+const TOKEN_KEY = `phalanx token ${BASE}`;
+const TIMEOUT_MS = 30_000;
+
+/** A refusal by the node, or with status 0 the lack of an answer. */
+export class ApiError extends Error {
+  /** @param {number} status @param {string} message @param {JsonObject} [problem] */
+  constructor(status, message, problem = {}) {
+    super(message);
+    this.status = status;
+    this.problem = problem;
+  }
+}
+
+/** Fires `unauthenticated` when the node refuses the token. */
+export const authentication = new EventTarget();
+
+let token = "";
+try {
+  token = sessionStorage.getItem(TOKEN_KEY) ?? "";
+} catch {
+  // Storage is blocked: the token lasts until a reload.
+}
+
+export function hasToken() {
+  return token !== "";
+}
+
+/** Keeps the token until the tab is closed; an empty one signs out. @param {string} value */
+export function setToken(value) {
+  token = value;
+  try {
+    if (value) sessionStorage.setItem(TOKEN_KEY, value);
+    else sessionStorage.removeItem(TOKEN_KEY);
+  } catch {
+    // As above.
+  }
+}
+
+/** A template tag that percent-encodes its values. @param {TemplateStringsArray} parts @param {unknown[]} values */
+export function path(parts, ...values) {
+  return parts.reduce((text, part, index) => text + encodeURIComponent(String(values[index - 1])) + part);
+}
+
+/** @typedef {{method?: string, body?: unknown, headers?: Record<string, string>, signal?: AbortSignal}} Options */
+
+/** Sends a request, and throws an ApiError unless it succeeds. @param {string} target @param {Options} [options] */
+export async function send(target, { method = "GET", body, headers = {}, signal } = {}) {
+  const request = {
+    method,
+    body: body === undefined ? null : stringify(body),
+    headers: {
+      ...(token && { Authorization: `Bearer ${token}` }),
+      ...(body !== undefined && { "Content-Type": "application/json" }),
+      ...headers,
+    },
+    signal: signal ?? AbortSignal.timeout(TIMEOUT_MS),
+  };
+  const response = await fetch(BASE + target, request).catch(() => {
+    throw new ApiError(0, "The node does not answer.");
+  });
+  if (response.ok) return response;
+  const problem = await response.text().then(parse).catch(() => null);
+  const error = isObject(problem) && problem.title
+    ? new ApiError(response.status, `${problem.title}: ${problem.detail}`, problem)
+    : new ApiError(response.status, `The server answered with status ${response.status}.`);
+  if (response.status === 401) authentication.dispatchEvent(new CustomEvent("unauthenticated", { detail: error.problem.detail ?? error.message }));
+  throw error;
+}
+
+/** The JSON of an answer; the caller names its shape. @template T @param {string} target @param {Options} [options] @returns {Promise<T>} */
+export async function call(target, options) {
+  return /** @type {T} */ (parse(await (await send(target, options)).text()));
+}
+
+/** @template T @param {string} target @param {unknown} [body] @returns {Promise<T>} */
+export function post(target, body) {
+  return call(target, { method: "POST", body });
+}
+
+/** @param {unknown} error */
+export function describe(error) {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,65 @@
+// Buttons that act: confirmation before, one request at a time, and a message afterwards.
+
+import { describe } from "./api.js";
+import { h } from "./dom.js";
+import { changes } from "./live.js";
+import { form } from "./widgets.js";
+
+/** @import { Child } from "./dom.js" */
+/** @import { Tone } from "./types.js" */
+
+const TOAST_MS = 6000;
+const ERROR_TOAST_MS = 20_000;
+const MAX_TOASTS = 3;
+
+export const toasts = h("div", { class: "toasts", "aria-live": "polite" });
+
+/** @param {Tone} tone @param {string} text */
+export function toast(tone, text) {
+  const element = h("div", { class: `notice ${tone}` }, text);
+  toasts.append(element);
+  if (toasts.children.length > MAX_TOASTS) toasts.firstElementChild?.remove();
+  setTimeout(() => element.remove(), tone === "bad" ? ERROR_TOAST_MS : TOAST_MS);
+}
+
+/** @typedef {{title: string, text: Child, verb: string}} Question */
+
+/** @param {Question} question @returns {Promise<boolean>} */
+export function confirm({ title, text, verb }) {
+  const cancel = h("button", { type: "button", autofocus: true }, "Cancel");
+  const dialog = h("dialog", { "aria-label": title });
+  dialog.append(form("stack", () => dialog.close("yes"), h("h2", {}, title), h("p", {}, text),
+    h("div", { class: "actions" }, cancel, h("button", { class: "primary" }, verb))));
+  cancel.addEventListener("click", () => dialog.close());
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      resolve(dialog.returnValue === "yes");
+    });
+  });
+}
+
+/**
+ * A button that runs `work` and shows the message that it returns, or its error.
+ * @param {string} label @param {() => Promise<string>} work
+ * @param {{ask?: Question, className?: string, name?: string}} [options] `name` is read out in place of the label.
+ */
+export function action(label, work, { ask, className, name } = {}) {
+  const button = h("button", { type: "button", class: className, "aria-label": name, title: name }, label);
+  button.onclick = async ({ currentTarget, detail }) => {
+    // The second click of a double click may hit whatever has moved here since the first.
+    if (!(currentTarget instanceof Element) || detail > 1 || currentTarget.hasAttribute("aria-busy")) return;
+    if (ask && !(await confirm(ask))) return;
+    currentTarget.setAttribute("aria-busy", "true");
+    try {
+      toast("good", await work());
+    } catch (error) {
+      toast("bad", describe(error));
+    }
+    currentTarget.removeAttribute("aria-busy");
+    changes.dispatchEvent(new Event("change"));
+  };
+  return button;
+}

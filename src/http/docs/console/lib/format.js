@@ -1,0 +1,44 @@
+// Numbers, durations and times as text.
+
+/** @import { Lag } from "./types.js" */
+
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+/** @param {number} value */
+export function compact(value) {
+  return COMPACT.format(value);
+}
+
+/** @param {number} number @param {string} noun */
+export function count(number, noun) {
+  return `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+}
+
+/** @param {number} seconds */
+export function duration(seconds) {
+  if (seconds === 0) return "0 s";
+  if (seconds < 1) return `${Number((seconds * 1000).toPrecision(seconds < 0.1 ? 2 : 3))} ms`;
+  if (seconds < 90) return `${Number(seconds.toPrecision(2))} s`;
+  if (seconds < 5400) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172_800) return `${Math.round(seconds / 3600)} h`;
+  return `${Math.round(seconds / 86_400)} days`;
+}
+
+/** @param {Lag} behind */
+export function lag(behind) {
+  return behind.events || behind.seconds >= 1 ? `${count(behind.events, "event")}, ${duration(behind.seconds)}` : "up to date";
+}
+
+/** Cents as an amount, exactly: 51515 is 515.15. @param {number | bigint} cents */
+export function amount(cents) {
+  const size = BigInt(cents < 0 ? -cents : cents);
+  return `${cents < 0 ? "-" : ""}${(size / 100n).toLocaleString("en")}.${String(size % 100n).padStart(2, "0")}`;
+}
+
+/** Local time, with the date unless it is today. @param {string} time RFC 3339 */
+export function clock(time) {
+  const date = new Date(time);
+  const isToday = date.toDateString() === new Date().toDateString();
+  // Swedish notation is ISO 8601.
+  return isToday ? date.toLocaleTimeString("sv") : date.toLocaleString("sv");
+}

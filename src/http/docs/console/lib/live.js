@@ -1,0 +1,76 @@
+// Keeps parts of a page up to date by polling.
+
+import { h, patch } from "./dom.js";
+import { failure } from "./widgets.js";
+
+/** @import { Child } from "./dom.js" */
+
+export const POLL_INTERVAL_MS = 2000;
+
+/** Fires `change` after the user has changed something, so that all parts reload at once. */
+export const changes = new EventTarget();
+
+/** @param {number} ms @returns {Promise<void>} */
+export function sleep(ms) {
+  return new Promise((resolve) => { setTimeout(resolve, ms); });
+}
+
+/**
+ * Wraps `work` so that one run is in flight at a time. Calls during a run cause one more.
+ * @param {() => Promise<void>} work
+ */
+export function coalesce(work) {
+  const state = { running: false, wanted: false };
+  return async () => {
+    state.wanted = true;
+    if (state.running) return;
+    state.running = true;
+    try {
+      while (state.wanted) {
+        state.wanted = false;
+        await work();
+      }
+    } finally {
+      state.running = false;
+    }
+  };
+}
+
+/**
+ * Runs `work` now, after each change, and at intervals while the tab is visible. Returns a function that runs it again.
+ * @param {AbortSignal} signal @param {() => Promise<void>} work @param {number} [intervalMs]
+ */
+export function poll(signal, work, intervalMs = POLL_INTERVAL_MS) {
+  const run = coalesce(async () => {
+    if (!signal.aborted) await work();
+  });
+  const tick = async () => {
+    if (!document.hidden) await run();
+    if (!signal.aborted) setTimeout(tick, intervalMs);
+  };
+  changes.addEventListener("change", run, { signal });
+  document.addEventListener("visibilitychange", () => document.hidden || run(), { signal });
+  run().then(() => setTimeout(tick, intervalMs));
+  return run;
+}
+
+/**
+ * An element that shows what `draw` returns. After a failure the last content stays, dimmed, below the error.
+ * @param {AbortSignal} signal @param {() => Promise<Child>} draw @param {number} [intervalMs]
+ */
+export function live(signal, draw, intervalMs) {
+  const error = h("div");
+  const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Loading…"));
+  const refresh = poll(signal, async () => {
+    try {
+      patch(content, await draw());
+      patch(error);
+      content.classList.remove("stale");
+    } catch (cause) {
+      patch(error, failure(cause));
+      content.querySelector(".loading")?.remove();
+      content.classList.add("stale");
+    }
+  }, intervalMs);
+  return { element: h("div", { class: "stack" }, error, content), refresh };
+}

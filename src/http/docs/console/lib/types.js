@@ -1,0 +1,59 @@
+// The shapes of the node's answers, for the type checker. Browsers never load this file.
+
+/**
+ * @typedef {null | boolean | number | bigint | string | JsonArray | JsonObject} Json
+ * @typedef {Json[]} JsonArray
+ * @typedef {{[name: string]: Json}} JsonObject
+ * @typedef {{events: number, seconds: number}} Lag
+ *
+ * @typedef {object} Schema
+ * @property {string | string[]} [type]
+ * @property {string} [description]
+ * @property {string} [format]
+ * @property {string} [$ref]
+ * @property {Record<string, Schema>} [properties]
+ * @property {string[]} [required]
+ * @property {Json[]} [enum]
+ * @property {Json} [const]
+ * @property {Schema[]} [oneOf]
+ * @property {Schema[]} [anyOf]
+ * @property {Schema[]} [allOf]
+ * @property {Schema | boolean} [additionalProperties]
+ * @property {Schema} [items]
+ *
+ * @typedef {{name: string, description: string, schema: Schema}} Variant
+ * @typedef {{name: string, description: string, commands: Variant[], events: Variant[], views: string[]}} AggregateType
+ * @typedef {{id: string, type: string, subject: string, time: string, sequence: string, position: string, data: Json,
+ *   command?: string, causationid?: string, correlationid?: string, authid?: string, occurredat?: string}} CloudEvent
+ *
+ * @typedef {{id: number, address: string, state: string, reason: string | null, role: string, leads: number,
+ *   follows: number, disk_full: boolean}} Member
+ * @typedef {{name: string, node: number, shards: number, pending_moves: number, members: Member[]}} Cluster
+ * @typedef {{shard: number, voters: number[], learners: number[], leader: number | null, term: number,
+ *   followers: {node: number, lag: number}[], refusal: string | null}} Shard
+ *
+ * @typedef {{percent: number, events_left: number, seconds_left: number | null, failure?: string}} Rebuild
+ * @typedef {{name: string, description: string, state: string, lag: Lag, events_per_second: number, dead_letters: number,
+ *   rebuild: Rebuild | null, shards: {shard: number, committed: number, failure?: string}[]}} Projection
+ * @typedef {{store: {standing: {state: string, reason?: string}} | null, projections: Projection[]}} Projections
+ * @typedef {{id: number | string, aggregate_type: string, aggregate_id: string, sequence_number: number,
+ *   event_type: string | null, reason: string, attempts: number, parked_at: string, state?: string}} DeadLetter
+ *
+ * @typedef {{name: string, publication: string, sink: string | null, state: string, paused_reason: string | null, lag: Lag,
+ *   parked: number, breaker: string, last_error: string | null, unavailable_shards: number[]}} Subscription
+ * @typedef {{id: string, state: string, source: string, sequence_number: number, target: string, command: string,
+ *   body: Json, timer: string | null, due: string | null, time: string | null, reason: string | null}} Effect
+ * @typedef {{effects: Effect[], next_cursor: string | null}} EffectPage
+ * @typedef {EffectPage & {totals: {commands: number, timers: number, parked: number}, paused: boolean}} Effects
+ * @typedef {{state: string, url: string | null, interval_s: number, lag: Lag | null,
+ *   shards: {shard: number, leader: number, committed: number, stored: number | null, lag: Lag, error: string | null}[]}} Backup
+ *
+ * @typedef {object} Page What a view is opened with.
+ * @property {string[]} path The decoded segments after the section's name.
+ * @property {URLSearchParams} query
+ * @property {AbortSignal} signal Aborted when the user leaves the view.
+ *
+ * @typedef {"good" | "warn" | "bad" | "quiet" | "info"} Tone
+ */
+
+export {};

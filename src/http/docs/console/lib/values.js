@@ -1,0 +1,56 @@
+// Shows JSON values: alone, as fields, and as the difference of two.
+
+import { h } from "./dom.js";
+import { amount } from "./format.js";
+import { leaves, pair, stringify } from "./json.js";
+
+/** @import { Json } from "./types.js" */
+/** @import { Pair } from "./json.js" */
+
+const MAX_INLINE_FIELDS = 8;
+
+/** @param {Json | undefined} value @returns {value is number | bigint} */
+function isInteger(value) {
+  return typeof value === "bigint" || Number.isInteger(value);
+}
+
+/** A value. An integer whose name ends in `_cents` also appears as an amount. @param {Json | undefined} value @param {string} [name] */
+export function scalar(value, name = "") {
+  if (value === undefined) return h("span", { class: "quiet" }, "–");
+  if (typeof value === "string" && value) return h("span", { class: "text" }, value);
+  const isNumber = typeof value === "number" || typeof value === "bigint";
+  return h("span", { class: isNumber ? "number" : "literal" }, stringify(value),
+    name.endsWith("_cents") && isInteger(value) && h("small", {}, ` (${amount(value)})`));
+}
+
+/** The fields of a value on one line. @param {Json} value */
+export function inline(value) {
+  const entries = [...leaves(value)].filter(([path, leaf]) => path || typeof leaf !== "object");
+  const chips = entries.map(([path, leaf]) => h("span", { class: "chip" }, h("span", { class: "quiet" }, path), " ", scalar(leaf, path)));
+  const rest = chips.slice(MAX_INLINE_FIELDS);
+  return h("div", { class: "chips" }, chips.slice(0, MAX_INLINE_FIELDS),
+    rest.length > 0 && h("details", {}, h("summary", {}, `${rest.length} more`), h("div", { class: "chips" }, rest)));
+}
+
+/** How much an integer has changed. @param {Pair} values */
+export function delta({ path, before, after }) {
+  if (!isInteger(before) || !isInteger(after) || before === after) return null;
+  const change = BigInt(after) - BigInt(before);
+  const text = `${change}${path.endsWith("_cents") ? ` (${amount(change)})` : ""}`;
+  return h("span", { class: `delta ${change > 0 ? "good" : "bad"}` }, change > 0 ? `+${text}` : text);
+}
+
+/** What differs between two states. @param {Json | undefined} before @param {Json} after */
+export function difference(before, after) {
+  const changed = pair(before, after).filter((one) => one.differs);
+  if (!changed.length) return h("div", { class: "changes quiet" }, "The state did not change.");
+  return h("ul", { class: "changes" }, changed.map((one) => h("li", {}, h("span", { class: "quiet" }, one.path), " ",
+    one.before !== undefined && [scalar(one.before), " → "], scalar(one.after), " ", delta(one))));
+}
+
+/** A state, with the fields marked that differ from `before`. @param {Json} state @param {Json} [before] */
+export function fields(state, before = state) {
+  const present = pair(before, state).filter((one) => one.after !== undefined);
+  return h("dl", { class: "fields" }, present.map((one) =>
+    h("div", { class: one.differs && "changed" }, h("dt", {}, one.path), h("dd", {}, scalar(one.after, one.path)))));
+}

@@ -1,0 +1,27 @@
+// How far the backup is.
+
+import { call } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { duration, lag } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { badge, card, empty, heading, stats, table } from "../lib/widgets.js";
+
+/** @import { Backup, Page } from "../lib/types.js" */
+
+async function draw() {
+  /** @type {Backup} */
+  const backup = await call("/v1/backup");
+  if (!backup.lag) return card("Store", null, empty("The backup is off", ["Set ", h("code", {}, "[backup] url"), " on every node to turn it on."]));
+  return [
+    card("Store", h("span", { class: "text" }, backup.url), stats([
+      ["State", badge(backup.state === "running" ? "good" : "bad", backup.state)], ["Lag", lag(backup.lag)], ["Interval", duration(backup.interval_s)]])),
+    card("Shards", null, table(["Shard", "Leader", "Committed", "Stored", "Lag", "State"], backup.shards.map((shard) => [
+      shard.shard, `node ${shard.leader}`, shard.committed, shard.stored ?? "unknown", lag(shard.lag),
+      shard.error ? [badge("bad", "failing"), h("div", { class: "text" }, shard.error)] : badge("good", "running")]))),
+  ];
+}
+
+/** @param {Page} page */
+export function backupView({ signal }) {
+  return [heading("Backup", "The lag is what a loss of all disks would lose now."), live(signal, draw).element];
+}

@@ -1,0 +1,102 @@
+// A form for each command, with dry run. One submission stores one command at most.
+
+import { remember } from "../app/router.js";
+import { may } from "../app/session.js";
+import { ApiError, call, path, send } from "../lib/api.js";
+import { h, replace } from "../lib/dom.js";
+import { schemaFields } from "../lib/form.js";
+import { parse, randomHex, stringify } from "../lib/json.js";
+import { inline } from "../lib/values.js";
+import { card, failure, field, form, notice, select } from "../lib/widgets.js";
+
+/** @import { Json } from "../lib/types.js" */
+/** @import { AggregatePage } from "./aggregate.js" */
+/** @typedef {{sequence_number: number, events: {type: string, data?: Json}[], isReplay?: boolean}} Reply */
+
+/** The same command within this time of its reply counts as the same submission. */
+const REPEAT_MS = 1000;
+
+/**
+ * Idempotency keys of submissions that may be repeated, by request. One without a certain outcome stays,
+ * also when the user looks at the timeline and comes back.
+ * @type {Map<string, string>}
+ */
+const keys = new Map();
+
+/** @param {string} target @param {Json} body @returns {Promise<Reply>} */
+async function submit(target, body) {
+  const request = target + stringify(body);
+  const isRepeat = keys.has(request);
+  const key = keys.get(request) ?? randomHex();
+  const forget = () => keys.get(request) === key && keys.delete(request);
+  keys.set(request, key);
+  try {
+    const response = await send(target, { method: "POST", body, headers: { "Idempotency-Key": key, Prefer: "return=representation" } });
+    const reply = /** @type {Reply} */ (parse(await response.text()));
+    setTimeout(forget, REPEAT_MS);
+    return { ...reply, isReplay: response.headers.has("Idempotent-Replay") };
+  } catch (error) {
+    // A refusal says nothing of an earlier attempt.
+    if (!isRepeat && wasRefused(error)) forget();
+    throw error;
+  }
+}
+
+/** @param {unknown} error */
+function wasRefused(error) {
+  return error instanceof ApiError && error.problem.outcome === "not_applied";
+}
+
+/** @param {Reply} reply @param {boolean} isDryRun */
+function outcome({ sequence_number: sequence, events, isReplay }, isDryRun) {
+  const stored = events.length ? `${isReplay ? "Already stored" : "Stored"}, up to event ${sequence}.` : "Accepted without an event.";
+  return notice(isDryRun ? "info" : "good", h("strong", {}, isDryRun ? "Dry run: it would be accepted. Nothing was stored." : stored),
+    events.map((event) => h("div", {}, event.type, inline(event.data ?? {}))));
+}
+
+/** @param {AggregatePage} page */
+export function commandCard({ type, id, target, query }) {
+  const commands = type.commands.filter(({ name }) => may("command", type.name, id, name));
+  const choice = select(commands.map(({ name }) => name), query.get("command"));
+  const [description, data, result] = [h("small"), h("div"), h("div", { class: "stack" })];
+  let inputs = schemaFields({});
+  let isBusy = false;
+
+  const showFields = () => {
+    const command = commands.find(({ name }) => name === choice.value);
+    inputs = schemaFields(command?.schema ?? {});
+    replace(description, command?.description);
+    replace(data, inputs.element);
+    replace(result);
+  };
+
+  /** @param {boolean} isDryRun */
+  const run = async (isDryRun) => {
+    if (isBusy || !element.reportValidity()) return;
+    isBusy = true;
+    replace(result, h("p", { class: "loading" }, "Sending…"));
+    try {
+      const [address, body] = [target + path`/commands/${choice.value}`, inputs.read()];
+      const headers = { Prefer: "return=representation" };
+      const reply = isDryRun ? call(`${address}?dry_run=true`, { method: "POST", body, headers }) : submit(address, body);
+      replace(result, outcome(await reply, isDryRun));
+    } catch (error) {
+      const isUnknown = !isDryRun && error instanceof ApiError && !wasRefused(error);
+      replace(result, failure(error), isUnknown && notice("warn", "It may have been stored. Send it again unchanged: it is stored once at most."));
+    }
+    isBusy = false;
+  };
+
+  const [sendButton, dryRun] = [h("button", { class: "primary" }, "Send"), h("button", { type: "button" }, "Dry run")];
+  sendButton.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
+  dryRun.addEventListener("click", () => run(true));
+  choice.addEventListener("change", () => {
+    remember({ command: choice.value });
+    showFields();
+  });
+  const chooser = field("Command", choice);
+  chooser.append(description);
+  const element = form("stack", () => run(false), chooser, data, h("div", { class: "actions" }, sendButton, dryRun), result);
+  showFields();
+  return card("Send a command", null, element);
+}

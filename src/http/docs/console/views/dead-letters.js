@@ -1,0 +1,33 @@
+// The dead letters of a view or a subscription, with retry and skip.
+
+import { aggregateLink } from "../app/session.js";
+import { path, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { action } from "../lib/feedback.js";
+import { badge, card, table, time } from "../lib/widgets.js";
+
+/** @import { DeadLetter } from "../lib/types.js" */
+
+/** @param {string} owner The path of the projection or subscription. @param {DeadLetter[]} letters @param {number} total */
+export function deadLetters(owner, letters, total) {
+  const rows = letters.map((letter) => {
+    const name = `${letter.aggregate_type}/${letter.aggregate_id}`;
+    const attempt = (/** @type {"retry" | "skip"} */ verb) => async () => {
+      /** @type {{resolved?: boolean, reason?: string}} */
+      const { resolved, reason } = await post(owner + path`/dead-letters/${letter.id}/${verb}`);
+      if (resolved === false) throw new Error(`${name} failed again: ${reason}`);
+      if (resolved) return `The dead letter of ${name} is resolved.`;
+      // A subscription delivers in the background.
+      return verb === "skip" ? `Delivery of ${name} goes on without this event.` : `Delivery of ${name} is attempted again.`;
+    };
+    const text = `Event ${letter.sequence_number} of ${name} is left out, and its later events are handled without it.`;
+    return [
+      aggregateLink(name, letter.sequence_number), `${letter.event_type ?? "unreadable"} (${letter.sequence_number})`,
+      h("span", { class: "text" }, letter.reason), letter.attempts, time(letter.parked_at),
+      letter.state === "retrying" ? badge("info", "retrying") : h("div", { class: "actions end" },
+        action("Retry", attempt("retry")), action("Skip", attempt("skip"), { ask: { title: "Skip this event?", text, verb: "Skip" } })),
+    ];
+  });
+  return rows.length > 0 && card("Dead letters", total > rows.length && `the first ${rows.length} of ${total}`,
+    table(["Aggregate", "Event", "Reason", "Attempts", "Since", ""], rows));
+}

@@ -1,0 +1,74 @@
+// The views with the state of their projections, and the operations on one.
+
+import { href } from "../app/router.js";
+import { may, session, viewNames } from "../app/session.js";
+import { call, path, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { action } from "../lib/feedback.js";
+import { compact, count, duration, lag } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
+import { deadLetters } from "./dead-letters.js";
+import { rowsCard } from "./rows.js";
+
+/** @import { DeadLetter, Page, Projection, Projections } from "../lib/types.js" */
+
+/** @param {string} name */
+function description(name) {
+  return session.api.components.schemas[`${name}.Row`]?.description;
+}
+
+/** @param {Projection} projection */
+function stateBadge({ state, rebuild }) {
+  if (rebuild) return badge("info", `rebuilding, ${Math.floor(rebuild.percent)} %`);
+  return badge(state === "running" ? "good" : state === "failing" ? "bad" : "warn", state);
+}
+
+/** @param {string} name */
+function title(name) {
+  return [h("a", { class: "id", href: href(["views", name]) }, name), h("div", {}, h("small", {}, description(name)))];
+}
+
+async function list() {
+  if (!may("operate")) return table(["View"], viewNames().map((name) => [title(name)]));
+  /** @type {Projections} */
+  const { projections } = await call("/v1/projections");
+  return table(["View", "State", "Lag", "Events/s", "Dead letters"], projections.map((one) => [
+    title(one.name), stateBadge(one), lag(one.lag), compact(one.events_per_second), one.dead_letters ? badge("bad", one.dead_letters) : 0]));
+}
+
+/** @param {string} name */
+async function operations(name) {
+  const target = path`/v1/projections/${name}`;
+  /** @type {Projection & {node: number}} */
+  const projection = await call(target);
+  /** @type {{dead_letters: DeadLetter[]}} */
+  const letters = projection.dead_letters ? await call(`${target}/dead-letters`) : { dead_letters: [] };
+  const { state, rebuild, shards, node } = projection;
+  const order = (/** @type {string} */ verb, /** @type {string} */ done) => () => post(`${target}/${verb}`).then(() => `View ${name} ${done}.`);
+  const text = "All events are read again. The present rows keep answering until the new ones are complete.";
+  const failures = new Set([rebuild?.failure, ...shards.map((shard) => shard.failure)].filter(Boolean));
+  return [
+    card(`Projection on node ${node}`, [
+      state === "paused" ? action("Resume", order("resume", "is running")) : action("Pause", order("pause", "is paused")),
+      !rebuild && action("Rebuild", order("rebuild", "is being rebuilt"), { ask: { title: `Rebuild ${name}?`, text, verb: "Rebuild" } }),
+    ],
+    stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Dead letters", projection.dead_letters]]),
+    rebuild && h("div", {}, h("progress", { max: 100, value: rebuild.percent, "aria-label": "Rebuild" }),
+      h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
+    [...failures].map((reason) => notice("bad", reason))),
+    deadLetters(target, letters.dead_letters, projection.dead_letters),
+  ];
+}
+
+/** @param {Page} page */
+export function viewsView(page) {
+  const [name] = page.path;
+  if (!name) return [heading("Views", "Read models that follow the events."), card("All views", null, live(page.signal, list).element)];
+  if (!viewNames().includes(name)) return empty(`There is no view “${name}”`, "Or your roles do not allow it.");
+  return [
+    heading([h("a", { href: href(["views"]) }, "Views"), " / ", name], description(name)),
+    may("operate") && live(page.signal, () => operations(name)).element,
+    may("view", name) && rowsCard(name, page),
+  ];
+}

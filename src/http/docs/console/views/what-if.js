@@ -1,0 +1,96 @@
+// Replays an aggregate with events that did not happen, and shows both outcomes. Nothing is stored.
+
+import { remember } from "../app/router.js";
+import { call, post } from "../lib/api.js";
+import { h, replace } from "../lib/dom.js";
+import { schemaFields } from "../lib/form.js";
+import { pair, parse, stringify } from "../lib/json.js";
+import { coalesce } from "../lib/live.js";
+import { delta, inline, scalar } from "../lib/values.js";
+import { card, empty, failure, field, form, select, table } from "../lib/widgets.js";
+
+/** @import { CloudEvent, Json } from "../lib/types.js" */
+/** @import { AggregatePage } from "./aggregate.js" */
+/** @typedef {{after_sequence: number, type: string, data: Json}} Insertion */
+
+/** The question in an address. @param {string | null} text @returns {Insertion[]} */
+function insertions(text) {
+  try {
+    const list = parse(text ?? "[]");
+    return Array.isArray(list) ? /** @type {Insertion[]} */ (list).filter((one) => typeof one?.type === "string") : [];
+  } catch {
+    return [];
+  }
+}
+
+/** @param {{actual: Json, hypothetical: Json}} outcomes */
+function comparison({ actual, hypothetical }) {
+  const pairs = pair(actual, hypothetical);
+  return [
+    table(["Field", "Actual", "Hypothetical", "Change"], pairs.map((one) => [
+      h("span", { class: "quiet" }, one.path), scalar(one.before, one.path),
+      h(one.differs ? "mark" : "span", {}, scalar(one.after, one.path)), delta(one)])),
+    h("small", {}, pairs.some((one) => one.differs) ? "Nothing was stored. To act on this, send a correcting command." : "The outcome is the same."),
+  ];
+}
+
+/** @param {AggregatePage} page */
+export function whatIfTab({ type, target, query, signal }) {
+  const inserted = insertions(query.get("insert"));
+  const [list, outcome, data, error] = [h("ul", { class: "plain" }), h("div", { class: "stack" }), h("div"), h("div")];
+
+  const compare = coalesce(async () => {
+    if (signal.aborted) return;
+    remember({ insert: inserted.length ? stringify(inserted) : null });
+    replace(list, inserted.map((one, index) => {
+      const remove = h("button", {}, "Remove");
+      remove.onclick = () => {
+        inserted.splice(index, 1);
+        compare();
+      };
+      return h("li", { class: "insertion" }, h("div", {}, h("strong", {}, one.type), ` after event ${one.after_sequence}`, inline(one.data)), remove);
+    }));
+    if (!inserted.length) return replace(outcome, empty("Nothing inserted yet", "Insert an event into the past to see what the state would be today."));
+    try {
+      replace(outcome, comparison(await post(`${target}/what-if`, { insert: inserted })));
+    } catch (cause) {
+      replace(outcome, failure(cause));
+    }
+  });
+
+  const kind = select(type.events.map(({ name }) => name));
+  const after = h("input", { type: "number", min: 0, value: 1, required: true });
+  const neighbour = h("small");
+  const showNeighbour = coalesce(async () => {
+    const sequence = after.valueAsNumber;
+    /** @type {CloudEvent[]} */
+    const [event] = sequence >= 1 && after.validity.valid ? await call(`${target}/events?from_sequence=${sequence}&limit=1`).catch(() => []) : [];
+    replace(neighbour, sequence === 0 ? "Before all events." : event ? `Event ${sequence} is ${event.type}.` : "There is no such event.");
+  });
+  let inputs = schemaFields({});
+  const showFields = () => {
+    inputs = schemaFields(type.events.find(({ name }) => name === kind.value)?.schema ?? {});
+    replace(data, inputs.element);
+  };
+  const button = h("button", { class: "primary" }, "Insert and compare");
+  button.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
+  const insert = () => {
+    try {
+      inserted.push({ after_sequence: after.valueAsNumber, type: kind.value, data: inputs.read() });
+      replace(error);
+      compare();
+    } catch (cause) {
+      replace(error, failure(cause));
+    }
+  };
+  kind.addEventListener("change", showFields);
+  after.addEventListener("input", showNeighbour);
+  showFields();
+  showNeighbour();
+  compare();
+  const place = field("After event", after);
+  place.append(neighbour);
+  return h("div", { class: "columns reversed" },
+    card("Insert an event", null, form("stack", insert, field("Event", kind), place, data, h("div", {}, button), error)),
+    card("Outcomes", null, list, outcome));
+}

@@ -1,0 +1,81 @@
+//! Lists a shard's streams by the front of their names, from the index alone.
+
+use std::ops::ControlFlow;
+
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::JournalError;
+
+use crate::journal::Journal;
+use crate::journal::format::disk::{Scan, Table};
+use crate::journal::format::rows::{self, StreamRow};
+use crate::journal::write::shard::Shard;
+
+const WHAT: &str = "the index";
+
+impl Journal {
+    /// At most `limit` streams of a type whose ids begin with `prefix` and sort behind `after`, in the
+    /// byte order of their ids, each with its last sequence number. Each costs two seeks.
+    pub(crate) fn list_streams(
+        &self,
+        shard: ShardId,
+        aggregate_type: &str,
+        prefix: &str,
+        after: Option<&StreamName>,
+        limit: usize,
+    ) -> Result<Vec<(StreamName, u64)>, JournalError> {
+        let shared = &self.0.shared;
+        let shard = shared.readable(shard)?;
+        let (mut from, to) = rows::id_prefix_range(shard.id, aggregate_type, prefix);
+        if let Some(after) = after {
+            from = from.max(rows::behind_stream(shard.id, after));
+        }
+        let mut found = Vec::new();
+        while found.len() < limit && from < to {
+            let scan = Scan {
+                table: Table::Index,
+                from: &from,
+                to: &to,
+                within_stream: false,
+            };
+            let mut next = None;
+            let scanned = shared.disk.scan(scan, &mut |key, _| {
+                next = rows::parse_stream_name(key);
+                match next {
+                    None => ControlFlow::Continue(()),
+                    Some(_) => ControlFlow::Break(()),
+                }
+            });
+            scanned.map_err(|error| shard.read_failed(WHAT, error))?;
+            let Some(stream) = next else {
+                break;
+            };
+            from = rows::behind_stream(shard.id, &stream);
+            let last = self.last_indexed_sequence(shard, &stream)?;
+            found.push((stream, last));
+        }
+        Ok(found)
+    }
+
+    fn last_indexed_sequence(
+        &self,
+        shard: &Shard,
+        stream: &StreamName,
+    ) -> Result<u64, JournalError> {
+        let (mut from, mut to) = (Vec::new(), Vec::new());
+        rows::stream_key(&mut from, shard.id, stream, 1);
+        rows::stream_key(&mut to, shard.id, stream, u64::MAX);
+        let last = self.0.shared.disk.last(Scan {
+            table: Table::Index,
+            from: &from,
+            to: &to,
+            within_stream: true,
+        });
+        let last = last.map_err(|error| shard.read_failed(WHAT, error))?;
+        let missing = || shard.corrupt(WHAT, format!("{stream} has no row"));
+        let (key, value) = last.ok_or_else(missing)?;
+        let row = StreamRow::open(&value).map_err(|error| shard.corrupt(WHAT, error))?;
+        let first = rows::parse_stream_sequence(&key).ok_or_else(missing)?;
+        let behind = first.saturating_add(u64::from(row.event_count));
+        Ok(behind.saturating_sub(1))
+    }
+}

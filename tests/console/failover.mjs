@@ -1,0 +1,57 @@
+// Operates three nodes from node 1's console. The arguments are its URL, and the process ids of nodes 3 and 1.
+
+import assert from "node:assert/strict";
+
+import { client, inBrowser, until } from "./browser.mjs";
+
+const [third, first] = process.argv.slice(3).map(Number);
+const { ask, command } = client();
+const leads = async (id) => (await ask("GET", "/v1/shards")).shards.filter((shard) => shard.leader === id).length;
+
+await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look }) => {
+  // A busy machine may have an election at any time.
+  await tolerating([503, 504], async () => {
+    await command("account/a", "OpenAccount", { owner: "Ada", currency: "EUR" });
+    await open("");
+    await see("Healthy", card("Health"));
+    await until("the chart shows a latency", async () => {
+      await command("account/a", "Deposit", { amount_cents: 1 });
+      return /\d/.test(await page.getByRole("figure", { name: "Latency, p99" }).locator("strong").innerText());
+    });
+    await look("overview");
+
+    await press("Drain node 2");
+    await press("Cancel");
+    assert.equal((await ask("GET", "/v1/cluster")).members[1].role, "serving");
+    await press("Drain node 2");
+    await look("confirmation");
+    await confirm("Drain");
+    await see("Node 2 is draining.", card("Health"));
+    await until("node 2 leads nothing", async () => (await leads(2)) === 0);
+    await page.getByRole("button", { name: /^Transfer shard \d+ to node 3$/ }).first().click();
+    await confirm("Transfer");
+    await see(/Node 3 leads shard \d/);
+    await press("Undrain node 2");
+    await see("Node 2 may lead again.");
+
+    await page.getByRole("img", { name: /on node 3: leader/ }).first().waitFor();
+    process.kill(third, "SIGKILL");
+    await see("Node 3 is unreachable", card("Health"));
+    await see("moved from node 3", card("Leader changes"));
+    await see("Degraded", card("Health"));
+    assert.match(await page.title(), /^(Degraded|Unavailable)/);
+    await look("killed");
+
+    await tolerating([502], async () => {
+      process.kill(first, "SIGKILL");
+      await see("No connection", card("Health"));
+      await look("failing-overview");
+      for (const address of ["aggregates", "aggregates/account/a", "events", "views/accounts", "effects", "subscriptions", "backup", "audit"]) {
+        await open(address);
+        await see("status 502", page.getByRole("alert"));
+        await look(`failing-${address.replaceAll("/", "-")}`);
+      }
+      await page.close();
+    });
+  });
+});
