@@ -12,6 +12,7 @@ mod backup;
 #[doc(hidden)]
 pub mod bench;
 mod check_config;
+mod client;
 mod cluster;
 mod completions;
 mod effects;
@@ -34,7 +35,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::client::ClientOptions;
+use self::client::ClientOptions;
 use crate::node::NodeBuilder;
 use crate::settings::Settings;
 

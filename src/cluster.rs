@@ -5,6 +5,7 @@
 
 #[doc(hidden)]
 pub mod dispatch;
+pub(crate) mod effects;
 pub(crate) mod listing;
 pub mod manager;
 #[doc(hidden)]

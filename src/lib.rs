@@ -67,11 +67,9 @@
 mod auth;
 mod backup;
 pub mod cli;
-mod client;
 pub mod cluster;
 mod compat;
 pub mod domain;
-mod effects;
 #[doc(hidden)]
 pub mod http;
 #[doc(hidden)]

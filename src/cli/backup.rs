@@ -18,7 +18,7 @@ use super::progress::{ProgressLine, WithoutTerminal};
 use super::refusal::{self, Asked};
 use super::{output, table};
 use crate::backup::{State, Status};
-use crate::client::{self, AskError};
+use crate::cli::client::{self, AskError};
 
 /// How long a node may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

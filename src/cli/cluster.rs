@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::table::table;
 use super::{output, refusal};
-use crate::client::get;
+use crate::cli::client::get;
 use crate::net::NodeId;
 use crate::net::status::{ClusterView, MemberRole, MemberState, MemberView, ShardView};
 use crate::settings::values::roles::Role;

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::table::table;
 use super::{output, refusal};
-use crate::client;
+use crate::cli::client;
 
 /// A little more than a node's own default limit, so that its answer arrives.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

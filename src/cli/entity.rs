@@ -18,7 +18,7 @@ use phalanx_actors::names::StreamName;
 use serde_json::{Value, json};
 
 use super::{EXIT_UNUSABLE, output, refusal};
-use crate::client::{self, AskError};
+use crate::cli::client::{self, AskError};
 
 /// How long a node may take to answer; it may have to find a leader, or fold a long history.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

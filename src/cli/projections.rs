@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::table::table;
 use super::{output, refusal};
-use crate::client::{self, AskError};
+use crate::cli::client::{self, AskError};
 
 /// What a segment of a path may have and a name does not.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');

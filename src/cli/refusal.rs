@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use super::output;
-use crate::client::AskError;
+use crate::cli::client::AskError;
 
 /// What was asked for, as far as the advice depends on it.
 #[derive(Debug, Clone, Copy)]

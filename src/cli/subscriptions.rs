@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::table::table;
 use super::{output, refusal};
-use crate::client::{self, AskError};
+use crate::cli::client::{self, AskError};
 
 /// What is percent-encoded in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');

@@ -26,6 +26,7 @@ use super::routing::Routing;
 use super::starter::GroupStarter;
 use super::{NodeError, format_gate, hidden_types, members};
 use crate::cluster::dispatch::Receiver;
+use crate::cluster::effects::{self, EffectsDeps};
 use crate::cluster::listing;
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::membership::cache::MembershipCache;
@@ -35,7 +36,6 @@ use crate::cluster::remote::streams::ClusterStreams;
 use crate::cluster::routing::Router;
 #[doc(hidden)]
 pub use crate::compat::node::core::Ground;
-use crate::effects::{self, EffectsDeps};
 use crate::journal::Journal;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;

@@ -5,8 +5,8 @@ use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 
 use crate::auth::audit::Audit;
+use crate::cluster::effects::schedule::Schedule;
 use crate::cluster::membership::members::Members;
-use crate::effects::schedule::Schedule;
 use crate::outbox::OutboxLog;
 
 pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError> {

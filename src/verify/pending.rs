@@ -8,7 +8,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::runtime::types::TypeRegistry;
 
-use crate::effects::schedule::{Schedule, ScheduleEvent};
+use crate::cluster::effects::schedule::{Schedule, ScheduleEvent};
 use crate::journal::{EffectRange, Journal};
 
 /// Commands of one aggregate that are named; others are counted.

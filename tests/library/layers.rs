@@ -14,7 +14,7 @@ const MAX_FILES_PER_FOLDER: usize = 20;
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "util timeline settings telemetry journal net replication cluster effects projection outbox auth backup http domain node verify testkit client cli",
+        "util timeline settings telemetry journal net replication cluster projection outbox auth backup http domain node verify testkit cli",
     ),
     ("actors/src", "api+format+replay runtime testkit"),
     ("src/journal", "format disk write read open"),
@@ -25,7 +25,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/replication", "election storage network group"),
     (
         "src/cluster",
-        "membership protocol routing listing remote manager dispatch",
+        "membership protocol routing listing remote manager effects dispatch",
     ),
     (
         "src/outbox",

@@ -13,9 +13,9 @@ use phalanx_actors::replay::ports::JournalError;
 
 use super::offline::{self, Stopped, TargetArguments};
 use crate::backup::{BackupError, Cut, Store};
+use crate::cli::client::{self, AskError, Page};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::cli::{output, refusal};
-use crate::client::{self, AskError, Page};
 use crate::http::{ExportError, Exporter};
 use crate::journal::{Journal, LogPayload, OpenError};
 use crate::node::NodeBuilder;

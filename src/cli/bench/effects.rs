@@ -13,7 +13,7 @@ use super::args::Args;
 use super::connection::{Connection, ExchangeError};
 use super::run::BenchError;
 use super::target::Target;
-use crate::client;
+use crate::cli::client;
 
 const BATCH_COMMANDS: u64 = 100;
 /// Holds the whole reply to a batch.

@@ -12,7 +12,7 @@ use super::args::{Args, Route};
 use super::choice::Random;
 use super::run::BenchError;
 use super::template::{NUMBER_DIGITS, put_decimal};
-use crate::client;
+use crate::cli::client;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 

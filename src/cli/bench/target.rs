@@ -9,7 +9,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::run::BenchError;
-use crate::client;
+use crate::cli::client;
 use crate::net::http_client;
 
 /// A server's address, resolved once.

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::super::{output, refusal};
-use crate::client::{AskError, delete, post};
+use crate::cli::client::{AskError, delete, post};
 use crate::net::NodeId;
 use crate::net::status::{Drained, Moved, Undrained};
 

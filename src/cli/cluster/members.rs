@@ -14,8 +14,8 @@ use serde_json::json;
 
 use super::super::{output, refusal};
 use super::{REQUEST_TIMEOUT, role};
+use crate::cli::client::{AskError, delete, get, post};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
-use crate::client::{AskError, delete, get, post};
 use crate::net::NodeId;
 use crate::net::status::{
     ClusterView, MemberChange, MemberRole, MemberState, MemberView, MembershipStatus,

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::REQUEST_TIMEOUT;
+use crate::cli::client::{AskError, get, post};
 use crate::cli::output;
-use crate::client::{AskError, get, post};
 use crate::settings::{Settings, SettingsError};
 
 /// How long the nodes may take to be ready.

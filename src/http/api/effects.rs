@@ -9,7 +9,7 @@ use std::time::Duration;
 use phalanx_actors::request::Accepted;
 
 use super::app::App;
-use crate::effects::client::EffectsClient;
+use crate::cluster::effects::client::EffectsClient;
 
 fn client(app: &App) -> EffectsClient<'_> {
     EffectsClient {

@@ -12,7 +12,7 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
 use tokio::time::Instant;
 
-use crate::effects::schedule::When;
+use crate::cluster::effects::schedule::When;
 use crate::http::api::app::App;
 use crate::http::api::body;
 use crate::http::api::effects::{self, scheduled};

@@ -12,7 +12,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::client;
-use crate::effects::client::{Cursor, Listed, Listing, Resolution, Resolved};
+use crate::cluster::effects::client::{Cursor, Listed, Listing, Resolution, Resolved};
 use crate::http::api::app::App;
 use crate::http::api::segments::{decode, stream};
 use crate::http::request::query;

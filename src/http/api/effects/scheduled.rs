@@ -17,7 +17,9 @@ use serde_json::value::RawValue;
 
 use super::batch::command_reply;
 use crate::auth::Need;
-use crate::effects::schedule::{Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When};
+use crate::cluster::effects::schedule::{
+    Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When,
+};
 use crate::http::api::access;
 use crate::http::api::app::App;
 use crate::http::api::segments::decode;
