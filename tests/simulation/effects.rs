@@ -224,19 +224,17 @@ fn request(command: &str, body: String, key: String) -> CommandRequest {
 pub(crate) async fn let_days_pass(world: &mut World) -> i64 {
     let client = Client::new(world);
     let days = world.dice.between(2, 4).cast_signed();
-    let burst = join_all((0..4).map(|_| Box::pin(client.ask_anything())));
-    let jump = async {
-        sleep(world.dice.micros(0, 60_000)).await;
-        if world.dice.happens(0.5) {
-            world.nodes.iter_mut().for_each(|node| node.crash());
-            world.open_doors();
-        }
-        world.trace.note(&format!("{days} days pass"));
-        // An hour more, so that no payment falls due at the very end.
-        world.clock.jump((days * DAY_S + 3_600) * 1_000_000);
-        Box::pin(world.mend()).await;
-    };
-    tokio::join!(burst, jump);
+    // Answered before the jump: a retry after it would find its key expired, and run again.
+    join_all((0..4).map(|_| Box::pin(client.ask_anything()))).await;
+    sleep(world.dice.micros(0, 30_000)).await;
+    if world.dice.happens(0.5) {
+        world.nodes.iter_mut().for_each(|node| node.crash());
+        world.open_doors();
+    }
+    world.trace.note(&format!("{days} days pass"));
+    // An hour more, so that no payment falls due at the very end.
+    world.clock.jump((days * DAY_S + 3_600) * 1_000_000);
+    Box::pin(world.mend()).await;
     // Only the standing order's next payment is further ahead than a short timer.
     drain(world, world.clock.now().as_microsecond() + 60_000_000).await;
     let earlier = earlier_effects(world);
