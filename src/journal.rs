@@ -50,7 +50,7 @@ pub use crate::compat::journal::Kept;
 
 pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queued_at_us};
 pub(crate) use self::open::maintenance::{
-    forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
+    check_unused, forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
     request_index_rebuild, wants_index_rebuild,
 };
 pub(crate) use self::read::scrub::DerivedCursor;
@@ -287,6 +287,16 @@ impl Journal {
     pub(crate) fn set_keeps_voting(&self, shard: ShardId, keeps_voting: bool) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.keeps_voting.store(keeps_voting, Ordering::Release);
+        }
+    }
+
+    /// A function that says whether the first `shards` logs are still empty. It does not keep the journal open.
+    pub(crate) fn blank_check(&self, shards: u32) -> impl Fn() -> bool + Send + use<> {
+        let journal = Arc::downgrade(&self.0);
+        move || {
+            journal.upgrade().map(Self).is_some_and(|journal| {
+                (0..shards).all(|shard| matches!(journal.log_bounds(shard), Ok(None)))
+            })
         }
     }
 

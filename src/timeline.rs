@@ -37,18 +37,35 @@ pub(crate) struct Timeline(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     start: AtomicU64,
-    /// The data directory, while the node has no history and may adopt any timeline.
-    undecided: Mutex<Option<PathBuf>>,
+    undecided: Mutex<Option<Undecided>>,
+}
+
+/// A data directory that names no timeline. It may adopt any for as long as it has no history.
+struct Undecided {
+    data_dir: PathBuf,
+    is_blank: Box<dyn Fn() -> bool + Send>,
+}
+
+impl std::fmt::Debug for Undecided {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.data_dir.fmt(f)
+    }
 }
 
 impl Timeline {
-    /// Reads the timeline of a data directory. One that `is_blank` may still adopt another.
+    /// Reads the timeline of a data directory. It may adopt another while it `is_blank`.
     ///
     /// # Errors
     /// When the file and its spare are damaged.
-    pub(crate) fn open(data_dir: &Path, is_blank: bool) -> io::Result<Self> {
+    pub(crate) fn open(
+        data_dir: &Path,
+        is_blank: impl Fn() -> bool + Send + 'static,
+    ) -> io::Result<Self> {
         let stored = open_and_restore(&data_dir.join(FILE), decode)?;
-        let undecided = (is_blank && stored.is_none()).then(|| data_dir.to_owned());
+        let undecided = stored.is_none().then(|| Undecided {
+            data_dir: data_dir.to_owned(),
+            is_blank: Box::new(is_blank),
+        });
         Ok(Self(Arc::new(Inner {
             start: AtomicU64::new(stored.unwrap_or(0)),
             undecided: Mutex::new(undecided),
@@ -67,8 +84,8 @@ impl Timeline {
     /// When the file cannot be written.
     pub(crate) fn adopt(&self, start: u64) -> io::Result<bool> {
         let mut undecided = self.0.undecided.lock();
-        if let Some(data_dir) = undecided.as_deref().filter(|_| start > 0) {
-            store(data_dir, start)?;
+        if let Some(blank) = undecided.as_ref().filter(|u| start > 0 && (u.is_blank)()) {
+            store(&blank.data_dir, start)?;
             self.0.start.store(start, Ordering::Release);
             *undecided = None;
             tracing::info!(timeline = start, "joining a restored cluster");
@@ -199,7 +216,7 @@ mod tests {
     #[test]
     fn only_a_blank_directory_adopts_a_timeline_and_only_once() {
         let directory = tempfile::tempdir().unwrap();
-        let open = |is_blank| Timeline::open(directory.path(), is_blank).unwrap();
+        let open = |is_blank| Timeline::open(directory.path(), move || is_blank).unwrap();
         assert!(!open(false).adopt(7).unwrap());
         let joiner = open(true);
         assert!(joiner.adopt(7).unwrap());
@@ -207,6 +224,18 @@ mod tests {
         assert!(!open(true).adopt(8).unwrap());
         assert_eq!(split_name(&open(false).qualify("bank")), ("bank", 7));
         assert_eq!(Timeline::default().qualify("bank"), "bank");
+    }
+
+    #[test]
+    fn a_directory_that_got_a_history_after_the_start_adopts_none() {
+        let directory = tempfile::tempdir().unwrap();
+        let entries = Arc::new(AtomicU64::new(0));
+        let seen = Arc::clone(&entries);
+        let is_blank = move || seen.load(Ordering::Relaxed) == 0;
+        let founder = Timeline::open(directory.path(), is_blank).unwrap();
+        entries.store(1, Ordering::Relaxed);
+        assert!(!founder.adopt(7).unwrap());
+        assert_eq!(founder.start(), 0);
     }
 
     #[test]

@@ -144,7 +144,8 @@ fn describe(recovery: &Recovery) -> String {
     let _written = write!(
         text,
         "\nCommands that were acknowledged after these positions may be lost, and commands whose outcome was \
-         unknown may turn out to be stored.\nThese members are removed for good and must never be started \
+         unknown may turn out to be stored.\nShards end independently, so a recent effect may have lost its cause or \
+         its result: reconcile recent sagas, or restore a backup instead.\nThese members are removed for good and must never be started \
          again: {}.\n",
         lost.join(", ")
     );

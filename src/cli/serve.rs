@@ -60,6 +60,9 @@ impl Arguments {
                 "--restored and --rebuild-index need a data directory that a node has used";
             return Err(io::Error::new(io::ErrorKind::NotFound, reason));
         }
+        if self.restored || self.rebuild_index {
+            journal::check_unused(data_dir)?;
+        }
         if self.restored {
             journal::mark_as_copy(data_dir)?;
         }

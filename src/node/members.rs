@@ -61,9 +61,8 @@ pub(crate) fn is_alone(settings: &Settings, roster: &MembershipCache) -> bool {
 
 /// The timeline of the data directory.
 pub(crate) fn timeline(settings: &Settings, journal: &Journal) -> Result<Timeline, NodeError> {
-    let is_blank = |shard| matches!(journal.log_bounds(shard), Ok(None));
     let data_dir = &settings.node.data_dir;
-    let opened = Timeline::open(data_dir, (0..settings.cluster.shards).all(is_blank));
+    let opened = Timeline::open(data_dir, journal.blank_check(settings.cluster.shards));
     opened.map_err(|source| {
         NodeError::Journal(OpenError::Io {
             path: data_dir.clone(),

@@ -264,7 +264,7 @@ fn best(mut candidates: Vec<Choice>) -> Option<Choice> {
 fn open_survivor(settings: &Settings, dir: &Path) -> Result<(NodeId, Journal), RecoveryError> {
     let (journal, identity) = Journal::open_read_only(dir)?;
     let timeline_of = |dir: &Path| {
-        Timeline::open(dir, false)
+        Timeline::open(dir, || false)
             .map(|timeline| timeline.start())
             .map_err(io_error(dir))
     };

@@ -142,7 +142,10 @@ fn drill(directory: &Path, url: &str, reach: impl Fn(NodeSetup) -> NodeSetup) ->
         .ok();
         cluster.start(1);
         cluster.wait_ready(1);
-        audit(&mut Client::new(cluster.address(1)), &moment, all);
+        let mut http = Client::new(cluster.address(1));
+        audit(&mut http, &moment, all);
+        // A timeline that is abandoned before its first backup would not verify.
+        point(&mut http, "audited");
     }
     cluster
 }

@@ -226,9 +226,10 @@ mod tests {
         log.put(Table::Log, b"a", [&b"1"[..]]);
         let mut gone = Batch::default();
         gone.delete(Table::Index, b"a");
+        disk.write(&gone, Durability::Lazy).unwrap();
+        assert!(disk.get(Table::Index, b"a").unwrap().is_none());
         for refused in [
             disk.write(&log, Durability::Lazy),
-            disk.write(&gone, Durability::Lazy),
             disk.write(&batch(&[("a", "1")]), Durability::Logged),
             disk.write_mark(0, b"x"),
             disk.sync_mark(),

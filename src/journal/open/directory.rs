@@ -247,7 +247,7 @@ impl Directory {
 }
 
 /// Takes the lock file.
-fn lock(dir: &Path) -> Result<File, OpenError> {
+pub(super) fn lock(dir: &Path) -> Result<File, OpenError> {
     let path = dir.join(LOCK);
     let options = File::options()
         .read(true)

@@ -24,6 +24,13 @@ pub(crate) fn is_data_dir(data_dir: &Path) -> bool {
     data_dir.join(FORMAT).exists()
 }
 
+/// Fails if a node is using this directory, which would act on a marker at once.
+pub(crate) fn check_unused(data_dir: &Path) -> io::Result<()> {
+    super::directory::lock(data_dir)
+        .map(drop)
+        .map_err(io::Error::other)
+}
+
 /// Makes the next start rebuild the index from the log.
 pub(crate) fn request_index_rebuild(data_dir: &Path) -> io::Result<()> {
     derived::request_drop(&data_dir.join(DATABASE), Table::Index)

@@ -49,8 +49,11 @@ async fn lift_vote_floors(
             steps.push(async move {
                 let is_done = match groups.get(shard) {
                     Some(group) => group.lift_vote_floor(voters, peers).await,
-                    // A restart might not notice the damage, and start a group.
-                    None => !journal.is_damaged(shard),
+                    // A restart might not notice the damage, and start a group. A discarded replica is about
+                    // to get a new group, which begins with a floor.
+                    None => {
+                        !journal.is_damaged(shard) && matches!(journal.read_note(shard), Ok(None))
+                    }
                 };
                 (!is_done).then_some(shard)
             });

@@ -100,12 +100,14 @@ impl Group {
         let applied = self.raft.metrics().borrow_watched().last_applied;
         let index = |id: Option<RaftLogId>| id.map(|id| id.index());
         let is_synced = self.journal.synced_index(self.shard) >= index(floor).min(index(applied));
-        if last >= floor && applied >= floor && is_synced {
-            *self.vote_floor.0.lock() = Stage::Lifted;
-            return true;
+        let has_caught_up = last >= floor && applied >= floor && is_synced;
+        // Nobody counts on a node that is no voter, and it becomes one only by catching up as a learner.
+        if !has_caught_up && voters.contains(&self.options.node_id) {
+            return false;
         }
-        // No leader sends entries to a node without a replica, and nobody counts on it.
-        !voters.contains(&self.options.node_id)
+        *self.vote_floor.0.lock() = Stage::Lifted;
+        self.candidacy.set_restored(&self.raft, false);
+        true
     }
 
     /// Asks the other voters for their vote and the end of their log.

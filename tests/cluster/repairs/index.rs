@@ -70,7 +70,19 @@ fn a_single_node_rebuilds_its_index_wherever_the_damage_is() {
         assert_rebuilt(&node);
         node.stop();
     }
-    assert_rebuilt(&setup.spawn_with(&["--rebuild-index"]));
+    let node = setup.spawn_with(&["--rebuild-index"]);
+    assert_rebuilt(&node);
+    // The running node must not find a marker that a second process has left.
+    let second = setup
+        .command()
+        .arg("--rebuild-index")
+        .output()
+        .expect("it runs");
+    let said = String::from_utf8_lossy(&second.stderr);
+    assert!(
+        !second.status.success() && said.contains("failed to prepare"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -52,6 +52,10 @@ fn a_database_that_does_not_open_is_kept_until_the_others_have_replaced_it() {
     site.cluster.start(2);
     site.wait_repaired(4, since);
     wait_deleted(&kept);
+    // Its new replicas may lead without another restart.
+    for shard in 0..4 {
+        site.cluster.transfer(shard, ILL);
+    }
     site.audit();
 }
 
