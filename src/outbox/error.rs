@@ -46,6 +46,8 @@ pub(crate) enum Refusal {
     StaleToken,
     #[error("the log has no position {0}:{1}")]
     UnknownPosition(u32, u64),
+    #[error("`refused` has an id that no event of this batch has; nothing was acknowledged")]
+    UnknownRefusedId,
 }
 
 fn listed(names: &[String]) -> String {

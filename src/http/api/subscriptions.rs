@@ -279,6 +279,7 @@ impl From<OutboxError> for Box<Problem> {
             Refusal::UnknownSubscription => problem(Code::UnknownSubscription),
             Refusal::UnknownPublication(_) => in_body("/publication"),
             Refusal::UnknownSink(_) => in_body("/sink"),
+            Refusal::UnknownRefusedId => in_body("/refused"),
             Refusal::UnknownLetter => problem(Code::NotFound),
             Refusal::Exists | Refusal::TooMany(_) | Refusal::NotPulled | Refusal::Retrying => {
                 problem(Code::SubscriptionConflict)

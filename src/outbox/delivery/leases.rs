@@ -24,6 +24,14 @@ impl Leases {
         id
     }
 
+    /// Whether the lease is held and lacks a message with one of these ids.
+    pub(super) fn lacks_any(&self, lease: u64, ids: &[String]) -> bool {
+        self.held.get(&lease).is_some_and(|(_, runs)| {
+            let has = |id: &String| runs.iter().flatten().any(|message| message.id == *id);
+            !ids.iter().all(has)
+        })
+    }
+
     /// Ends a lease. `None` when it is stale; no runs when this request has ended it before.
     pub(super) fn acknowledge(&mut self, lease: u64, request_id: u64) -> Option<Vec<Run>> {
         let Some((_, runs)) = self.held.remove(&lease) else {

@@ -572,6 +572,9 @@ impl<'a> Worker<'a> {
     }
 
     async fn end_lease(&mut self, ack: &Ack) -> Result<(), OutboxError> {
+        if self.leases.lacks_any(ack.lease, &ack.refused) {
+            return Err(Refusal::UnknownRefusedId.into());
+        }
         let runs = self.leases.acknowledge(ack.lease, ack.request_id);
         for run in &runs.ok_or(Refusal::StaleToken)? {
             let refused = run.iter().position(|it| ack.refused.contains(&it.id));

@@ -104,6 +104,9 @@ fn a_queue_with_lasting_keys_can_be_sent_again_after_ordinary_keys_have_expired(
     assert_eq!(again[1]["body"]["balance_cents"], 0);
     let single = Request::command("account", "b", "Withdraw", r#"{"amount_cents":10}"#).key("2");
     assert_problem(&fixture.send(&single), 422, "command-rejected");
+    let several = with(keyed("c", "Deposit", "5"), "if_match", r#""1", "3""#);
+    let several = json!({"keys": "lasting", "commands": [several]});
+    assert_eq!(results(&fixture, &several)[0]["status"], 400);
     let reused = json!({"keys": "lasting", "commands": [keyed("b", "Deposit", "2")]});
     assert_eq!(
         results(&fixture, &reused)[0]["body"]["code"],

@@ -48,6 +48,8 @@ fn a_batch_comes_again_until_it_is_acknowledged() {
     let again = site.act("pull?wait=20s", json!({}));
     assert_eq!(amounts(events(&again))["a"], [3]);
 
+    let mistaken = json!({"ack_token": again["ack_token"], "refused": ["a"]});
+    assert_eq!(site.post("ack", mistaken).code(), "malformed-body");
     let refused = json!({"ack_token": again["ack_token"], "refused": [again["events"][0]["id"]]});
     site.act("ack", refused);
     site.deposit("a", [4]);

@@ -231,6 +231,11 @@ impl Run<'_> {
         let origin = self.headers.origin.as_deref();
         let principal = origin.and_then(|origin| origin.principal.clone());
         let own = CommandHeaders::read(&item.headers()?, principal)?;
+        if self.is_lasting && !own.condition.others.is_empty() {
+            // The mismatch of the first tag would be stored as the outcome.
+            let detail = "`if_match` takes one entity tag under lasting keys";
+            return Err(Problem::header("If-Match", detail).into());
+        }
         let lasting = |key: String| {
             let (cause, timer) = (None, None);
             LastingKey { key, cause, timer }.encode()
