@@ -88,7 +88,8 @@ pub(crate) fn export() -> Value {
     let text = json!({"type": "string"});
     let from_link = "From the link to the next page.";
     let mut responses = problems(&["400", "409", "500", "503"]);
-    let page = answer("A page, possibly empty.", "application/x-ndjson", &text);
+    // Without `content`: client generators drop a response of this media type.
+    let page = json!({"description": "A page of `application/x-ndjson`, possibly empty."});
     responses.insert("200".to_owned(), page);
     json!({"get": {
         "operationId": "exportEvents",

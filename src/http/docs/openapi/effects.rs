@@ -30,19 +30,22 @@ pub(super) fn command_parameters() -> Vec<Value> {
     ]
 }
 
-/// The answer to a command with `at` or `delay`.
+/// The answer to a command with `at` or `delay`. It has no schema, which would change the type of every command's
+/// reply in generated clients.
 pub(super) fn scheduled_answer() -> Value {
-    answer("The command is scheduled.", JSON, &reference("Scheduled"))
+    json!({
+        "description": "The command is scheduled. The body is JSON with `schedule_id` and `due`.",
+        "headers": {"Location": {"description": "The schedule.", "schema": {"type": "string"}}},
+    })
 }
 
 /// The named schemas of these routes.
-pub(super) fn schemas() -> [(&'static str, Value); 7] {
+pub(super) fn schemas() -> [(&'static str, Value); 6] {
     let text = json!({"type": "string"});
     let optional = json!({"type": ["string", "null"]});
     let integer = json!({"type": "integer"});
     let object = |required: &[&str], properties: Value| json!({"type": "object", "required": required, "properties": properties});
     let list = |name: &str| json!({"type": "array", "items": reference(name)});
-    let scheduled = json!({"schedule_id": text, "due": text});
     let schedule = json!({
         "schedule_id": text,
         "status": {"type": "string", "enum": ["pending", "done", "rejected", "cancelled"]},
@@ -87,7 +90,6 @@ pub(super) fn schemas() -> [(&'static str, Value); 7] {
     let result =
         json!({"status": integer, "body": reference("AnyObject"), "replayed": {"type": "boolean"}});
     [
-        ("Scheduled", object(&["schedule_id", "due"], scheduled)),
         (
             "Schedule",
             object(&["schedule_id", "status", "due"], schedule),

@@ -120,6 +120,7 @@ pub(crate) fn name_callers(paths: &mut Map<String, Value>, callers: &Callers) {
         "/v1/aggregates/",
         "/v1/views/",
         "/v1/events",
+        Route::Export.template(),
         Route::Pull.template(),
         Route::Ack.template(),
         "/v1/commands",
