@@ -230,6 +230,14 @@ async fn what_cannot_be_answered_says_why(mut world: World) {
     let projections = Projections::start(&registry, options, world.ground())
         .await
         .unwrap();
+    // With PostgreSQL, a node looks for its tables only after it has started.
+    missing.store(0, atomic::Ordering::Relaxed);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+    while let Err(error) = projections.views().list("accounts", &[], &at_once()).await {
+        assert!(tokio::time::Instant::now() < deadline, "{error:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    missing.store(1, atomic::Ordering::Relaxed);
     let partial = projections.views().list("accounts", &[], &at_once()).await;
     assert!(
         matches!(partial, Err(ViewError::Incomplete { shards: 1 })),

@@ -45,7 +45,7 @@ fn projections_are_listed_paused_and_rebuilt_from_the_command_line() {
     assert!(list.lines().any(listed), "{list}");
     let (_, all, _) = phalanx(&url, &["list", "--json"]);
     let all: Value = serde_json::from_str(&all).expect("JSON");
-    assert_eq!(all["projections"].as_array().map(Vec::len), Some(5));
+    assert_eq!(all["projections"].as_array().map(Vec::len), Some(8));
 
     let paused = phalanx(&url, &["pause", "orders"]);
     assert_eq!(paused, (0, "orders is paused\n".to_owned(), String::new()));

@@ -80,7 +80,7 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
 }
 
 #[test]
-fn a_shard_that_is_lost_makes_only_those_unready_that_have_a_copy() {
+fn a_lost_shard_leaves_nodes_ready_that_have_another() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| {
@@ -109,12 +109,15 @@ fn a_shard_that_is_lost_makes_only_those_unready_that_have_a_copy() {
     cluster.drain(dead, dead);
     cluster.kill(dead);
     let ready = |node| cluster.ask(node, &Request::get("/readyz?verbose"));
-    wait::until("who shares the shard is not ready", SOON, || {
-        (ready(partner).status == 503).then_some(())
+    wait::until("the lost shard stops counting", SOON, || {
+        let answer = ready(partner);
+        let counted = (0..2).filter(|shard| answer.text().contains(&format!("shard {shard}")));
+        (answer.status == 200 && counted.count() == 1).then_some(())
     });
     // Longer than a lost shard still counts as ready.
     wait::let_pass(Duration::from_secs(2));
     cluster.wait_ready(apart);
+    cluster.wait_ready(partner);
     // Nobody can tell it then who votes in the other shard.
     for node in [apart, partner] {
         cluster.kill(node);
