@@ -236,9 +236,6 @@ impl LeaderTransfer {
         need: Need,
     ) -> Option<NodeId> {
         let own = self.node.groups.shard(shard);
-        // A damaged leader may be unable to read what a follower lacks, however little that is.
-        let is_damaged = own.as_ref().is_some_and(|own| own.refusal.is_some());
-        let tolerance = if is_damaged { 1 } else { MAX_LAG };
         let followers = own.map(|own| own.followers).unwrap_or_default();
         let candidates = voters.iter().filter_map(|voter| {
             let view = views.iter().find(|view| view.node == *voter)?;
@@ -251,7 +248,7 @@ impl LeaderTransfer {
             let leads = self.node.leaders.led_by(**voter).len();
             let more = planned.get(voter).copied().unwrap_or_default();
             // Those that are nearly there are equally good; among them the one with least to do.
-            let behind = (lag / tolerance, slow.contains(voter));
+            let behind = (lag / MAX_LAG, slow.contains(voter));
             (view.draining, view.full, behind, leads + more)
         });
         best.map(|(voter, _)| *voter)

@@ -27,6 +27,8 @@ use crate::replication::election::vote_guard::VoteGuard;
 const READ_BYTES: usize = 1 << 20;
 /// How long replication to a follower pauses when it needs an entry that is damaged here.
 const DAMAGE_BACKOFF: Duration = Duration::from_millis(200);
+/// How many such pauses for one follower a leader has to hand the shard over, about five seconds.
+const MAX_DAMAGE_BACKOFFS: u32 = 24;
 
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
 #[derive(Debug, Clone)]
@@ -35,6 +37,8 @@ pub struct ShardLog {
     shard: ShardId,
     /// Where the last read for a follower ended. Each follower has a clone of its own.
     read_to: u64,
+    /// How often this reader has paused at a damaged entry.
+    damage_backoffs: u32,
     pub(crate) vote_guard: Arc<VoteGuard>,
 }
 
@@ -46,6 +50,7 @@ impl ShardLog {
             journal,
             shard,
             read_to: 0,
+            damage_backoffs: 0,
             vote_guard: Arc::default(),
         }
     }
@@ -79,10 +84,17 @@ impl ShardLog {
 
     /// One entry for a follower, or none if that entry is committed and damaged. An error would end the group,
     /// whose vote may be needed. The follower gets the entry from the next leader instead.
-    async fn read_around_damage(&self, index: u64) -> io::Result<Vec<RaftEntry>> {
+    ///
+    /// A hand-over needs a follower that has the whole log, and the damage may keep all of them from that. The
+    /// group then ends after all, so that the others can elect a leader.
+    async fn read_around_damage(&mut self, index: u64) -> io::Result<Vec<RaftEntry>> {
         let applied = self.journal.applied(self.shard).map_err(journal_error)?;
         let read = self.read(index, index + 1, READ_BYTES);
         if read.is_ok() || applied.is_none_or(|applied| applied.index < index) {
+            return read;
+        }
+        self.damage_backoffs += 1;
+        if self.damage_backoffs > MAX_DAMAGE_BACKOFFS {
             return read;
         }
         tokio::time::sleep(DAMAGE_BACKOFF).await;
