@@ -277,7 +277,7 @@ impl<A: Aggregate> Live<A> {
         let store = !events.is_empty() && !request.dry_run;
         let is_lasting = request.key.lasting.is_some();
         if store && let Err(failure) = check_room(incarnation, stream, is_lasting) {
-            // Whoever leads by now may have stored the command, which this node would not know.
+            // A newer leader may have stored the command without this node knowing.
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         let views = event_views::<A>(&events, self.folded.sequence + 1, request.representation)?;
