@@ -33,6 +33,7 @@ use crate::domain::views::{
 use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay};
 use crate::http::{self, Callers, HttpApp, HttpLimits};
 use crate::journal::{Identity, Journal, JournalOptions, Storage};
+use crate::net::handshake::PROTOCOL_MAX;
 use crate::outbox::Sinks;
 use crate::projection::ProjectionDeps;
 use crate::settings::Settings;
@@ -254,6 +255,7 @@ impl NodeBuilder {
         } = self.checked()?;
         let sinks = Sinks::new(&settings.sinks).map_err(unusable)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
+        metrics::describe_process(PROTOCOL_MAX);
         crate::cluster::metrics::describe_replica_repairs();
         let access = Access::load(&settings, Catalog::new(&types, &projections))?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());

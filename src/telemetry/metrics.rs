@@ -3,8 +3,11 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use metrics::{describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use phalanx_actors::runtime::metrics::{BATCH_COMMANDS, GATE_ANSWERS};
+
+const BUILD_INFO: &str = "phalanx_build_info";
 
 /// Histograms keep their samples until they are folded into buckets; this is how often.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +43,19 @@ fn build() -> Result<PrometheusHandle, String> {
         .and_then(|builder| builder.set_buckets_for_metric(full(GATE_ANSWERS), &COUNTS))
         .and_then(PrometheusBuilder::install_recorder)
         .map_err(|error| error.to_string())
+}
+
+/// Describes the process metrics and names the build. `protocol` is the newest version that it speaks.
+pub(crate) fn describe_process(protocol: u32) {
+    metrics_process::Collector::default().describe();
+    describe_gauge!(BUILD_INFO, "Always 1; the labels name the build");
+    let version = env!("CARGO_PKG_VERSION");
+    gauge!(BUILD_INFO, "version" => version, "protocol" => protocol.to_string()).set(1.0);
+}
+
+/// Reads the `process_*` metrics from the operating system.
+pub(crate) fn measure_process() {
+    metrics_process::Collector::default().collect();
 }
 
 /// Folds samples until the task is aborted.

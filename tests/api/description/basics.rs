@@ -123,10 +123,35 @@ fn metrics_have_the_prefix_and_never_an_id() {
         .lines()
         .filter(|line| !line.starts_with('#') && !line.is_empty());
     for line in names {
-        assert!(line.starts_with("phalanx_"), "{line}");
+        let has_prefix = line.starts_with("phalanx_") || line.starts_with("process_");
+        assert!(has_prefix, "{line}");
     }
     assert!(text.contains("phalanx_actors_resident"), "{text}");
     assert!(!text.contains("very-secret-id"), "{text}");
+}
+
+#[test]
+fn metrics_name_the_build_and_follow_the_process() {
+    let fixture = Fixture::new();
+    let node = &fixture.node;
+    let build = format!(
+        "phalanx_build_info{{version=\"{}\",protocol=\"{}\"}} 1",
+        env!("CARGO_PKG_VERSION"),
+        phalanx::net::handshake::PROTOCOL_MAX
+    );
+    let text = fixture.send(&Request::get("/metrics")).text();
+    assert!(text.lines().any(|line| line == build), "{text}");
+    let metric = |name| node.metric(name).expect(name);
+    let share = metric("process_resident_memory_bytes") / node.resident_bytes() as f64;
+    assert!((0.5..2.0).contains(&share), "{share}");
+    assert!(metric("process_cpu_seconds_total") <= node.processor_time().as_secs_f64());
+
+    let before = metric("process_open_fds");
+    let connect = |_| std::net::TcpStream::connect(node.address).unwrap();
+    let _sockets: Vec<_> = (0..60).map(connect).collect();
+    harness::wait::until("the sockets are counted", harness::cluster::SOON, || {
+        (metric("process_open_fds") >= before + 50.0).then_some(())
+    });
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::http::api::app::App;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, json as json_reply, typed};
+use crate::telemetry::metrics::measure_process;
 
 type Checks = Vec<(String, Result<(), String>)>;
 
@@ -57,6 +58,7 @@ pub(crate) fn metrics(app: &App) -> Reply {
     if let Some(outbox) = &app.outbox {
         outbox.measure();
     }
+    measure_process();
     let media_type = "text/plain; version=0.0.4; charset=utf-8";
     typed(StatusCode::OK, media_type, app.prometheus.render())
 }
