@@ -74,6 +74,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	$(CARGO) fmt --all --check
 	.ci/deny --or-skip licenses bans sources
 	.ci/console check
+	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --workspace --document-private-items
 

@@ -11,6 +11,7 @@ pub mod handshake;
 pub(crate) mod http_client;
 pub mod leader_cache;
 pub mod metrics;
+pub(crate) mod otlp;
 pub mod rpc;
 pub mod status;
 pub mod tls;

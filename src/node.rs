@@ -202,6 +202,9 @@ impl Node {
         if closed.is_err() {
             tracing::error!("the journal's shutdown panicked");
         }
+        if let Some(tracer) = self.router.tracer() {
+            tracer.shutdown().await;
+        }
         tracing::info!("stopped");
         if finished {
             Ok(())

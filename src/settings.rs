@@ -39,6 +39,7 @@ pub use self::sections::node::NodeSettings;
 pub use self::sections::projections::{ProjectionSettings, StoreText};
 pub use self::sections::raft::RaftSettings;
 pub use self::sections::sinks::{SaslMechanism, SinkKind, SinkSettings};
+pub use self::sections::tracing::TracingSettings;
 pub use self::sections::transport::{TlsSettings, TransportSettings};
 pub use self::values::public_url::PublicUrl;
 
@@ -75,6 +76,8 @@ pub struct Settings {
     pub backup: BackupSettings,
     /// `[log]`: what is logged and in which form.
     pub log: LogSettings,
+    /// `[tracing]`: the export of traces.
+    pub tracing: TracingSettings,
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The node's telemetry: log format and filtering, and the metrics recorder.
+//! The node's telemetry: log format and filtering, the metrics recorder, and spans.
 //!
 //! Client data and credentials are never logged, at any level:
 //!
@@ -13,5 +13,6 @@
 mod logging;
 pub mod metrics;
 mod panics;
+pub(crate) mod trace;
 
 pub use self::logging::{LoggingError, init};

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use crate::auth::Authenticator;
 use crate::backup::Store;
+use crate::net::otlp;
 use crate::net::tls::{HttpsCertificate, TlsFiles};
 use crate::outbox::Sinks;
 use crate::settings::{LoadedSettings, Settings, SettingsError};
@@ -26,6 +27,8 @@ pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError>
     loaded.refuse_for_key(of_sinks.map(|error| (error.key(), error.to_string())))?;
     let of_backup = Store::configured(&loaded.settings.backup).err();
     loaded.refuse_for(of_backup.map(|error| ("backup.url", error.to_string())))?;
+    let of_tracing = otlp::check(&loaded.settings.tracing).err();
+    loaded.refuse_for(of_tracing.map(|error| (error.key(), error.to_string())))?;
     Ok(loaded)
 }
 

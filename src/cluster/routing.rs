@@ -21,9 +21,10 @@ mod head;
 mod leader_calls;
 mod readiness;
 mod receive;
+mod spans;
 mod state_limit;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
@@ -44,6 +45,7 @@ use crate::net::NodeId;
 use crate::net::leader_cache::LeaderCache;
 use crate::net::metrics::ForwardMetrics;
 use crate::net::rpc::peers::Peers;
+use crate::telemetry::trace::{SpanKind, Tracer};
 
 /// How long a request waits, and for what; and how long an answer may be.
 #[derive(Debug, Clone, Copy)]
@@ -70,6 +72,7 @@ struct Inner {
     /// Whether nobody is waited for any more.
     ended: watch::Sender<bool>,
     leader_services: LeaderServices,
+    tracer: OnceLock<Tracer>,
 }
 
 /// What a router of several nodes needs.
@@ -114,6 +117,7 @@ impl Router {
             cluster,
             ended: watch::Sender::new(false),
             leader_services: LeaderServices::default(),
+            tracer: OnceLock::new(),
         }))
     }
 
@@ -190,7 +194,7 @@ impl Router {
     ) -> Answer {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
-            return model.command(stream.clone(), request.clone()).await;
+            return self.commit(SpanKind::Internal, None, stream, request).await;
         };
         if let Some(reason) = forwarding::id_too_new(cluster, stream, || cluster.peers.peers()) {
             return Answer::Failed(Failure::new(FailureKind::NotReady, reason));
@@ -211,7 +215,7 @@ impl Router {
         if let Some(term) = model.serving_term(shard)
             && cluster.is_here(model.node_id(), shard, !keyed.dry_run)
         {
-            let sent = model.command_in(Some(term), stream.clone(), keyed.clone());
+            let sent = self.commit(SpanKind::Internal, Some(term), stream, &keyed);
             let answer = sent.await;
             match failed(&answer) {
                 Some(FailureKind::OutcomeUnknown) => unknown_in = Some(term),
@@ -221,13 +225,15 @@ impl Router {
             }
         }
         keyed.key_is_new = false;
+        let forward = self.start_forward(stream, &mut keyed);
         let question = RequestRef::Command(&keyed);
         let mut course = ForwardingAttempts::new(self, cluster, stream, question, span);
         if let Some(term) = unknown_in {
             course = course.after(term);
         }
         let may_be_stored = unknown_in.is_some();
-        let (said, _) = self.follow(course, question, may_be_stored).await;
+        let (said, node) = self.follow(course, question, may_be_stored).await;
+        spans::end_forward(forward, &said, node);
         match said {
             // Nobody but this request has had the key.
             Response::Answer(Answer::Accepted(accepted)) if request.idempotency_key.is_none() => {
@@ -447,8 +453,7 @@ impl Router {
         let model = &self.0.model;
         match question {
             RequestRef::Command(request) => {
-                let request = request.clone();
-                Response::Answer(model.command_in(term, stream.clone(), request).await)
+                Response::Answer(self.commit(SpanKind::Server, term, stream, request).await)
             }
             RequestRef::Read => Response::Answer(model.read(stream.clone()).await),
             RequestRef::History {

@@ -9,4 +9,5 @@ pub(super) mod guard;
 mod pieces;
 pub(super) mod query_handler;
 pub(super) mod service;
+mod spans;
 mod tls;

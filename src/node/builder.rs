@@ -34,6 +34,7 @@ use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Trans
 use crate::http::{self, Callers, HttpApp, HttpLimits};
 use crate::journal::{Identity, Journal, JournalOptions, Storage};
 use crate::net::handshake::PROTOCOL_MAX;
+use crate::net::otlp;
 use crate::outbox::Sinks;
 use crate::projection::ProjectionDeps;
 use crate::settings::Settings;
@@ -253,10 +254,11 @@ impl NodeBuilder {
             publications,
             ..
         } = self.checked()?;
-        let sinks = Sinks::new(&settings.sinks).map_err(unusable)?;
+        let mut sinks = Sinks::new(&settings.sinks).map_err(unusable)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
         crate::cluster::metrics::describe_replica_repairs();
+        let tracer = otlp::tracer(&settings).map_err(unusable)?;
         let access = Access::load(&settings, Catalog::new(&types, &projections))?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let backup_store = Store::configured(&settings.backup)
@@ -276,6 +278,10 @@ impl NodeBuilder {
         };
         let peers = Arc::clone(&ground.peers);
         let mut core = Core::start(&settings, ground).await?;
+        if let Some(tracer) = tracer {
+            sinks.trace_with(&tracer);
+            core.router.trace_with(tracer);
+        }
         let feed = read_side::feed(&core, &journal);
         let missing_shards = Arc::new(AtomicUsize::new(feed.unreadable_shards().len()));
         let definitions = read_side::described(&settings, &projections);

@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 
 use super::model::Place;
 use crate::settings::values::public_url::id_in_url;
+use crate::telemetry::trace::TraceContext;
 
 /// The media type of a message.
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
@@ -24,7 +25,7 @@ const MAX_MESSAGE_BYTES: usize = 2 << 20;
 const MAX_CACHED_STATES: usize = 131_072;
 
 /// A public event on its way to a sink, or a record that could not be mapped.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Message {
     pub(super) stream: StreamName,
     pub(super) place: Place,
@@ -38,6 +39,10 @@ pub(super) struct Message {
     pub(super) body: Bytes,
     /// Why it cannot be sent. It parks its aggregate when its turn comes.
     pub(super) defect: Option<String>,
+    /// The `traceparent` that is stored with the event.
+    pub(super) trace: Option<TraceContext>,
+    /// The `traceparent` header of one attempt; only while tracing is on.
+    pub(super) outgoing_trace: Option<TraceContext>,
 }
 
 /// Consecutive messages of one aggregate.
@@ -181,6 +186,8 @@ impl Mapper {
             event_type: Some(event.event_type),
             body,
             defect,
+            trace: TraceContext::parse(&metadata.traceparent),
+            outgoing_trace: None,
         }
     }
 }
@@ -198,6 +205,8 @@ fn unmappable(record: &Record, from_sequence: u64, reason: String) -> Message {
         event_type: None,
         body: Bytes::new(),
         defect: Some(format!("the event cannot be mapped: {reason}")),
+        trace: None,
+        outgoing_trace: None,
     }
 }
 

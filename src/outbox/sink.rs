@@ -7,6 +7,7 @@ mod connection;
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
+mod traced;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use super::message::Run;
 use crate::net::http_client::HttpClientError;
 use crate::settings::{SinkKind, SinkSettings};
+use crate::telemetry::trace::Tracer;
 
 /// Where messages go.
 pub(super) trait Sink: Debug + Send + Sync {
@@ -159,6 +161,17 @@ impl Sinks {
             sinks.insert(name.clone(), sink);
         }
         Ok(Self(sinks))
+    }
+
+    /// Gives each attempt a span, and its message a `traceparent` header.
+    pub(crate) fn trace_with(&mut self, tracer: &Tracer) {
+        for (name, sink) in &mut self.0 {
+            *sink = Arc::new(traced::Traced {
+                name: name.clone(),
+                sink: Arc::clone(sink),
+                tracer: tracer.clone(),
+            });
+        }
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Arc<dyn Sink>> {

@@ -13,7 +13,7 @@ use super::Settings;
 use super::environment::unquoted;
 
 /// The keys whose values are paths, in the order of [`values`].
-pub(crate) const KEYS: [&str; 9] = [
+pub(crate) const KEYS: [&str; 11] = [
     "node.data_dir",
     "backup.credentials_file",
     "backup.ca_file",
@@ -23,6 +23,8 @@ pub(crate) const KEYS: [&str; 9] = [
     "http.tls.certificate_file",
     "http.tls.private_key_file",
     "auth.policy_file",
+    "tracing.headers_file",
+    "tracing.ca_file",
 ];
 
 /// The values of [`KEYS`].
@@ -38,6 +40,8 @@ pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
         &mut settings.http.tls.certificate_file,
         &mut settings.http.tls.private_key_file,
         &mut settings.auth.policy_file,
+        &mut settings.tracing.headers_file,
+        &mut settings.tracing.ca_file,
     ]
 }
 

@@ -9,6 +9,7 @@ mod cluster;
 mod level;
 mod sinks;
 mod tls;
+mod tracing;
 
 pub(crate) use self::auth::is_protected_url;
 pub(crate) use self::cluster::is_host_port;
@@ -113,6 +114,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("projections.follow_interval_ms", 1, 10_000),
     ("projections.check_interval_s", 0, 31_536_000),
     ("projections.max_wait_ms", 0, 600_000),
+    ("tracing.sample_one_in", 0, 1_000_000),
 ];
 
 /// The least and most value of a key that is a whole number.
@@ -139,6 +141,7 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     sinks::check(settings, &mut found);
     tls::check(settings, &mut found);
     auth::check(settings, &mut found);
+    tracing::check(settings, &mut found);
     found
 }
 

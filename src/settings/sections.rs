@@ -12,4 +12,5 @@ pub(super) mod node;
 pub(super) mod projections;
 pub(super) mod raft;
 pub(super) mod sinks;
+pub(super) mod tracing;
 pub(super) mod transport;

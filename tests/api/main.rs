@@ -27,4 +27,5 @@ mod reads;
 mod released;
 mod streams;
 mod third_party;
+mod traces;
 mod views;

@@ -8,4 +8,5 @@ mod publications;
 mod pull;
 mod receiver;
 mod support;
+mod traces;
 mod webhooks;

@@ -12,6 +12,7 @@ use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Orig
 
 use super::metrics::EffectMetrics;
 use crate::cluster::routing::Router;
+use crate::telemetry::trace::{Span, SpanKind, TraceContext};
 use crate::util::Backoff;
 
 /// The time for one attempt.
@@ -50,6 +51,39 @@ impl Deliverer {
         shard: ShardId,
         effect: &PendingEffect,
     ) -> Result<Position, Undeliverable> {
+        let Some(mut span) = self.start_span(effect) else {
+            return self.run(shard, effect, &effect.traceparent).await;
+        };
+        let traceparent = span.context().to_string();
+        let delivered = self.run(shard, effect, &traceparent).await;
+        if delivered.is_err() {
+            span.fail("Parked");
+        }
+        delivered
+    }
+
+    /// The parent is the `commit` span of the command that caused the effect.
+    fn start_span(&self, effect: &PendingEffect) -> Option<Span> {
+        let tracer = self.router.tracer()?;
+        let parent = TraceContext::parse(&effect.traceparent)?;
+        let delivery = &effect.delivery;
+        let (target, command) = (delivery.target.aggregate_type(), &delivery.command.name);
+        let mut span = tracer.start(
+            SpanKind::Consumer,
+            Some(parent),
+            format_args!("effect {target}.{command}"),
+        )?;
+        span.set("phalanx.effect.depth", i64::from(effect.depth));
+        span.set("phalanx.effect.timer", delivery.timer.is_some());
+        Some(span)
+    }
+
+    async fn run(
+        &self,
+        shard: ShardId,
+        effect: &PendingEffect,
+        traceparent: &str,
+    ) -> Result<Position, Undeliverable> {
         if effect.depth > self.max_depth {
             return Err(Undeliverable::TooDeep(effect.depth));
         }
@@ -72,6 +106,7 @@ impl Deliverer {
         };
         let mut command = request(
             effect,
+            traceparent,
             delivery.command.clone(),
             &lasting,
             delivery.occurred_at_us,
@@ -94,7 +129,7 @@ impl Deliverer {
                 cause: Some(cause),
                 timer: None,
             };
-            let reply = request(effect, filled(reply, &outcome), &lasting, None);
+            let reply = request(effect, traceparent, filled(reply, &outcome), &lasting, None);
             let replied = self.send(&id.source, &reply).await;
             if let Some(refusal) = replied.map_err(Undeliverable::Reply)?.refusal {
                 let rejection = code(&refusal);
@@ -159,6 +194,7 @@ fn passes(kind: FailureKind) -> bool {
 
 fn request(
     effect: &PendingEffect,
+    traceparent: &str,
     command: JsonCommand,
     key: &LastingKey,
     occurred_at_us: Option<i64>,
@@ -174,7 +210,7 @@ fn request(
         precondition: Precondition::Any,
         representation: false,
         dry_run: false,
-        traceparent: some(&effect.traceparent).map(Box::from),
+        traceparent: some(traceparent).map(Box::from),
         origin: Origin::said(some(&effect.principal), occurred_at),
     }
 }

@@ -19,6 +19,7 @@ use tower_service::Service as _;
 use super::admission::{admit, violation};
 use super::guard::REFUSED;
 use super::pieces::Pieces;
+use super::spans;
 use crate::cluster::effects::client::Resolution;
 use crate::cluster::remote::queries::QueryTarget;
 use crate::cluster::routing::removed;
@@ -77,14 +78,17 @@ impl Site {
         let (mut parts, mut body) = request.into_parts();
         // Boxed: this future is moved for every request.
         let cors = self.app.callers.browsers.cors(&parts).map(Box::new);
+        let route = Target::find(parts.uri.path()).map(|target| target.route);
+        let span = route.and_then(|route| spans::start(&self.app, route, &mut parts));
         let with_headers = |mut response: Outgoing| {
+            spans::end(span, response.status());
             timeline::announce(&self.app, response.headers_mut());
             if let Some(cors) = cors {
                 cors.apply(response.headers_mut());
             }
             response
         };
-        let admitted = match Target::find(parts.uri.path()).map(|target| target.route) {
+        let admitted = match route {
             Some(route) => admit(&self.app, connection, route, &mut parts).await,
             None => Ok(()),
         };
@@ -132,6 +136,7 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
     let (mut parts, mut body) = request.into_parts();
     let connection = parts.extensions.remove::<Arc<ConnectionState>>();
     let connection = connection.unwrap_or_default();
+    let span = spans::start(&app, route, &mut parts);
     let mut action = None;
     let admitted = async {
         // Its head was refused, or the member that handed it on has admitted it.
@@ -155,6 +160,7 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
         };
         let asked = Asked(route, &parts, started);
         let response = streamed(&app, asked, opened, &mut body).await;
+        spans::end(span, response.status());
         body::leave(parts.version, body);
         return response;
     }
@@ -168,6 +174,7 @@ async fn answer(app: Arc<App>, route: Route, request: Request<Body>) -> Response
     if let Some(action) = action {
         action.finish(reply.status()).await;
     }
+    spans::end(span, reply.status());
     body::leave(parts.version, body);
     reply.map(|body| match outgoing(&connection, parts.version, body) {
         Either::Left(whole) => Body::new(whole),

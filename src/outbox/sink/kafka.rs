@@ -207,10 +207,14 @@ fn key(message: &Message) -> Vec<u8> {
 fn record(message: &Message) -> Record {
     // With the event's own time, retention could delete an old event as soon as it is stored.
     let now = DateTime::from_timestamp_millis(Timestamp::now().as_millisecond());
+    let mut headers = BTreeMap::from([("content-type".to_owned(), MEDIA_TYPE.into())]);
+    if let Some(trace) = message.outgoing_trace {
+        headers.insert("traceparent".to_owned(), trace.to_string().into_bytes());
+    }
     Record {
         key: Some(key(message)),
         value: Some(message.body.to_vec()),
-        headers: BTreeMap::from([("content-type".to_owned(), MEDIA_TYPE.into())]),
+        headers,
         timestamp: now.unwrap_or_default(),
     }
 }

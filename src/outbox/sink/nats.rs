@@ -59,6 +59,9 @@ impl Nats {
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Msg-Id", message.id.as_str());
         headers.insert("Content-Type", MEDIA_TYPE);
+        if let Some(trace) = message.outgoing_trace {
+            headers.insert("traceparent", trace.to_string().as_str());
+        }
         let (subject, body) = (self.settings.subject.clone(), message.body.clone());
         let jetstream = &connected.jetstream;
         let sent = jetstream.publish_with_headers(subject, headers, body).await;

@@ -73,12 +73,16 @@ impl Webhook {
     async fn post(&self, message: &Message) -> Result<(), DeliveryError> {
         let timestamp = Timestamp::now().as_second();
         let signatures = signatures(&self.keys(), &message.id, timestamp, &message.body);
-        let request = Request::post(self.url.clone())
+        let mut request = Request::post(self.url.clone())
             .header(CONTENT_TYPE, MEDIA_TYPE)
             .header(USER_AGENT, concat!("phalanx/", env!("CARGO_PKG_VERSION")))
             .header("webhook-id", &message.id)
             .header("webhook-timestamp", timestamp)
-            .header("webhook-signature", signatures)
+            .header("webhook-signature", signatures);
+        if let Some(trace) = message.outgoing_trace {
+            request = request.header("traceparent", trace.to_string());
+        }
+        let request = request
             .body(Full::new(message.body.clone()))
             .map_err(|error| DeliveryError::unavailable(error.to_string()))?;
         let response = within(self.timeout, async {

@@ -34,7 +34,7 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-fn is_endpoint(text: &str) -> bool {
+pub(super) fn is_endpoint(text: &str) -> bool {
     let is_url = text.parse::<http::Uri>().is_ok_and(|uri| {
         let has_host = uri.host().is_some_and(|host| !host.is_empty());
         let port = uri.authority().and_then(|a| a.as_str().rsplit_once(':'));

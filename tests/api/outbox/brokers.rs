@@ -135,8 +135,13 @@ impl Nats {
             for sequence in 1..=stream.cached_info().state.last_sequence {
                 let message = stream.get_raw_message(sequence).await.unwrap();
                 let header = |name: &str| message.headers.get(name).unwrap().to_string();
+                let mut headers =
+                    json!({"content-type": header("Content-Type"), "id": header("Nats-Msg-Id")});
+                if let Some(traceparent) = message.headers.get("traceparent") {
+                    headers["traceparent"] = traceparent.to_string().into();
+                }
                 messages.push(json!({
-                    "headers": {"content-type": header("Content-Type"), "id": header("Nats-Msg-Id")},
+                    "headers": headers,
                     "body": String::from_utf8_lossy(&message.payload),
                 }));
             }

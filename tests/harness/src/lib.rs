@@ -21,6 +21,7 @@ pub mod fault;
 pub mod http;
 pub mod load;
 pub mod node;
+pub mod otlp;
 pub mod ports;
 pub mod postgres;
 pub mod s3;

@@ -159,7 +159,7 @@ impl NodeSetup {
         command.args(&words[1..]);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy().into_owned();
-            if text.starts_with("PHALANX__") || text == "FAILPOINTS" {
+            if text.starts_with("PHALANX__") || text.starts_with("OTEL_") || text == "FAILPOINTS" {
                 command.env_remove(name);
             }
         }

@@ -1,0 +1,58 @@
+//! The server span of a request, by OpenTelemetry's semantic conventions for HTTP.
+
+use http::{HeaderValue, Method, StatusCode, Version, request};
+
+use crate::http::api::app::App;
+use crate::http::request::headers::{self, TRACEPARENT};
+use crate::http::routes::Route;
+use crate::telemetry::trace::{Span, SpanKind, TraceContext};
+
+/// Longer paths are cut, so that clients cannot make the queue of spans large.
+const MAX_PATH_CHARS: usize = 512;
+
+static KNOWN_METHODS: [(Method, &str); 7] = [
+    (Method::GET, "GET"),
+    (Method::POST, "POST"),
+    (Method::HEAD, "HEAD"),
+    (Method::PUT, "PUT"),
+    (Method::DELETE, "DELETE"),
+    (Method::OPTIONS, "OPTIONS"),
+    (Method::PATCH, "PATCH"),
+];
+
+/// Starts the span of a request to the API, and makes it the request's `traceparent`, so that commands,
+/// forwarded queries and problems refer to it. Probes, metrics and pages get none.
+pub(super) fn start(app: &App, route: Route, parts: &mut request::Parts) -> Option<Span> {
+    let tracer = app.router.tracer()?;
+    let template = Some(route.template()).filter(|template| template.starts_with("/v1/"))?;
+    let parent = headers::trace(&parts.headers).and_then(|it| TraceContext::parse(it.as_str()));
+    let known = KNOWN_METHODS.iter().find(|(it, _)| *it == parts.method);
+    let method = known.map(|(_, name)| *name);
+    let verb = method.unwrap_or("HTTP");
+    let mut span = tracer.start(SpanKind::Server, parent, format_args!("{verb} {template}"))?;
+    let path: String = parts.uri.path().chars().take(MAX_PATH_CHARS).collect();
+    let is_tls = app.callers.certificate.is_some();
+    let version = match parts.version {
+        Version::HTTP_10 => "1.0",
+        Version::HTTP_2 => "2",
+        _ => "1.1",
+    };
+    span.set("http.request.method", method.unwrap_or("_OTHER"));
+    span.set("http.route", template);
+    span.set("url.path", path);
+    span.set("url.scheme", if is_tls { "https" } else { "http" });
+    span.set("network.protocol.version", version);
+    if let Ok(traceparent) = HeaderValue::try_from(span.context().to_string()) {
+        parts.headers.insert(TRACEPARENT, traceparent);
+    }
+    Some(span)
+}
+
+/// Ends the span once the head of the response is known. A 4xx is not the server's error.
+pub(super) fn end(span: Option<Span>, status: StatusCode) {
+    let Some(mut span) = span else { return };
+    span.set("http.response.status_code", i64::from(status.as_u16()));
+    if status.is_server_error() {
+        span.fail(status.as_str().to_owned());
+    }
+}

@@ -1,0 +1,155 @@
+//! Sends spans to a collector: OTLP with protobuf over the node's HTTP client.
+//!
+//! The endpoint and the headers never reach a log.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http_body_util::{BodyExt as _, Full, Limited};
+use opentelemetry_http::HttpError;
+use opentelemetry_otlp::{
+    ExporterBuildError, SpanExporter, WithExportConfig as _, WithHttpConfig as _,
+};
+use tokio::runtime::Handle;
+
+use super::http_client::{self, HttpClient, HttpClientError};
+use crate::settings::{Settings, TracingSettings};
+use crate::telemetry::trace::Tracer;
+use crate::util::log_throttle::LogThrottle;
+
+const TRACES_PATH: &str = "/v1/traces";
+/// Time for one request. The exporter retries a few times, and then drops the batch.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// Why `[tracing]` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OtlpError {
+    #[error("`tracing.headers_file`: failed to read {}: {source}", file.display())]
+    UnreadableHeaders { file: PathBuf, source: io::Error },
+    #[error("`tracing.headers_file`: line {line} of {} is not `Name: value`", file.display())]
+    MalformedHeader { file: PathBuf, line: usize },
+    #[error("`tracing.ca_file`: {0}")]
+    Tls(#[from] HttpClientError),
+    #[error("failed to set up the export of traces: {0}")]
+    Exporter(#[from] ExporterBuildError),
+}
+
+impl OtlpError {
+    /// The setting at fault.
+    pub(crate) fn key(&self) -> &'static str {
+        match self {
+            Self::UnreadableHeaders { .. } | Self::MalformedHeader { .. } => "tracing.headers_file",
+            Self::Tls(_) => "tracing.ca_file",
+            Self::Exporter(_) => "tracing.enabled",
+        }
+    }
+}
+
+/// Reads the files and variables that [`tracer`] would, and connects to nothing.
+pub(crate) fn check(settings: &TracingSettings) -> Result<(), OtlpError> {
+    exporter(settings).map(drop)
+}
+
+/// The node's tracer, if tracing is on. Its requests run on the caller's runtime.
+pub(crate) fn tracer(settings: &Settings) -> Result<Option<Tracer>, OtlpError> {
+    Ok(exporter(&settings.tracing)?.map(|exporter| Tracer::new(settings, exporter)))
+}
+
+fn exporter(settings: &TracingSettings) -> Result<Option<SpanExporter>, OtlpError> {
+    if !settings.enabled {
+        return Ok(None);
+    }
+    let ca_file = Some(settings.ca_file.as_path()).filter(|file| !file.as_os_str().is_empty());
+    let client = CollectorClient {
+        client: http_client::build(ca_file, REQUEST_TIMEOUT)?,
+        headers: read_headers(&settings.headers_file)?,
+        runtime: Handle::try_current().ok(),
+        failure_log: LogThrottle::default(),
+    };
+    let mut builder = SpanExporter::builder().with_http().with_http_client(client);
+    let endpoint = settings.endpoint.trim().trim_end_matches('/');
+    if !endpoint.is_empty() {
+        let base = endpoint.strip_suffix(TRACES_PATH).unwrap_or(endpoint);
+        builder = builder.with_endpoint(format!("{base}{TRACES_PATH}"));
+    }
+    Ok(Some(builder.build()?))
+}
+
+/// One `Name: value` per line. Blank lines and those that start with `#` are skipped.
+fn read_headers(file: &Path) -> Result<HeaderMap, OtlpError> {
+    let mut headers = HeaderMap::new();
+    if file.as_os_str().is_empty() {
+        return Ok(headers);
+    }
+    let text = std::fs::read_to_string(file).map_err(|source| OtlpError::UnreadableHeaders {
+        file: file.to_owned(),
+        source,
+    })?;
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    for (line, text) in (1..).zip(lines) {
+        if text.is_empty() || text.starts_with('#') {
+            continue;
+        }
+        let (name, value) = parse_header(text).ok_or_else(|| OtlpError::MalformedHeader {
+            file: file.to_owned(),
+            line,
+        })?;
+        headers.append(name, value);
+    }
+    Ok(headers)
+}
+
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = line.split_once(':')?;
+    let mut value = HeaderValue::from_str(value.trim()).ok()?;
+    value.set_sensitive(true);
+    Some((name.trim().parse().ok()?, value))
+}
+
+#[derive(Debug)]
+struct CollectorClient {
+    client: HttpClient<Full<Bytes>>,
+    headers: HeaderMap,
+    /// The SDK calls from a thread of its own, where hyper cannot run. `None` only in [`check`].
+    runtime: Option<Handle>,
+    failure_log: LogThrottle,
+}
+
+impl CollectorClient {
+    async fn post(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        request.headers_mut().extend(self.headers.clone());
+        let client = self.client.clone();
+        let exchange = async move {
+            let (head, body) = client.request(request.map(Full::new)).await?.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
+            Ok::<_, HttpError>(Response::from_parts(head, body.to_bytes()))
+        };
+        let runtime = self.runtime.as_ref().ok_or("there is no runtime")?;
+        let task = runtime.spawn(async { tokio::time::timeout(REQUEST_TIMEOUT, exchange).await });
+        task.await?
+            .map_err(|_| format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()))?
+    }
+}
+
+#[async_trait::async_trait]
+impl opentelemetry_http::HttpClient for CollectorClient {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let result = self.post(request).await;
+        let reason = match &result {
+            Ok(response) if response.status().is_success() => None,
+            Ok(response) => Some(format!("the collector answered {}", response.status())),
+            Err(error) => Some(http_client::describe(&**error)),
+        };
+        if let Some(reason) = reason.filter(|_| self.failure_log.is_news("export")) {
+            tracing::warn!(
+                %reason,
+                "failed to export spans; the collector must accept OTLP over HTTP, usually on port 4318"
+            );
+        }
+        result
+    }
+}

@@ -1,0 +1,72 @@
+//! Wraps a sink with a span for each attempt to deliver a message.
+
+use std::sync::Arc;
+
+use phalanx_actors::replay::ports::BoxFuture;
+
+use super::{Delivery, DeliveryError, Sink, SinkLimits};
+use crate::outbox::message::{Message, Run};
+use crate::telemetry::trace::{Span, SpanKind, Tracer};
+
+#[derive(Debug)]
+pub(super) struct Traced {
+    pub(super) name: String,
+    pub(super) sink: Arc<dyn Sink>,
+    pub(super) tracer: Tracer,
+}
+
+impl Traced {
+    /// The message with its `traceparent` header. That of a trace that is not sampled is the stored one,
+    /// which tells the receiver not to sample either.
+    fn start(&self, message: &Arc<Message>) -> (Arc<Message>, Option<Span>) {
+        let Some(stored) = message.trace else {
+            return (Arc::clone(message), None);
+        };
+        let (kind, name) = (SpanKind::Producer, &self.name);
+        let mut span = (self.tracer).start(kind, Some(stored), format_args!("deliver {name}"));
+        if let Some(span) = &mut span {
+            span.set("phalanx.sink", name.clone());
+            span.set("cloudevents.event_id", message.id.clone());
+            span.set("cloudevents.event_type", message.event_type.unwrap_or(""));
+        }
+        let message = Message {
+            outgoing_trace: Some(span.as_ref().map_or(stored, Span::context)),
+            ..Message::clone(message)
+        };
+        (Arc::new(message), span)
+    }
+}
+
+impl Sink for Traced {
+    fn limits(&self) -> SinkLimits {
+        self.sink.limits()
+    }
+
+    fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>> {
+        let start = |run: &Run| -> (Run, Vec<Option<Span>>) {
+            run.iter().map(|message| self.start(message)).unzip()
+        };
+        let (runs, spans): (Vec<Run>, Vec<_>) = runs.iter().map(start).unzip();
+        Box::pin(async move {
+            let deliveries = self.sink.deliver(&runs).await;
+            for (spans, delivery) in spans.into_iter().zip(&deliveries) {
+                let Some(error) = &delivery.error else {
+                    continue;
+                };
+                for mut span in spans.into_iter().skip(delivery.acknowledged).flatten() {
+                    span.fail(error_type(error));
+                }
+            }
+            deliveries
+        })
+    }
+}
+
+fn error_type(error: &DeliveryError) -> &'static str {
+    match error {
+        DeliveryError::Unavailable { .. } => "Unavailable",
+        DeliveryError::Failed(_) => "Failed",
+        DeliveryError::Refused(_) => "Refused",
+        DeliveryError::Gone => "Gone",
+    }
+}

@@ -1,0 +1,39 @@
+//! Section `[tracing]`: the export of traces to an OpenTelemetry collector.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// Traces over OTLP. A key that has its default leaves the choice to the standard `OTEL_*` variable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TracingSettings {
+    /// Whether spans are recorded and exported. Default `false`.
+    pub enabled: bool,
+    /// The base URL of the collector's OTLP/HTTP receiver. Empty by default, for
+    /// `OTEL_EXPORTER_OTLP_ENDPOINT` or else `http://localhost:4318`.
+    pub endpoint: String,
+    /// One in this many requests without a `traceparent` starts a trace; 0 for none. Default 1,
+    /// range 0 to 1000000.
+    pub sample_one_in: u32,
+    /// The `service.name` of the spans. Empty by default, for `OTEL_SERVICE_NAME` or else `phalanx`.
+    pub service_name: String,
+    /// Headers for the collector, one `Name: value` per line. Empty by default, for none.
+    pub headers_file: PathBuf,
+    /// The CAs to trust for `endpoint`, in PEM. Empty by default, for the system's.
+    pub ca_file: PathBuf,
+}
+
+impl Default for TracingSettings {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            endpoint: String::new(),
+            sample_one_in: 1,
+            service_name: String::new(),
+            headers_file: PathBuf::new(),
+            ca_file: PathBuf::new(),
+        }
+    }
+}

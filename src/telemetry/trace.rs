@@ -1,0 +1,192 @@
+//! Spans, on top of the OpenTelemetry SDK.
+//!
+//! There is no ambient context: a span's parent is the `traceparent` of the request, record or effect at
+//! hand, and the span replaces it with its own for whatever comes next. A trace that is not sampled
+//! has no spans, and its `traceparent` passes unchanged.
+//!
+//! Invariant: starting or ending a span never waits. Ended spans enter the SDK's bounded queue, or are
+//! dropped if that is full.
+
+use std::fmt;
+use std::time::Duration;
+
+use metrics::{Counter, counter, describe_counter};
+pub(crate) use opentelemetry::trace::SpanKind;
+use opentelemetry::trace::{
+    Span as _, SpanBuilder, SpanContext, SpanId, Status, TraceContextExt as _, TraceFlags, TraceId,
+    TraceState, Tracer as _, TracerProvider as _,
+};
+use opentelemetry::{Context, KeyValue, Value};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
+
+use crate::settings::Settings;
+
+const SPANS: &str = "phalanx_trace_spans_total";
+const SPANS_EXPORTED: &str = "phalanx_trace_spans_exported_total";
+
+/// How long a stopping node waits for the collector.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The ids and flags of a span, written as a W3C `traceparent`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TraceContext {
+    trace: TraceId,
+    span: SpanId,
+    flags: TraceFlags,
+}
+
+impl TraceContext {
+    /// Reads a `traceparent` of version 00, to which the HTTP layer normalises those of clients.
+    pub(crate) fn parse(traceparent: &str) -> Option<Self> {
+        let (trace, rest) = traceparent.strip_prefix("00-")?.split_once('-')?;
+        let (span, flags) = rest.split_once('-')?;
+        let context = Self {
+            trace: TraceId::from_hex(trace).ok()?,
+            span: SpanId::from_hex(span).ok()?,
+            flags: TraceFlags::new(u8::from_str_radix(flags, 16).ok()?),
+        };
+        (context.trace != TraceId::INVALID && context.span != SpanId::INVALID).then_some(context)
+    }
+}
+
+impl fmt::Display for TraceContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { trace, span, flags } = self;
+        write!(f, "00-{trace}-{span}-{flags:02x}")
+    }
+}
+
+/// Starts the spans of one node. Clones share the queue and the exporter.
+#[derive(Debug, Clone)]
+pub(crate) struct Tracer {
+    provider: SdkTracerProvider,
+    tracer: SdkTracer,
+    started: Counter,
+}
+
+impl Tracer {
+    /// Starts the thread that hands batches of spans to `exporter`.
+    pub(crate) fn new(settings: &Settings, exporter: impl SpanExporter + 'static) -> Self {
+        describe_counter!(SPANS, "Sampled spans that were started");
+        describe_counter!(SPANS_EXPORTED, "Spans that the collector has accepted");
+        let mut provider = SdkTracerProvider::builder()
+            .with_resource(resource(settings))
+            .with_batch_exporter(Counted(exporter, counter!(SPANS_EXPORTED)));
+        let root_sampler = match settings.tracing.sample_one_in {
+            0 => Some(Sampler::AlwaysOff),
+            // The SDK's default, unless `OTEL_TRACES_SAMPLER` names another sampler.
+            1 => None,
+            one_in => Some(Sampler::TraceIdRatioBased(1.0 / f64::from(one_in))),
+        };
+        if let Some(root_sampler) = root_sampler {
+            provider = provider.with_sampler(Sampler::ParentBased(Box::new(root_sampler)));
+        }
+        let provider = provider.build();
+        Self {
+            tracer: provider.tracer("phalanx"),
+            provider,
+            started: counter!(SPANS),
+        }
+    }
+
+    /// Starts a span, or without a parent a trace. `None` if the trace is not sampled.
+    pub(crate) fn start(
+        &self,
+        kind: SpanKind,
+        parent: Option<TraceContext>,
+        name: fmt::Arguments<'_>,
+    ) -> Option<Span> {
+        let mut context = Context::new();
+        if let Some(TraceContext { trace, span, flags }) = parent {
+            let is_remote = !matches!(kind, SpanKind::Internal | SpanKind::Client);
+            let parent = SpanContext::new(trace, span, flags, is_remote, TraceState::default());
+            context = context.with_remote_span_context(parent);
+        }
+        // No sampler looks at the name, so only a sampled span pays for one.
+        let builder = SpanBuilder::default().with_kind(kind);
+        let mut span = self.tracer.build_with_context(builder, &context);
+        if !span.is_recording() {
+            return None;
+        }
+        span.update_name(name.to_string());
+        self.started.increment(1);
+        Some(Span(Box::new(span)))
+    }
+
+    /// Exports the spans that have ended. Later ones are not recorded.
+    pub(crate) async fn shutdown(&self) {
+        let provider = self.provider.clone();
+        let flush = move || provider.shutdown_with_timeout(FLUSH_TIMEOUT);
+        if !matches!(tokio::task::spawn_blocking(flush).await, Ok(Ok(()))) {
+            tracing::warn!("failed to export the last spans before shutdown");
+        }
+    }
+}
+
+/// A sampled span, which ends when it is dropped. Boxed, because the futures of requests hold an
+/// `Option` of it even while tracing is off.
+#[derive(Debug)]
+pub(crate) struct Span(Box<opentelemetry_sdk::trace::Span>);
+
+impl Span {
+    /// What makes this span the parent of another.
+    pub(crate) fn context(&self) -> TraceContext {
+        let context = self.0.span_context();
+        TraceContext {
+            trace: context.trace_id(),
+            span: context.span_id(),
+            flags: context.trace_flags(),
+        }
+    }
+
+    /// Sets an attribute. As in logs, the value is never a body or a header's value.
+    pub(crate) fn set(&mut self, key: &'static str, value: impl Into<Value>) {
+        self.0.set_attribute(KeyValue::new(key, value));
+    }
+
+    /// Marks the span as failed. `error_type` is one of a few names, not a message.
+    pub(crate) fn fail(&mut self, error_type: impl Into<Value>) {
+        self.set("error.type", error_type);
+        self.0.set_status(Status::error(""));
+    }
+}
+
+/// Describes the node. The settings win over `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`, and
+/// those over our defaults.
+fn resource(settings: &Settings) -> Resource {
+    let mut resource = Resource::builder_empty().with_attributes([
+        KeyValue::new("service.name", "phalanx"),
+        KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+        KeyValue::new("service.instance.id", settings.node.id.to_string()),
+        KeyValue::new("phalanx.cluster", settings.cluster.name.clone()),
+    ]);
+    for (key, value) in Resource::builder().build().iter() {
+        // The SDK's name for a service that no variable names.
+        if !value.as_str().starts_with("unknown_service") {
+            resource = resource.with_attribute(KeyValue::new(key.clone(), value.clone()));
+        }
+    }
+    match settings.tracing.service_name.trim() {
+        "" => resource.build(),
+        name => resource.with_service_name(name.to_owned()).build(),
+    }
+}
+
+/// Counts the spans that an exporter delivers, because the SDK drops the others silently.
+#[derive(Debug)]
+struct Counted<E>(E, Counter);
+
+impl<E: SpanExporter> SpanExporter for Counted<E> {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let spans = batch.len() as u64;
+        self.0.export(batch).await?;
+        self.1.increment(spans);
+        Ok(())
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
