@@ -60,6 +60,7 @@ use self::format::rows;
 use self::open::directory::Directory;
 use self::open::format_version::FormatVersion;
 use self::read::log::read_rows;
+use self::read::pool::ReadPool;
 use self::write::expiry_clock::ExpiryClock;
 use self::write::queue::{IndexWork, LogWork, LogWorkKind};
 use self::write::shard::{self, LogEnd, Shard};
@@ -83,6 +84,7 @@ struct Inner {
     // Fields drop in this order: the threads are joined, then the disk closes, then the lock goes.
     threads: Mutex<Vec<JoinHandle<()>>>,
     shared: Arc<Shared>,
+    pool: ReadPool,
     incarnation: Uuid,
     format: FormatVersion,
     directory: Option<Directory>,
@@ -141,6 +143,7 @@ impl Journal {
         Ok(Self(Arc::new(Inner {
             threads: Mutex::new(threads),
             shared,
+            pool: ReadPool::default(),
             incarnation,
             format: FormatVersion::of(directory.as_ref()),
             directory,

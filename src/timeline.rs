@@ -167,13 +167,17 @@ pub(crate) fn is_gap(record: &Record) -> bool {
 }
 
 /// The committed record that holds a position above 0, if the feed has it at hand.
-pub(crate) fn record_at(
+pub(crate) async fn record_at(
     feed: &dyn Feed,
     shard: ShardId,
     position: u64,
 ) -> Result<Option<Record>, JournalError> {
     let mut cursor = FeedCursor::after(shard, position.saturating_sub(1));
-    Ok(feed.read_committed(&mut cursor, 1)?.into_iter().next())
+    Ok(feed
+        .fetch_committed(&mut cursor, 1)
+        .await?
+        .into_iter()
+        .next())
 }
 
 /// The number of events behind position `after`, up to `until`: their distance less the gaps. It reads
@@ -185,7 +189,8 @@ pub(crate) fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until:
     }
     let mut probe = (after + 1).next_multiple_of(PROBE_STEP);
     while probe <= until {
-        let record = record_at(feed, shard, probe).ok().flatten();
+        let records = feed.read_committed(&mut FeedCursor::after(shard, probe - 1), 1);
+        let record = records.ok().and_then(|records| records.into_iter().next());
         if let Some(gap) = record.filter(is_gap) {
             probe = gap.last_position();
             events -= probe.min(until) - after.max(gap.first_position - 1);

@@ -360,7 +360,7 @@ impl Backup {
     }
 
     /// The status of a shard that this node leads.
-    fn shard_status(&self, shard: ShardId, shipping: Option<Shipping>) -> ShardStatus {
+    async fn shard_status(&self, shard: ShardId, shipping: Option<Shipping>) -> ShardStatus {
         let released = self.router.released_position(shard);
         let committed = self.feed.committed_position(shard).max(released);
         let Shipping {
@@ -376,8 +376,12 @@ impl Backup {
         // so that the lag is neither zero nor the whole log.
         let after = stored.unwrap_or(inherited.saturating_sub(1));
         let events = timeline::events_between(&*self.feed, shard, after, committed);
-        let oldest = (events > 0).then(|| timeline::record_at(&*self.feed, shard, after + 1));
-        let oldest = oldest.and_then(|read| read.ok().flatten());
+        let oldest = match events {
+            0 => None,
+            _ => timeline::record_at(&*self.feed, shard, after + 1)
+                .await
+                .unwrap_or_default(),
+        };
         let age_us = oldest.map_or(0, |record| {
             Timestamp::now().as_microsecond() - record.time_us
         });
@@ -392,17 +396,19 @@ impl Backup {
         }
     }
 
-    fn answer(&self, shard: ShardId, call: &[u8]) -> Result<Vec<u8>, Failure> {
+    async fn answer(&self, shard: ShardId, call: &[u8]) -> Result<Vec<u8>, Failure> {
         let slot = self.shards.get(shard as usize);
         let slot = slot.ok_or_else(|| internal("there is no such shard"))?;
         let answer = match serde_json::from_slice(call).map_err(internal)? {
             Call::FirstRecord => {
-                let first = timeline::record_at(&*self.feed, shard, 1).map_err(internal)?;
+                let first = timeline::record_at(&*self.feed, shard, 1)
+                    .await
+                    .map_err(internal)?;
                 serde_json::to_vec(&first.as_ref().map(hash))
             }
             Call::Status { needed, url } => {
                 let shipping = slot.shipping.lock().clone();
-                let mut status = self.shard_status(shard, shipping);
+                let mut status = self.shard_status(shard, shipping).await;
                 if status.stored.is_some_and(|stored| stored < needed) {
                     slot.wake.notify_one();
                 }
@@ -423,11 +429,14 @@ impl Backup {
         metrics::counter!("phalanx_backup_errors_total").increment(0);
         let mut rounds = AlignedInterval::every(GAUGE_INTERVAL);
         loop {
-            let led = (0..).zip(&self.shards).filter_map(|(shard, slot)| {
-                let shipping = slot.shipping.lock().clone()?;
-                Some(self.shard_status(shard, Some(shipping)))
-            });
-            let lag = Lag::total(&led.collect::<Vec<_>>());
+            let mut led = Vec::new();
+            for (shard, slot) in (0..).zip(&self.shards) {
+                let shipping = slot.shipping.lock().clone();
+                if shipping.is_some() {
+                    led.push(self.shard_status(shard, shipping).await);
+                }
+            }
+            let lag = Lag::total(&led);
             metrics::gauge!("phalanx_backup_lag_events").set(lag.events as f64);
             metrics::gauge!("phalanx_backup_lag_seconds").set(lag.seconds);
             rounds.next().await;
@@ -441,7 +450,11 @@ impl LeaderService for Backup {
         leadership: Leadership,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        Box::pin(async move { self.answer(leadership.shard(), &request).map(Bytes::from) })
+        Box::pin(async move {
+            self.answer(leadership.shard(), &request)
+                .await
+                .map(Bytes::from)
+        })
     }
 }
 

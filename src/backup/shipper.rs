@@ -61,7 +61,7 @@ impl Shipper {
             let last = segment.records.pop();
             head.position = last.as_ref().map_or(0, Record::last_position);
             checksum = segment.checksum;
-            if timeline::record_at(&*feed, folder.shard, head.position)? != last {
+            if timeline::record_at(&*feed, folder.shard, head.position).await? != last {
                 let object = folder.store.locate(&folder.segment_name(first));
                 return Err(BackupError::Foreign { object });
             }
@@ -96,13 +96,11 @@ impl Shipper {
 
     /// Writes the next segment on the way to the committed position `goal`.
     pub(super) async fn ship(&mut self, goal: u64) -> Result<(), BackupError> {
-        let (folder, feed) = (self.folder.clone(), Arc::clone(&self.feed));
-        let (mut cursor, previous) = (self.cursor.clone(), self.checksum);
-        let sealed = tokio::task::spawn_blocking(move || {
-            let records = read(&*feed, &mut cursor, goal);
-            records.map(|records| (folder.seal(previous, &records), cursor))
-        });
-        let ((bytes, checksum), cursor) = sealed.await??;
+        let mut cursor = self.cursor.clone();
+        let records = read(&*self.feed, &mut cursor, goal).await?;
+        let (folder, previous) = (self.folder.clone(), self.checksum);
+        let sealed = tokio::task::spawn_blocking(move || folder.seal(previous, &records));
+        let (bytes, checksum) = sealed.await?;
         let (segment, length) = (self.head.position + 1, bytes.len());
         let name = self.folder.segment_name(segment);
         if !self.folder.store.create(&name, bytes).await? {
@@ -123,10 +121,14 @@ impl Shipper {
 }
 
 /// The records of one segment; never none.
-fn read(feed: &dyn Feed, cursor: &mut FeedCursor, goal: u64) -> Result<Vec<Record>, JournalError> {
+async fn read(
+    feed: &dyn Feed,
+    cursor: &mut FeedCursor,
+    goal: u64,
+) -> Result<Vec<Record>, JournalError> {
     let (mut records, mut bytes) = (Vec::new(), 0);
     while bytes < SEGMENT_BYTES && cursor.position() < goal {
-        let more = feed.read_committed(cursor, SEGMENT_BYTES - bytes)?;
+        let more = feed.fetch_committed(cursor, SEGMENT_BYTES - bytes).await?;
         if more.is_empty() {
             return Err(JournalError::Corrupt {
                 shard: cursor.shard(),
@@ -153,7 +155,7 @@ async fn claim(
         let started = match timeline {
             0 => None,
             start => {
-                let gap = timeline::record_at(feed, folder.shard, start - 1)?;
+                let gap = timeline::record_at(feed, folder.shard, start - 1).await?;
                 let time = gap.and_then(|gap| Timestamp::from_microsecond(gap.time_us).ok());
                 // A recovery leaves no gap in the shards that lost nothing.
                 Some(time.unwrap_or_else(Timestamp::now))

@@ -102,13 +102,13 @@ impl LeaderService for Index {
             let search: Search = codec::from_bytes(&request).map_err(internal)?;
             leadership.barrier().await?;
             let shard = leadership.shard();
-            let found = tokio::task::spawn_blocking(move || {
+            let found = self.0.read_blocking(move |journal| {
                 let (kind, after) = (&search.aggregate_type, search.after.as_ref());
-                (self.0).list_streams(shard, kind, &search.prefix, after, search.limit)
+                journal.list_streams(shard, kind, &search.prefix, after, search.limit)
             });
-            let found = found.await.map_err(internal)?;
-            let found =
-                found.map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))?;
+            let found = found
+                .await
+                .map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))?;
             codec::to_bytes(&found).map(Bytes::from).map_err(internal)
         })
     }

@@ -1,5 +1,6 @@
 //! The implementations of the disk trait: RocksDB, memory, and a read-only overlay.
 
+pub(super) mod blocking;
 pub(super) mod derived;
 pub(super) mod memory;
 pub(super) mod overlay;

@@ -4,6 +4,7 @@ mod effects;
 mod feed;
 mod listing;
 pub(super) mod log;
+pub(super) mod pool;
 mod port;
 pub(super) mod scrub;
 mod stream;

@@ -441,8 +441,8 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
 async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Journal, NodeError> {
     ballast::release_if_needed(&settings.node.data_dir);
     let options = journal_options(settings);
-    let opened =
-        tokio::task::spawn_blocking(move || Journal::open(&options, Storage::RocksDb, clock)).await;
+    let open = move || Journal::open(&options, Storage::RocksDb, clock);
+    let opened = tokio::task::spawn_blocking(move || Journal::on_blocking_thread(open)).await;
     match opened {
         Ok(result) => Ok(result?),
         Err(error) => Err(NodeError::Runtime(std::io::Error::other(error))),

@@ -209,7 +209,7 @@ impl Repair {
     }
 
     async fn discard(&self, shard: ShardId, led: LeaderHint, end: LogEnd) -> Result<(), String> {
-        let stored = self.journal.vote_of_damaged(shard);
+        let stored = self.journal.read(move |j| j.vote_of_damaged(shard)).await;
         let vote = vote_to_keep(stored.as_deref(), led.node, led.term);
         let vote = vote.map_err(|error| error.to_string())?;
         let note = note_to_keep(end).map_err(|error| error.to_string())?;

@@ -87,7 +87,7 @@ impl LedShard {
     ) -> Result<(Self, mpsc::Receiver<Write>, WorkerTasks), StoreError> {
         let committed = context.feed.committed_position(shard);
         context.journal.wait_indexed(shard, committed).await?;
-        let store = Store::load(&*context.journal, context.model.clone(), shard, term)?;
+        let store = Store::load(&*context.journal, context.model.clone(), shard, term).await?;
         let shards = context.model.shards();
         let registry = (shard == REGISTRY_SHARD).then(|| Registry::load(&store.content, shards));
         let assignments = store.content.all(ASSIGNMENT)?;

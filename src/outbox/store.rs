@@ -159,23 +159,28 @@ pub(super) struct Store {
 
 impl Store {
     /// Reads the newest generation. The index must cover all earlier terms.
-    pub(super) fn load(
+    pub(super) async fn load(
         journal: &dyn Journal,
         model: CommandModel,
         shard: ShardId,
         term: u64,
     ) -> Result<Self, StoreError> {
-        let stream = |generation| stream_of(generation, shard, model.shards());
-        let generation = last_that(|generation| {
-            let first = journal.read_stream(shard, &stream(generation), 1, 1)?;
-            Ok(!first.is_empty())
-        })?;
+        let shards = model.shards();
+        let stream = move |generation| stream_of(generation, shard, shards);
+        let exists = move |generation| async move {
+            let stream = stream(generation);
+            let first = journal.fetch_stream(shard, &stream, 1, 1).await;
+            first.map(|records| !records.is_empty())
+        };
+        let generation = last_that(exists).await?;
         let mut content = Content::default();
         let mut room = 0;
         if generation > 0 {
             let (stream, mut read) = (stream(generation), 0);
             loop {
-                let records = journal.read_stream(shard, &stream, read + 1, READ_RECORDS)?;
+                let records = journal
+                    .fetch_stream(shard, &stream, read + 1, READ_RECORDS)
+                    .await?;
                 for record in &records {
                     content.fold(record)?;
                     read += u64::from(record.event_count);
@@ -244,14 +249,17 @@ impl Store {
 }
 
 /// The last number for which `exists` holds, given that it holds from 1 up to there; 0 if none.
-fn last_that(exists: impl Fn(u64) -> Result<bool, JournalError>) -> Result<u64, JournalError> {
+async fn last_that<F>(exists: impl Fn(u64) -> F) -> Result<u64, JournalError>
+where
+    F: Future<Output = Result<bool, JournalError>>,
+{
     let (mut present, mut absent) = (0, 1);
-    while exists(absent)? {
+    while exists(absent).await? {
         (present, absent) = (absent, absent * 2);
     }
     while absent - present > 1 {
         let middle = present + (absent - present) / 2;
-        if exists(middle)? {
+        if exists(middle).await? {
             present = middle;
         } else {
             absent = middle;
@@ -264,10 +272,15 @@ fn last_that(exists: impl Fn(u64) -> Result<bool, JournalError>) -> Result<u64, 
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_newest_generation_is_found() {
+    #[tokio::test]
+    async fn the_newest_generation_is_found() {
         for newest in 0..70 {
-            assert_eq!(last_that(|n| Ok(n <= newest)).unwrap(), newest);
+            assert_eq!(
+                last_that(|n| std::future::ready(Ok(n <= newest)))
+                    .await
+                    .unwrap(),
+                newest
+            );
         }
         assert_eq!(generation_of(&stream_of(12, 3, 8)), Some(12));
     }

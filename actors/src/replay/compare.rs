@@ -249,7 +249,8 @@ async fn walk<A: Aggregate>(
 ) -> Result<(), Failure> {
     while folded.sequence < until {
         let records = journal
-            .read_stream(shard, stream, folded.sequence + 1, CHUNK)
+            .fetch_stream(shard, stream, folded.sequence + 1, CHUNK)
+            .await
             .map_err(|error| LoadError::from(error).into_failure(stream))?;
         for record in &records {
             if folded.sequence >= until {

@@ -202,7 +202,7 @@ pub async fn load<A: Aggregate>(
     stream: &StreamName,
     bound: Bound,
 ) -> Result<(Folded<A>, u64), LoadError> {
-    let snapshot = journal.read_snapshot(shard, stream)?;
+    let snapshot = journal.fetch_snapshot(shard, stream).await?;
     let start = snapshot
         .as_deref()
         .and_then(Folded::<A>::from_snapshot)
@@ -234,7 +234,7 @@ async fn resume<A: Aggregate>(
     bound: Bound,
 ) -> Result<Option<Folded<A>>, LoadError> {
     let at = start.sequence;
-    let covering = journal.read_stream(shard, stream, at, 1)?;
+    let covering = journal.fetch_stream(shard, stream, at, 1).await?;
     let fits = covering.first().is_some_and(|record| {
         let last = record.first_sequence + u64::from(record.event_count) - 1;
         last == at && record.first_position + (at - record.first_sequence) == start.position
@@ -256,7 +256,9 @@ async fn fold_from_journal<A: Aggregate>(
     bound: Bound,
 ) -> Result<(), LoadError> {
     loop {
-        let records = journal.read_stream(shard, stream, folded.sequence + 1, CHUNK)?;
+        let records = journal
+            .fetch_stream(shard, stream, folded.sequence + 1, CHUNK)
+            .await?;
         for record in &records {
             if folded.sequence >= bound.sequence || record.time_us > bound.time_us {
                 return Ok(());

@@ -55,8 +55,8 @@ pub struct DiskSpace {
     pub reserve_bytes: u64,
 }
 
-/// Reading one shard's committed streams. Implementations are synchronous and read from memory or
-/// local disk; callers keep the amount per call small.
+/// Reading one shard's committed streams, from memory or local disk; callers keep the amount per call
+/// small. Async code calls the `fetch_*` methods, which an implementation that may block overrides.
 pub trait Journal: Debug + Send + Sync + 'static {
     /// The newest snapshot of a stream as it was saved; `None` when there is none.
     ///
@@ -105,6 +105,47 @@ pub trait Journal: Debug + Send + Sync + 'static {
         _name: &str,
     ) -> Result<Option<(u64, u32)>, JournalError> {
         Ok(None)
+    }
+
+    /// [`Journal::read_snapshot`] without blocking the thread.
+    fn fetch_snapshot<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, JournalError>> {
+        Box::pin(async move { self.read_snapshot(shard, stream) })
+    }
+
+    /// [`Journal::read_stream`] without blocking the thread.
+    fn fetch_stream<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        from_sequence: u64,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        Box::pin(async move { self.read_stream(shard, stream, from_sequence, limit) })
+    }
+
+    /// [`Journal::find_key`] without blocking the thread.
+    fn fetch_key<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        key_hash: u128,
+        now: Timestamp,
+    ) -> BoxFuture<'a, Result<Option<Record>, JournalError>> {
+        Box::pin(async move { self.find_key(shard, stream, key_hash, now) })
+    }
+
+    /// [`Journal::current_timer`] without blocking the thread.
+    fn fetch_timer<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<(u64, u32)>, JournalError>> {
+        Box::pin(async move { self.current_timer(shard, stream, name) })
     }
 
     /// Whether every member can read format 2: effects, lasting keys and the hidden types that came with them.
@@ -231,6 +272,15 @@ pub trait Feed: Debug + Send + Sync + 'static {
         cursor: &mut FeedCursor,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError>;
+
+    /// [`Feed::read_committed`] without blocking the thread. If it is cancelled, the cursor has not moved.
+    fn fetch_committed<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        Box::pin(async move { self.read_committed(cursor, max_bytes) })
+    }
 
     /// Waits until there is something to read behind `beyond`. Costs nothing while it waits.
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()>;

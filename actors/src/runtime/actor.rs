@@ -10,6 +10,7 @@
 
 mod keys;
 mod live;
+mod lookup;
 mod message;
 mod request;
 pub(super) mod room;
@@ -22,6 +23,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 
 use self::keys::Keys;
 pub(crate) use self::live::Live;
+use self::lookup::{Lookup, Stored};
 pub(crate) use self::message::{AggregateMessage, CommandMessage, Key};
 use super::admission::Occupancy;
 use super::metrics::CommandMetrics;
@@ -29,6 +31,7 @@ use super::shard_term::ShardTerm;
 use crate::api::aggregate::Aggregate;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
+use crate::replay::fold::LoadError;
 
 /// The behaviour; the data lives in [`AggregateState`].
 #[derive(Debug)]
@@ -120,7 +123,15 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
             message.fail(failure);
             return Ok(());
         }
-        state.handle(message);
+        let lookup = message.key().and_then(|key| state.lookup(key));
+        let stored = match lookup {
+            Some(lookup) => Box::pin(lookup.run(&state.incarnation, &state.stream)).await,
+            None => Ok(Stored::default()),
+        };
+        match stored {
+            Ok(stored) => state.handle(message, &stored),
+            Err(error) => message.fail(LoadError::from(error).into_failure(&state.stream)),
+        }
         Ok(())
     }
 }
@@ -137,13 +148,28 @@ impl<A: Aggregate> AggregateState<A> {
         Ok(())
     }
 
-    fn handle(&mut self, message: AggregateMessage<A>) {
+    fn lookup<'a>(&mut self, key: &'a Key) -> Option<Lookup<'a>> {
+        let keys = match &mut self.phase {
+            Phase::Live(live) => &mut live.keys,
+            Phase::Quarantined(_, keys, _) => keys,
+            Phase::Cold => return None,
+        };
+        Lookup::of(key, keys.hashes_to_look_up(&self.incarnation, key))
+    }
+
+    fn handle(&mut self, message: AggregateMessage<A>, stored: &Stored) {
         let live = match &mut self.phase {
             Phase::Live(live) => live,
             Phase::Quarantined(reason, keys, ticket) => {
                 let message = match message {
                     AggregateMessage::Command(command) => keys
-                        .answer_again(&self.stream, &self.incarnation, &self.metrics, command)
+                        .answer_again(
+                            &self.stream,
+                            &self.incarnation,
+                            &self.metrics,
+                            command,
+                            &stored.records,
+                        )
                         .map(AggregateMessage::Command),
                     AggregateMessage::Read(_) | AggregateMessage::Passivate => Some(message),
                 };
@@ -162,7 +188,13 @@ impl<A: Aggregate> AggregateState<A> {
         let result = match message {
             AggregateMessage::Command(command) => {
                 let _deciding = self.occupancy.decide();
-                live.command(&self.stream, &self.incarnation, &self.metrics, command)
+                live.command(
+                    &self.stream,
+                    &self.incarnation,
+                    &self.metrics,
+                    command,
+                    stored,
+                )
             }
             AggregateMessage::Read(reply) => live.read(&self.stream, &self.incarnation, reply),
             AggregateMessage::Passivate => Ok(()),

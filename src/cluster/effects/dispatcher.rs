@@ -63,8 +63,8 @@ pub(super) struct Dispatcher<'a> {
     gauges: &'a ShardGauges,
     shard: ShardId,
     counts: EffectCounts,
-    /// Every effect from when it is read until the index shows what became of it.
-    window: HashSet<EffectId>,
+    /// Every effect from when it is read until the index shows what became of it. Shared with a read of timers.
+    window: Arc<HashSet<EffectId>>,
     timers_in_window: usize,
     window_bytes: usize,
     /// The lanes that are busy, each with the effects that wait for their turn.
@@ -88,7 +88,7 @@ impl<'a> Dispatcher<'a> {
             gauges,
             shard: leadership.shard(),
             counts: EffectCounts::default(),
-            window: HashSet::new(),
+            window: Arc::default(),
             timers_in_window: 0,
             window_bytes: 0,
             lanes: HashMap::new(),
@@ -120,20 +120,20 @@ impl<'a> Dispatcher<'a> {
                 biased;
                 Some(settled) = OptionFuture::from(settling.as_mut()) => {
                     settling = None;
-                    self.release(settled)?;
+                    self.release(settled).await?;
                 }
                 Some(()) = OptionFuture::from(next_timer.map(tokio::time::sleep_until)) => {}
                 Ok(()) = news.changed() => {}
                 Some(finished) = self.deliveries.join_next() => {
-                    self.finish(finished?)?;
-                    self.collect_finished()?;
+                    self.finish(finished?).await?;
+                    self.collect_finished().await?;
                     continue;
                 }
                 else => return Ok(()),
             }
             news.mark_unchanged();
             next_timer = self.refill().await?;
-            self.collect_finished()?;
+            self.collect_finished().await?;
         }
     }
 
@@ -143,13 +143,13 @@ impl<'a> Dispatcher<'a> {
         let news = journal.take_effect_news(self.shard);
         journal.wait_indexed(self.shard, news.position).await?;
         self.timers_from_us = self.timers_from_us.min(news.oldest_time_us);
-        self.counts = journal.effect_counts(self.shard)?;
+        self.counts = journal.fetch_effect_counts(self.shard).await?;
         self.gauges.set(self.counts);
         if self.counts.paused {
             return Ok(None);
         }
-        self.read_ready()?;
-        let pause = self.read_timers()?;
+        self.read_ready().await?;
+        let pause = self.read_timers().await?;
         Ok(pause.map(|pause| tokio::time::Instant::now() + pause))
     }
 
@@ -160,7 +160,7 @@ impl<'a> Dispatcher<'a> {
         self.effects.max_in_flight.saturating_sub(taken)
     }
 
-    fn read_ready(&mut self) -> Result<(), JournalError> {
+    async fn read_ready(&mut self) -> Result<(), JournalError> {
         loop {
             let taken = self.window.len() - self.timers_in_window;
             let room = self.room(taken);
@@ -168,12 +168,12 @@ impl<'a> Dispatcher<'a> {
                 return Ok(());
             }
             let range = EffectRange::ready(self.shard).starting_at(&self.ready_from);
-            let page = self.effects.journal.effects(&range, room, |_| false)?;
+            let page = self.effects.journal.fetch_effects(range, room).await?;
             if let Some(next) = page.next {
                 self.ready_from = next;
             }
             for effect in page.effects {
-                self.admit(effect)?;
+                self.admit(effect).await?;
             }
             if !page.has_more {
                 return Ok(());
@@ -182,7 +182,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Returns the time until the next timer; `None` if there is none, or no room before a settlement.
-    fn read_timers(&mut self) -> Result<Option<Duration>, JournalError> {
+    async fn read_timers(&mut self) -> Result<Option<Duration>, JournalError> {
         let room = self.room(self.timers_in_window);
         if room == 0 || self.counts.timers == 0 {
             return Ok(None);
@@ -190,28 +190,30 @@ impl<'a> Dispatcher<'a> {
         let journal = &self.effects.journal;
         let now_us = self.effects.timer_time().as_microsecond();
         let range = EffectRange::timers(self.shard, self.timers_from_us, now_us + 1);
-        let due = journal.effects(&range, room, |id| self.window.contains(id))?;
+        let window = Arc::clone(&self.window);
+        let due = journal.read(move |j| j.effects(&range, room, |id| window.contains(id)));
+        let due = due.await?;
         self.timers_from_us = match due.has_more {
             true => (due.effects.last().and_then(queued_at_us)).unwrap_or(self.timers_from_us),
             false => now_us + 1,
         };
         for effect in due.effects {
-            self.admit(effect)?;
+            self.admit(effect).await?;
         }
         if due.has_more {
             return Ok(Some(Duration::from_millis(1)));
         }
         let horizon_us = i64::try_from(TIMER_HORIZON.as_micros()).unwrap_or(0);
         let range = EffectRange::timers(self.shard, now_us + 1, now_us + horizon_us);
-        let next = journal.effects(&range, 1, |_| false)?;
+        let next = journal.fetch_effects(range, 1).await?;
         let next_us = next.effects.first().and_then(queued_at_us);
         Ok(Some(next_us.map_or(TIMER_HORIZON, |next_us| {
             Duration::from_micros(next_us.abs_diff(now_us))
         })))
     }
 
-    fn admit(&mut self, effect: PendingEffect) -> Result<(), JournalError> {
-        self.window.insert(effect.id.clone());
+    async fn admit(&mut self, effect: PendingEffect) -> Result<(), JournalError> {
+        Arc::make_mut(&mut self.window).insert(effect.id.clone());
         self.timers_in_window += usize::from(effect.delivery.timer.is_some());
         self.window_bytes += effect.delivery.command.body.len();
         let lane = lane_of(&effect);
@@ -220,11 +222,11 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         self.lanes.insert(lane, VecDeque::new());
-        self.start(effect)
+        self.start(effect).await
     }
 
-    fn start(&mut self, effect: PendingEffect) -> Result<(), JournalError> {
-        if self.is_behind_parked(&effect)? {
+    async fn start(&mut self, effect: PendingEffect) -> Result<(), JournalError> {
+        if self.is_behind_parked(&effect).await? {
             let result = Err(Undeliverable::Behind);
             self.unsettled.push(Finished { effect, result });
             return Ok(());
@@ -237,43 +239,39 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    fn is_behind_parked(&self, effect: &PendingEffect) -> Result<bool, JournalError> {
+    async fn is_behind_parked(&self, effect: &PendingEffect) -> Result<bool, JournalError> {
         let (id, delivery) = (&effect.id, &effect.delivery);
         if self.counts.parked == 0 || delivery.timer.is_some() {
             return Ok(false);
         }
         let range = EffectRange::parked_between(self.shard, &id.source, &delivery.target);
-        let first = self
-            .effects
-            .journal
-            .effects(&range, 1, |_| false)?
-            .effects
-            .pop();
+        let page = self.effects.journal.fetch_effects(range, 1).await;
+        let first = page?.effects.pop();
         Ok(first
             .is_some_and(|first| (first.id.sequence, first.id.number) < (id.sequence, id.number)))
     }
 
-    fn collect_finished(&mut self) -> Result<(), DispatchError> {
+    async fn collect_finished(&mut self) -> Result<(), DispatchError> {
         while let Some(finished) = self.deliveries.try_join_next() {
-            self.finish(finished?)?;
+            self.finish(finished?).await?;
         }
         Ok(())
     }
 
-    fn finish(&mut self, finished: Finished) -> Result<(), JournalError> {
+    async fn finish(&mut self, finished: Finished) -> Result<(), JournalError> {
         // Behind a parked effect, the lane goes on only once the index shows that.
         if finished.result.is_ok() {
-            self.advance(&finished.effect)?;
+            self.advance(&finished.effect).await?;
         }
         self.unsettled.push(finished);
         Ok(())
     }
 
     /// Starts the effect behind this one in its lane.
-    fn advance(&mut self, effect: &PendingEffect) -> Result<(), JournalError> {
+    async fn advance(&mut self, effect: &PendingEffect) -> Result<(), JournalError> {
         let lane = lane_of(effect);
         match self.lanes.get_mut(&lane).and_then(VecDeque::pop_front) {
-            Some(next) => self.start(next),
+            Some(next) => self.start(next).await,
             None => {
                 self.lanes.remove(&lane);
                 Ok(())
@@ -282,17 +280,17 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Takes effects out of the window once the index shows what became of them.
-    fn release(&mut self, settled: Vec<Finished>) -> Result<(), JournalError> {
-        self.counts = self.effects.journal.effect_counts(self.shard)?;
+    async fn release(&mut self, settled: Vec<Finished>) -> Result<(), JournalError> {
+        self.counts = self.effects.journal.fetch_effect_counts(self.shard).await?;
         for Finished { effect, result } in settled {
-            self.window.remove(&effect.id);
+            Arc::make_mut(&mut self.window).remove(&effect.id);
             self.timers_in_window -= usize::from(effect.delivery.timer.is_some());
             self.window_bytes -= effect.delivery.command.body.len();
             if let Err(reason) = result {
                 if !matches!(reason, Undeliverable::Behind) {
                     tracing::warn!(effect = %effect.id, %reason, "an effect is parked");
                 }
-                self.advance(&effect)?;
+                self.advance(&effect).await?;
             }
         }
         Ok(())

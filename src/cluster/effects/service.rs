@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use phalanx_actors::format::codec;
 use phalanx_actors::format::effects::{self, Change, EffectId, Update};
 use phalanx_actors::format::record::{Record, hash_key};
-use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Clock, Feed as _, Journal as _, JournalError};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
@@ -131,7 +131,7 @@ impl Effects {
         let encoded = match call {
             Call::List(listing, from, limit) => {
                 leadership.barrier().await?;
-                let page = self.list(leadership.shard(), &listing, &from, limit);
+                let page = self.list(leadership.shard(), &listing, &from, limit).await;
                 codec::to_bytes(&page.map_err(unreadable)?)
             }
             Call::Follow(step, wait) => {
@@ -142,7 +142,7 @@ impl Effects {
             }
             Call::Pause(paused) => {
                 let _stopped = self.interrupt(leadership).await?;
-                let counts = self.journal.effect_counts(leadership.shard());
+                let counts = self.journal.fetch_effect_counts(leadership.shard()).await;
                 if counts.map_err(unreadable)?.paused != paused {
                     let updates = vec![Update::Pause(paused)];
                     leadership.update_effects(updates, Vec::new()).await?;
@@ -153,7 +153,7 @@ impl Effects {
         encoded.map_err(internal)
     }
 
-    fn list(
+    async fn list(
         &self,
         shard: ShardId,
         listing: &Listing,
@@ -165,13 +165,16 @@ impl Effects {
             Listing::Parked => EffectRange::parked(shard),
             Listing::Of(source) => EffectRange::of_stream(shard, source),
         };
-        let page = (self.journal).effects(&range.starting_at(from), limit, |_| false)?;
+        let page = self
+            .journal
+            .fetch_effects(range.starting_at(from), limit)
+            .await?;
         Ok(Page {
             effects: page.effects,
             next: page
                 .has_more
                 .then(|| page.next.unwrap_or_else(|| from.to_vec())),
-            counts: self.journal.effect_counts(shard)?,
+            counts: self.journal.fetch_effect_counts(shard).await?,
         })
     }
 
@@ -184,7 +187,12 @@ impl Effects {
     ) -> Result<Resolved, Failure> {
         let shard = leadership.shard();
         let _stopped = self.interrupt(leadership).await?;
-        let effect = match self.journal.effect(shard, &id).map_err(unreadable)? {
+        let effect = match self
+            .journal
+            .fetch_effect(shard, &id)
+            .await
+            .map_err(unreadable)?
+        {
             None => return Ok(Resolved::NotFound),
             Some(effect) if effect.parked.is_none() => return Ok(Resolved::NotParked),
             Some(effect) => effect,
@@ -195,7 +203,7 @@ impl Effects {
         }
         let mut lane = EffectRange::parked_between(shard, &id.source, &effect.delivery.target);
         loop {
-            let page = self.journal.effects(&lane, MAX_UPDATES, |_| false);
+            let page = self.journal.fetch_effects(lane.clone(), MAX_UPDATES).await;
             let page = page.map_err(unreadable)?;
             let Some(next) = page.next else {
                 return Ok(Resolved::Done);
@@ -218,7 +226,7 @@ impl Effects {
         let news = self.journal.watch_effects(shard);
         let mut news = news.ok_or_else(|| internal("there is no such shard"))?;
         leadership.barrier().await?;
-        let Some(record) = self.record_of(shard, step).map_err(unreadable)? else {
+        let Some(record) = self.record_of(shard, step).await.map_err(unreadable)? else {
             return Ok(Course::Settled(Vec::new()));
         };
         let mut next = Vec::new();
@@ -229,7 +237,12 @@ impl Effects {
             if effect.delivery.timer.is_some() {
                 continue;
             }
-            while let Some(pending) = self.journal.effect(shard, &effect.id).map_err(unreadable)? {
+            while let Some(pending) = self
+                .journal
+                .fetch_effect(shard, &effect.id)
+                .await
+                .map_err(unreadable)?
+            {
                 let changed = tokio::time::timeout_at(deadline, news.changed());
                 if pending.parked.is_some() || !matches!(changed.await, Ok(Ok(()))) {
                     return Ok(Course::Unsettled);
@@ -247,16 +260,20 @@ impl Effects {
         Ok(Course::Settled(next))
     }
 
-    fn record_of(&self, shard: ShardId, step: &Step) -> Result<Option<Record>, JournalError> {
-        let first = |stream: &StreamName, sequence| {
-            let records = self.journal.read_stream(shard, stream, sequence, 1)?;
-            Ok(records.into_iter().next())
-        };
+    async fn record_of(&self, shard: ShardId, step: &Step) -> Result<Option<Record>, JournalError> {
         match step {
-            Step::Event(stream, sequence) => first(stream, *sequence),
+            Step::Event(stream, sequence) => {
+                let records = self
+                    .journal
+                    .fetch_stream(shard, stream, *sequence, 1)
+                    .await?;
+                Ok(records.into_iter().next())
+            }
             Step::Key(stream, key) => {
                 let now = self.deliverer.clock.now();
-                self.journal.find_key(shard, stream, hash_key(key), now)
+                self.journal
+                    .fetch_key(shard, stream, hash_key(key), now)
+                    .await
             }
         }
     }

@@ -193,7 +193,7 @@ impl ClusterFeed {
                 Err(error) => Err(error.into()),
             },
             _ => match protocol::read_housekeeping::<RecordsRequest>(request) {
-                Ok(question) => return Box::pin(async move { inner.tell_records(question) }),
+                Ok(question) => return Box::pin(async move { inner.tell_records(question).await }),
                 Err(error) => Err(error.into()),
             },
         };
@@ -206,7 +206,7 @@ impl Inner {
         self.shards.get(usize::try_from(shard).ok()?)
     }
 
-    fn tell_records(&self, question: RecordsRequest) -> Result<Bytes, RemoteError> {
+    async fn tell_records(&self, question: RecordsRequest) -> Result<Bytes, RemoteError> {
         let RecordsRequest {
             shard,
             after,
@@ -219,8 +219,8 @@ impl Inner {
             .unwrap_or(usize::MAX)
             .min(PAGE_BYTES);
         let mut cursor = FeedCursor::after(shard, after);
-        let read = self.local.read_committed(&mut cursor, max_bytes);
-        let mut records = read?;
+        let read = self.local.fetch_committed(&mut cursor, max_bytes);
+        let mut records = read.await?;
         // Of a large entry, only the beginning.
         let mut bytes = 0;
         let too_many = records.iter().position(|record| {
@@ -231,6 +231,29 @@ impl Inner {
         let committed = self.local.committed_position(shard);
         let answer = RecordsResponse { committed, records };
         Ok(protocol::records(&answer)?)
+    }
+
+    /// Whether the records behind a cursor come from this node's replica.
+    fn is_local(&self, cursor: &FeedCursor) -> bool {
+        let copy = self.copies.copy(cursor.shard());
+        let has_more = self.local.committed_position(cursor.shard()) > cursor.position();
+        copy == ReplicaState::Full || (copy.is_readable() && has_more)
+    }
+
+    /// Reads what other members have sent, or asks them for it.
+    fn read_pages(self: &Arc<Self>, cursor: &mut FeedCursor, max_bytes: usize) -> Vec<Record> {
+        let (shard, after) = (cursor.shard(), cursor.position());
+        let Some(remote) = self.remote(shard) else {
+            return Vec::new();
+        };
+        let found = remote.state.lock().pages.read(after, max_bytes);
+        let Some((records, last)) = found else {
+            self.want(shard, after);
+            return Vec::new();
+        };
+        // Where the own copy would go on is not known.
+        *cursor = FeedCursor::after(shard, last);
+        records
     }
 
     /// Whether something behind a position can be read now. If not, sees to it that it will be.
@@ -262,23 +285,21 @@ impl Feed for ClusterFeed {
         cursor: &mut FeedCursor,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
-        let (shard, after) = (cursor.shard(), cursor.position());
-        let copy = self.0.copies.copy(shard);
-        let local = copy.is_readable() && self.0.local.committed_position(shard) > after;
-        if local || copy == ReplicaState::Full {
+        if self.0.is_local(cursor) {
             return self.0.local.read_committed(cursor, max_bytes);
         }
-        let Some(remote) = self.0.remote(shard) else {
-            return Ok(Vec::new());
-        };
-        let found = remote.state.lock().pages.read(after, max_bytes);
-        let Some((records, last)) = found else {
-            self.0.want(shard, after);
-            return Ok(Vec::new());
-        };
-        // Where the own copy would go on is not known.
-        *cursor = FeedCursor::after(shard, last);
-        Ok(records)
+        Ok(self.0.read_pages(cursor, max_bytes))
+    }
+
+    fn fetch_committed<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        if self.0.is_local(cursor) {
+            return self.0.local.fetch_committed(cursor, max_bytes);
+        }
+        Box::pin(async move { Ok(self.0.read_pages(cursor, max_bytes)) })
     }
 
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {

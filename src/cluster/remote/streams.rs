@@ -134,8 +134,8 @@ impl Inner {
         indexed.map_err(|_| RemoteError::LocalReplicaBehind { shard, until })??;
         let read = self
             .journal
-            .read_stream(shard, &stream, from_sequence, MAX_BATCH_RECORDS);
-        let mut records = read?;
+            .fetch_stream(shard, &stream, from_sequence, MAX_BATCH_RECORDS);
+        let mut records = read.await?;
         let mut bytes = 0;
         let too_many = records.iter().position(|record| {
             bytes += record.bytes.len();

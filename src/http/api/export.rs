@@ -157,7 +157,7 @@ async fn read(
 ) -> Result<Vec<Record>, Problem> {
     let feed = app.feed.as_deref().ok_or_else(nothing_to_read)?;
     loop {
-        let records = feed.read_committed(cursor, PAGE_BYTES);
+        let records = feed.fetch_committed(cursor, PAGE_BYTES).await;
         let records = records.map_err(|error| Problem::new(Code::NotReady, error.to_string()))?;
         if !records.is_empty() {
             return Ok(records);

@@ -220,7 +220,7 @@ impl Checksums {
             if !(1..=MAX_SCAN_EVENTS).contains(&distance) {
                 *ahead = before();
             }
-            let records = feed.read_committed(&mut ahead.cursor, READ_BYTES);
+            let records = feed.fetch_committed(&mut ahead.cursor, READ_BYTES).await;
             let records = records.map_err(|error| unavailable(&error))?;
             let entry = |record: &Record| Found {
                 positions: record.first_position..=record.last_position(),

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use phalanx_actors::replay::ports::Clock;
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, DBRecoveryMode, ErrorKind, FlushOptions, ReadOptions,
-    WriteBatch, WriteOptions,
+    ReadTier, WriteBatch, WriteOptions,
 };
 
-use super::{derived, rocks_options, wal};
+use super::{blocking, derived, rocks_options, wal};
 use crate::journal::format::disk::{
     Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit,
 };
@@ -37,6 +37,8 @@ pub(crate) struct RocksDisk {
     mark: File,
     logged: WriteOptions,
     lazy: WriteOptions,
+    from_anywhere: ReadOptions,
+    from_memory: ReadOptions,
     is_read_only: bool,
 }
 
@@ -95,6 +97,8 @@ impl RocksDisk {
             mark,
             logged,
             lazy,
+            from_anywhere: ReadOptions::default(),
+            from_memory: memory_only(),
             is_read_only: false,
         })
     }
@@ -132,12 +136,19 @@ impl RocksDisk {
             mark,
             logged: WriteOptions::default(),
             lazy: WriteOptions::default(),
+            from_anywhere: ReadOptions::default(),
+            from_memory: memory_only(),
             is_read_only: true,
         })
     }
 
     /// Converts the error of a read, and records damage to a derived table.
     fn read_error(&self, table: Table, error: rocksdb::Error) -> DiskError {
+        if blocking::is_memory_only() {
+            // Whatever the reason: the read is repeated, and a real failure is reported then.
+            blocking::note_miss();
+            return DiskError::WouldBlock;
+        }
         let error = disk_error(error);
         if let (DiskError::Corrupt(reason), false) = (&error, self.is_read_only) {
             derived::note_damage(&self.dir, table, reason);
@@ -151,7 +162,12 @@ impl RocksDisk {
     }
 
     fn iterator(&self, scan: Scan<'_>) -> Result<DBRawIterator<'_>, DiskError> {
-        let mut options = ReadOptions::default();
+        let mut options = if blocking::is_memory_only() {
+            memory_only()
+        } else {
+            blocking::note_device_read();
+            ReadOptions::default()
+        };
         options.set_iterate_lower_bound(scan.from);
         options.set_iterate_upper_bound(scan.to);
         if scan.within_stream {
@@ -211,14 +227,25 @@ impl Disk for RocksDisk {
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, DiskError> {
+        let options = if blocking::is_memory_only() {
+            &self.from_memory
+        } else {
+            blocking::note_device_read();
+            &self.from_anywhere
+        };
         let value = self
             .db
-            .get_pinned_cf(self.table(table)?, key)
+            .get_pinned_cf_opt(self.table(table)?, key, options)
             .map_err(|error| self.read_error(table, error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn get_log_rows(&self, keys: &[LogKey]) -> Result<Vec<Option<Bytes>>, DiskError> {
+        if blocking::is_memory_only() {
+            // RocksDB's MultiGet answers a row that is not in memory with an empty value, not an error.
+            return keys.iter().map(|key| self.get(Table::Log, key)).collect();
+        }
+        blocking::note_device_read();
         let table = self.table(Table::Log)?;
         let values = self.db.batched_multi_get_cf(table, keys, true);
         let copy = |value: Result<Option<rocksdb::DBPinnableSlice<'_>>, _>| {
@@ -287,6 +314,13 @@ impl Disk for RocksDisk {
         }
         Ok(())
     }
+}
+
+/// With these, a read that needs more than memtables and the block cache fails.
+fn memory_only() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::BlockCache);
+    options
 }
 
 /// Takes a write off the newest log that a power cut has left without some of its pages; says whether there was

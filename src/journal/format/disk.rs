@@ -65,6 +65,9 @@ pub(crate) enum DiskError {
     /// The simulated machine is gone, and with it everybody who could be told.
     #[error("the simulated machine crashed")]
     Crashed,
+    /// The thread may read only from memory, and that was not enough.
+    #[error("the read would wait for the device")]
+    WouldBlock,
 }
 
 impl From<CodecError> for DiskError {
@@ -81,7 +84,9 @@ impl DiskError {
 
     pub(crate) fn into_source(self) -> Arc<dyn std::error::Error + Send + Sync> {
         match self {
-            Self::Corrupt(_) | Self::NoSpace(_) | Self::Crashed => Arc::new(self),
+            Self::Corrupt(_) | Self::NoSpace(_) | Self::Crashed | Self::WouldBlock => {
+                Arc::new(self)
+            }
             Self::Io(source) => source,
         }
     }

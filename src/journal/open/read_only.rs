@@ -24,6 +24,7 @@ use crate::journal::format::rows;
 use crate::journal::format::types::{
     Applied, AppliedRecord, Identity, JournalOptions, LogPayload, OpenError,
 };
+use crate::journal::read::pool::ReadPool;
 use crate::journal::write::expiry_clock::ExpiryClock;
 use crate::journal::write::index;
 use crate::journal::write::queue::IndexWork;
@@ -63,6 +64,7 @@ impl Journal {
         let inner = Inner {
             threads: Mutex::default(),
             shared,
+            pool: ReadPool::default(),
             incarnation,
             format: FormatVersion::of(Some(&directory)),
             directory: Some(directory),

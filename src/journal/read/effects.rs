@@ -76,6 +76,34 @@ impl Journal {
         Ok(counts.unwrap_or_default())
     }
 
+    /// [`Journal::effect_counts`] for async code.
+    pub(crate) async fn fetch_effect_counts(
+        &self,
+        shard: ShardId,
+    ) -> Result<EffectCounts, JournalError> {
+        self.read(move |journal| journal.effect_counts(shard)).await
+    }
+
+    /// [`Journal::effect`] for async code.
+    pub(crate) async fn fetch_effect(
+        &self,
+        shard: ShardId,
+        id: &EffectId,
+    ) -> Result<Option<PendingEffect>, JournalError> {
+        let id = id.clone();
+        self.read(move |journal| journal.effect(shard, &id)).await
+    }
+
+    /// [`Journal::effects`] for async code.
+    pub(crate) async fn fetch_effects(
+        &self,
+        range: EffectRange,
+        limit: usize,
+    ) -> Result<EffectPage, JournalError> {
+        self.read(move |journal| journal.effects(&range, limit, |_| false))
+            .await
+    }
+
     /// The effect, unless it has been settled.
     pub(crate) fn effect(
         &self,

@@ -46,6 +46,23 @@ impl Feed for Journal {
         self.0.shared.read_committed(cursor, max_bytes)
     }
 
+    fn fetch_committed<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        let start = cursor.clone();
+        let read = self.read(move |journal| {
+            let mut moved = start.clone();
+            (journal.read_committed(&mut moved, max_bytes), moved)
+        });
+        Box::pin(async move {
+            let (records, moved) = read.await;
+            *cursor = moved;
+            records
+        })
+    }
+
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(shard) = self.0.shared.shard(shard) else {

@@ -54,6 +54,49 @@ impl ports::Journal for Journal {
         Ok(id.map(|id| (id.sequence, id.number)))
     }
 
+    fn fetch_snapshot<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, JournalError>> {
+        let stream = stream.clone();
+        Box::pin(self.read(move |journal| journal.read_snapshot(shard, &stream)))
+    }
+
+    fn fetch_stream<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        from_sequence: u64,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        let stream = stream.clone();
+        Box::pin(
+            self.read(move |journal| journal.read_stream(shard, &stream, from_sequence, limit)),
+        )
+    }
+
+    fn fetch_key<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        key_hash: u128,
+        now: Timestamp,
+    ) -> BoxFuture<'a, Result<Option<Record>, JournalError>> {
+        let stream = stream.clone();
+        Box::pin(self.read(move |journal| journal.find_key(shard, &stream, key_hash, now)))
+    }
+
+    fn fetch_timer<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Option<(u64, u32)>, JournalError>> {
+        let (stream, name) = (stream.clone(), name.to_owned());
+        Box::pin(self.read(move |journal| journal.current_timer(shard, &stream, &name)))
+    }
+
     fn accepts_format_2(&self) -> bool {
         self.0.format.accepts_format_2()
     }

@@ -13,7 +13,7 @@ use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Clock as _, JournalError, STREAM_READ_BYTES};
 
-use crate::journal::format::disk::{Scan, Table};
+use crate::journal::format::disk::{DiskError, Scan, Table};
 use crate::journal::format::entries::Damage;
 use crate::journal::format::rows::{self, DedupRow, LogKey, StreamRow};
 use crate::journal::write::shard::Shard;
@@ -290,6 +290,9 @@ impl Shared {
                 Ok(snapshot) => return Ok(Some(snapshot)),
                 Err(error) => error.to_string(),
             },
+            Err(error @ DiskError::WouldBlock) => {
+                return Err(JournalError::Io(error.into_source()));
+            }
             Err(error) => error.to_string(),
         };
         // A snapshot is a cache: replaying the stream gives the same state.

@@ -52,7 +52,8 @@ async fn lift_vote_floors(
                     // A restart might not notice the damage, and start a group. A discarded replica is about
                     // to get a new group, which begins with a floor.
                     None => {
-                        !journal.is_damaged(shard) && matches!(journal.read_note(shard), Ok(None))
+                        let note = journal.read(move |j| j.read_note(shard)).await;
+                        !journal.is_damaged(shard) && matches!(note, Ok(None))
                     }
                 };
                 (!is_done).then_some(shard)

@@ -154,11 +154,9 @@ impl Scrubber {
         cursor: &mut C,
         step: Step<C>,
     ) -> Result<bool, JournalError> {
-        let (journal, mut moved) = (self.journal.clone(), cursor.clone());
-        let read = move || (step(&journal, shard, &mut moved, CHUNK_BYTES), moved);
-        let Ok((outcome, moved)) = tokio::task::spawn_blocking(read).await else {
-            return Ok(false);
-        };
+        let mut moved = cursor.clone();
+        let read = move |journal: &Journal| (step(journal, shard, &mut moved, CHUNK_BYTES), moved);
+        let (outcome, moved) = self.journal.read_blocking(read).await;
         *cursor = moved;
         let Some(bytes) = outcome? else {
             return Ok(false);

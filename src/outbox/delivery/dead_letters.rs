@@ -132,7 +132,9 @@ impl DeadLetters {
             let from = letter.read_to.unwrap_or(letter.parked.resume_at);
             letter.parked.resume_at = from;
             journal.wait_indexed(self.shard, read).await?;
-            let records = journal.read_stream(self.shard, stream, from.0, REPLAY_RECORDS)?;
+            let records = journal
+                .fetch_stream(self.shard, stream, from.0, REPLAY_RECORDS)
+                .await?;
             letter.has_caught_up = ports::reached_end(&records, REPLAY_RECORDS);
             for record in &records {
                 if record.first_position > read {

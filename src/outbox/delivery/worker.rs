@@ -265,7 +265,8 @@ impl<'a> Worker<'a> {
         if self.backlog.is_empty() && self.window.has_room() {
             let records = context
                 .feed
-                .read_committed(&mut self.cursor, FEED_READ_BYTES)?;
+                .fetch_committed(&mut self.cursor, FEED_READ_BYTES)
+                .await?;
             self.backlog = records.into();
         }
         for _ in 0..RECORDS_PER_TURN {

@@ -149,14 +149,14 @@ impl Seen {
     }
 
     /// Lets queries see it.
-    pub(crate) fn show(&self, shared: &Shared) {
+    pub(crate) async fn show(&self, shared: &Shared) {
         for entry in shared.entries.values() {
             let definition = &entry.definition;
             let paused = self.paused.iter().any(|name| name == definition.name);
             if *entry.paused.borrow() != paused {
                 entry.paused.send_replace(paused);
             }
-            self.show_live(shared, entry);
+            self.show_live(shared, entry).await;
             // Afterwards: a build that takes over must not be missed by whoever looks just now.
             if let Some(next) = self.building(definition, shared.shards) {
                 Shared::note_rebuild(entry, Arc::new(next));
@@ -168,7 +168,7 @@ impl Seen {
         }
     }
 
-    fn show_live(&self, shared: &Shared, entry: &Entry) {
+    async fn show_live(&self, shared: &Shared, entry: &Entry) {
         let Some(stored) = self.find(&entry.definition, BuildState::Live) else {
             return;
         };
@@ -197,13 +197,14 @@ impl Seen {
         } else {
             live.letters.store(letters, Ordering::Relaxed);
         }
-        for ((shard, progress), position) in live.by_shard().zip(&offsets) {
+        let shards: Vec<_> = live.by_shard().zip(&offsets).collect();
+        for ((shard, progress), position) in shards {
             progress.set_failure(None);
             let committed = shared.feed.committed_position(shard);
             if committed > *position {
                 // Somebody has to say since when the next event waits.
                 let mut cursor = FeedCursor::after(shard, *position);
-                let next = shared.feed.read_committed(&mut cursor, 1);
+                let next = shared.feed.fetch_committed(&mut cursor, 1).await;
                 let next = next.ok().and_then(|next| Some(next.first()?.time_us));
                 progress.set_oldest_us(next.unwrap_or(0));
             } else {

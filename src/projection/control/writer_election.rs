@@ -209,7 +209,7 @@ impl WriterElection {
             let reason = reason.unwrap_or_else(|| "a transaction failed".to_owned());
             return Err(StoreError::Away(reason));
         }
-        let ends = self.ends();
+        let ends = self.ends().await;
         let good = self
             .shared
             .writer
@@ -248,14 +248,14 @@ impl WriterElection {
 
     /// One round of a node that reads.
     async fn follow(&mut self) -> Result<(), StoreError> {
-        let ends = self.ends();
+        let ends = self.ends().await;
         let seen = self.look().await.and_then(|seen| {
             seen.check(&self.owner.to_string(), &ends)?;
             Ok(seen)
         });
         match seen {
             Ok(seen) => {
-                seen.show(&self.shared);
+                seen.show(&self.shared).await;
                 self.shared.standing.set_writer(seen.writer.clone());
                 if !self.shared.standing.is(StoreRole::Following) {
                     self.shared.standing.set(StoreRole::Following);
@@ -312,7 +312,7 @@ impl WriterElection {
         }
         let definitions = self.shared.entries.values();
         let definitions = definitions.map(|e| Arc::clone(&e.definition)).collect();
-        let ends = self.ends();
+        let ends = self.ends().await;
         let patient = self
             .free_since
             .is_some_and(|since| since.elapsed() > OLDER_VERSION_DELAY);
@@ -397,28 +397,27 @@ impl WriterElection {
         }
     }
 
-    fn ends(&mut self) -> Vec<ShardEnd> {
+    async fn ends(&mut self) -> Vec<ShardEnd> {
         let feed = &*self.shared.feed;
-        let firsts = (0..).zip(&mut self.firsts);
-        firsts
-            .map(|(shard, first)| {
-                if first.is_none() {
-                    *first = first_record(feed, shard);
-                }
-                ShardEnd {
-                    shard,
-                    committed: feed.committed_position(shard),
-                    first: first.clone(),
-                }
-            })
-            .collect()
+        let mut ends = Vec::new();
+        for (shard, first) in (0..).zip(&mut self.firsts) {
+            if first.is_none() {
+                *first = first_record(feed, shard).await;
+            }
+            ends.push(ShardEnd {
+                shard,
+                committed: feed.committed_position(shard),
+                first: first.clone(),
+            });
+        }
+        ends
     }
 }
 
 /// Tells a history from others: when its first record was decided, and the sum of its bytes.
-fn first_record(feed: &dyn Feed, shard: ShardId) -> Option<String> {
-    let first = feed.read_committed(&mut FeedCursor::after(shard, 0), 1);
-    let first = first.ok()?;
+async fn first_record(feed: &dyn Feed, shard: ShardId) -> Option<String> {
+    let mut cursor = FeedCursor::after(shard, 0);
+    let first = feed.fetch_committed(&mut cursor, 1).await.ok()?;
     let record = first.first()?;
     let sum = crc32c::crc32c(&record.bytes);
     Some(format!("{} {sum:08x}", record.time_us))

@@ -195,8 +195,8 @@ impl ProjectorState {
         }
         let read = context
             .feed
-            .read_committed(&mut self.cursor, context.batch_bytes);
-        let records = read?;
+            .fetch_committed(&mut self.cursor, context.batch_bytes);
+        let records = read.await?;
         let Some(first) = records.first() else {
             self.progress()?.set_oldest_us(0);
             return Ok(Pulled::Nothing);

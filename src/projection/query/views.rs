@@ -436,7 +436,7 @@ impl Views {
         let event = async {
             loop {
                 let mut cursor = FeedCursor::after(position.shard, before);
-                let read = self.0.feed.read_committed(&mut cursor, 1);
+                let read = self.0.feed.fetch_committed(&mut cursor, 1).await;
                 match read.map(|records| records.into_iter().next()) {
                     Ok(Some(record)) => return Ok(record),
                     // On its way from another node.

@@ -155,6 +155,8 @@ pub(crate) struct Progress {
     waiting: watch::Sender<usize>,
     /// When the oldest event that is on its way was decided; 0 when none is.
     oldest_us: AtomicI64,
+    /// A position, and the time of the event after it.
+    time_after: Mutex<Option<(u64, i64)>>,
     failure: Mutex<Option<String>>,
 }
 
@@ -164,6 +166,7 @@ impl Progress {
             reached: watch::Sender::new(reached),
             waiting: watch::Sender::new(0),
             oldest_us: AtomicI64::new(0),
+            time_after: Mutex::default(),
             failure: Mutex::new(None),
         }
     }
@@ -199,6 +202,18 @@ impl Progress {
 
     pub(crate) fn set_oldest_us(&self, time_us: i64) {
         self.oldest_us.store(time_us, Ordering::Relaxed);
+    }
+
+    /// The time of the event after `position`. `read` may block, so a build that stands still calls it once.
+    pub(crate) fn time_after(
+        &self,
+        position: u64,
+        read: impl FnOnce() -> Option<i64>,
+    ) -> Option<i64> {
+        let known = self.time_after.lock().filter(|(at, _)| *at == position);
+        let known = known.or_else(|| Some((position, read()?)))?;
+        *self.time_after.lock() = Some(known);
+        Some(known.1)
     }
 
     pub(crate) fn oldest_us(&self) -> Option<i64> {

@@ -47,9 +47,11 @@ impl Reached {
             events += behind;
             let decided_us = progress.oldest_us().or_else(|| {
                 // Nobody is at it: it is paused, or has not been woken yet.
-                let mut cursor = FeedCursor::after(shard, *reached);
-                let next = feed.read_committed(&mut cursor, 1).ok()?;
-                next.first().map(|record| record.time_us)
+                progress.time_after(*reached, || {
+                    let mut cursor = FeedCursor::after(shard, *reached);
+                    let next = feed.read_committed(&mut cursor, 1).ok()?;
+                    next.first().map(|record| record.time_us)
+                })
             });
             oldest_us = oldest_us.into_iter().chain(decided_us).min();
         }

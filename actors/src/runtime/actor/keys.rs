@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use super::message::CommandMessage;
+use super::message::{CommandMessage, Key};
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution;
 use crate::api::names::{Position, StreamName};
@@ -53,16 +53,34 @@ impl Keys {
         self.pending.push_back(key);
     }
 
-    /// Answers a command that was answered before, or gives it back.
-    pub(crate) fn answer_again<A: Aggregate>(
+    /// The hashes under which the journal may know a key. Call it before each [`Keys::answer_again`].
+    pub(crate) fn hashes_to_look_up(
         &mut self,
+        incarnation: &ShardTerm,
+        key: &Key,
+    ) -> [Option<u128>; 2] {
+        self.forget_indexed(incarnation);
+        // An aggregate without events may have receipts.
+        if key.is_new || !(self.in_journal || key.lasting.is_some()) {
+            return [None; 2];
+        }
+        if self.pending.iter().any(|pending| pending.hash == key.hash) {
+            return [None; 2];
+        }
+        [Some(key.hash), key.other_spelling().map(|(_, hash)| hash)]
+    }
+
+    /// Answers a command that was answered before, or gives it back. `stored` is what the journal has
+    /// under its key.
+    pub(crate) fn answer_again<A: Aggregate>(
+        &self,
         stream: &StreamName,
         incarnation: &ShardTerm,
         metrics: &CommandMetrics,
         message: Box<CommandMessage<A>>,
+        stored: &[Record],
     ) -> Option<Box<CommandMessage<A>>> {
-        self.forget_indexed(incarnation);
-        match self.earlier_reply(stream, incarnation, &message) {
+        match self.earlier_reply(stream, incarnation, &message, stored) {
             Ok(None) => return Some(message),
             Ok(Some((ticket, answer))) => {
                 metrics.replayed.increment(1);
@@ -90,14 +108,21 @@ impl Keys {
         stream: &StreamName,
         incarnation: &ShardTerm,
         message: &CommandMessage<A>,
+        stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
+        if self.pending.is_empty() && stored.is_empty() {
+            return Ok(None);
+        }
         let key = &message.key;
-        let earlier = self.reply_under((&key.text, key.hash), stream, incarnation, message)?;
+        let earlier =
+            self.reply_under((&key.text, key.hash), stream, incarnation, message, stored)?;
         if earlier.is_some() {
             return Ok(earlier);
         }
         match key.other_spelling() {
-            Some((text, hash)) => self.reply_under((&text, hash), stream, incarnation, message),
+            Some((text, hash)) => {
+                self.reply_under((&text, hash), stream, incarnation, message, stored)
+            }
             None => Ok(None),
         }
     }
@@ -109,6 +134,7 @@ impl Keys {
         stream: &StreamName,
         incarnation: &ShardTerm,
         message: &CommandMessage<A>,
+        stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
         let key = &message.key;
         if let Some(pending) = self.pending.iter().find(|pending| pending.hash == hash) {
@@ -127,20 +153,11 @@ impl Keys {
             };
             return Ok(Some((pending.ticket, answer)));
         }
-        // An aggregate without events may have receipts.
-        if key.is_new || !(self.in_journal || key.lasting.is_some()) {
-            return Ok(None);
-        }
-        let services = incarnation.services();
-        let found = services
-            .journal
-            .find_key(incarnation.shard(), stream, hash, services.clock.now())
-            .map_err(|error| fold::LoadError::from(error).into_failure(stream))?;
-        let Some(record) = found else {
+        let Some(record) = stored.iter().find(|record| record.key_hash == hash) else {
             return Ok(None);
         };
         let answer =
-            fold::guarded(|| replay_answer::<A>(stream, incarnation, &record, text, message))
+            fold::guarded(|| replay_answer::<A>(stream, incarnation, record, text, message))
                 .map_err(|reason| Failure::new(FailureKind::Internal, reason))?;
         Ok(answer.map(|answer| (0, answer)))
     }

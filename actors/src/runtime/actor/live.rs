@@ -8,6 +8,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::keys::{Keys, PendingKey, principal_hash};
+use super::lookup::Stored;
 use super::message::CommandMessage;
 use super::quarantined;
 use super::request::{Content, Request};
@@ -144,36 +145,32 @@ impl<A: Aggregate> Live<A> {
     }
 
     /// Decides a command, stores what happened, and leaves the reply with the sequencer.
-    pub(crate) fn command(
+    pub(super) fn command(
         &mut self,
         stream: &StreamName,
         incarnation: &ShardTerm,
         metrics: &CommandMetrics,
         message: Box<CommandMessage<A>>,
+        stored: &Stored,
     ) -> Result<(), String> {
         let again = self
             .keys
-            .answer_again(stream, incarnation, metrics, message);
+            .answer_again(stream, incarnation, metrics, message, &stored.records);
         let Some(message) = again else {
             return Ok(());
         };
-        let timer = message
-            .key
-            .lasting
-            .as_ref()
-            .and_then(|key| key.timer.as_ref());
-        let answer = match timer.map(|timer| self.timers.is_current(incarnation, stream, timer)) {
+        let timer = message.key.timer();
+        let answer = match timer.map(|timer| self.timers.is_current(timer, stored.timer)) {
             // A deposed leader whose clock is ahead may have sent it, or the clock was set back since.
-            Some(Ok(true)) if is_early(incarnation, &message.key) => {
+            Some(true) if is_early(incarnation, &message.key) => {
                 let reason = "the timer is not due by the clock of the shard's leader";
                 Answer::Failed(Failure::new(FailureKind::NotReady, reason))
             }
-            None | Some(Ok(true)) => {
+            None | Some(true) => {
                 return self.decide_and_store(stream, incarnation, metrics, *message);
             }
             // A replaced timer never becomes current again, so dropping it needs no receipt.
-            Some(Ok(false)) => Answer::Accepted(self.accepted(stream, incarnation, Vec::new())),
-            Some(Err(error)) => Answer::Failed(LoadError::from(error).into_failure(stream)),
+            Some(false) => Answer::Accepted(self.accepted(stream, incarnation, Vec::new())),
         };
         let sequencer = incarnation.sequencer();
         sequencer.answer_after(self.ticket, answer, message.reply);

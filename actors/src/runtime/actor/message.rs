@@ -2,6 +2,7 @@
 
 use crate::api::aggregate::Aggregate;
 use crate::api::request::{Failure, Origin, Precondition};
+use crate::format::effects::EffectId;
 use crate::format::idempotency::{self, Fingerprint};
 use crate::format::lasting::LastingKey;
 use crate::format::record::hash_key;
@@ -69,6 +70,11 @@ impl Key {
         self.lasting.as_ref().is_some_and(|key| key.cause.is_some())
     }
 
+    /// The name and id of the timer that sent the command, if one did.
+    pub(crate) fn timer(&self) -> Option<&(String, EffectId)> {
+        self.lasting.as_ref()?.timer.as_ref()
+    }
+
     /// The key's other spelling and its hash, if the key may have been used before.
     pub(crate) fn other_spelling(&self) -> Option<(String, u128)> {
         if self.is_new || self.is_of_effect() {
@@ -86,6 +92,14 @@ impl Key {
 }
 
 impl<A: Aggregate> AggregateMessage<A> {
+    /// The idempotency key, if this is a command.
+    pub(crate) fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Command(command) => Some(&command.key),
+            Self::Read(_) | Self::Passivate => None,
+        }
+    }
+
     /// The way back to whoever waits for this message.
     pub(crate) fn into_reply(self) -> Option<Reply> {
         match self {

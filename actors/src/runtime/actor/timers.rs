@@ -5,9 +5,7 @@
 use std::collections::VecDeque;
 
 use super::message::Key;
-use crate::api::names::StreamName;
 use crate::format::effects::{Action, EffectId, StoredEffect};
-use crate::replay::ports::JournalError;
 use crate::runtime::shard_term::ShardTerm;
 
 /// One aggregate's newest timer changes, oldest first.
@@ -54,18 +52,17 @@ impl RecentTimers {
         }
     }
 
-    /// Whether the effect `id` is the aggregate's timer of this name.
+    /// Whether the effect `id` is the aggregate's timer of this name, given the one in the index.
     pub(super) fn is_current(
         &self,
-        term: &ShardTerm,
-        stream: &StreamName,
         (name, id): &(String, EffectId),
-    ) -> Result<bool, JournalError> {
+        indexed: Option<(u64, u32)>,
+    ) -> bool {
         let current = match self.0.iter().rfind(|change| change.name == *name) {
             Some(change) => change.current,
-            None => (term.services().journal).current_timer(term.shard(), stream, name)?,
+            None => indexed,
         };
-        Ok(current == Some((id.sequence, id.number)))
+        current == Some((id.sequence, id.number))
     }
 }
 

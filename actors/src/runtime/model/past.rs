@@ -47,7 +47,8 @@ impl CommandModel {
         let mut chunk = FIRST_CHUNK;
         loop {
             let records = journal
-                .read_stream(shard, stream, next, chunk)
+                .fetch_stream(shard, stream, next, chunk)
+                .await
                 .map_err(|error| LoadError::from(error).into_failure(stream))?;
             still_serves(&incarnation)?;
             for record in &records {

@@ -301,7 +301,7 @@ impl sse::Reader for Reader {
                 return self.beat().await;
             }
             let mut piece = BytesMut::new();
-            let moved = self.read(&mut piece);
+            let moved = self.read(&mut piece).await;
             if !piece.is_empty() {
                 return Some(piece.freeze());
             }
@@ -321,12 +321,12 @@ impl sse::Reader for Reader {
 
 impl Reader {
     /// Reads each shard once, until the piece is large enough; whether there was anything.
-    fn read(&mut self, piece: &mut BytesMut) -> bool {
+    async fn read(&mut self, piece: &mut BytesMut) -> bool {
         let mut moved = false;
         for _ in 0..self.cursors.len() {
             let shard = self.turn;
             self.turn = (self.turn + 1) % self.cursors.len();
-            moved |= self.read_shard(shard, piece);
+            moved |= self.read_shard(shard, piece).await;
             if self.ended || piece.len() >= PIECE_BYTES {
                 break;
             }
@@ -334,14 +334,14 @@ impl Reader {
         moved
     }
 
-    fn read_shard(&mut self, shard: usize, piece: &mut BytesMut) -> bool {
+    async fn read_shard(&mut self, shard: usize, piece: &mut BytesMut) -> bool {
         let Some(cursor) = self.cursors.get_mut(shard) else {
             return false;
         };
         if self.feed.committed_position(cursor.shard()) <= cursor.position() {
             return false;
         }
-        let records = match self.feed.read_committed(cursor, READ_BYTES) {
+        let records = match self.feed.fetch_committed(cursor, READ_BYTES).await {
             Ok(records) => records,
             Err(error) => {
                 self.fail(piece, &error.to_string());

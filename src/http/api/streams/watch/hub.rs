@@ -90,7 +90,7 @@ impl Inner {
                     return;
                 }
             }
-            if !self.tell(&mut cursor) {
+            if !self.tell(&mut cursor).await {
                 return;
             }
             tokio::task::yield_now().await;
@@ -98,9 +98,9 @@ impl Inner {
     }
 
     /// Reads on and tells who watches; `false` when the shard need not, or cannot, be followed.
-    fn tell(&self, cursor: &mut FeedCursor) -> bool {
+    async fn tell(&self, cursor: &mut FeedCursor) -> bool {
         let shard = cursor.shard();
-        let records = self.feed.read_committed(cursor, READ_BYTES);
+        let records = self.feed.fetch_committed(cursor, READ_BYTES).await;
         let mut shards = self.shards.lock();
         let streams = shards.get(&shard).filter(|streams| !streams.is_empty());
         let (Some(streams), Ok(records)) = (streams, &records) else {

@@ -1,0 +1,50 @@
+//! Reads what the journal knows about a command before it is decided, so that deciding never waits.
+
+use super::message::Key;
+use crate::api::names::StreamName;
+use crate::format::record::Record;
+use crate::replay::ports::JournalError;
+use crate::runtime::shard_term::ShardTerm;
+
+/// What a command needs from the journal.
+pub(super) struct Lookup<'a> {
+    /// The hashes of its key's spellings.
+    hashes: [Option<u128>; 2],
+    /// The name of the timer that sent it.
+    timer: Option<&'a str>,
+}
+
+/// The result of a [`Lookup`].
+#[derive(Default)]
+pub(super) struct Stored {
+    /// The records of earlier commands with the same key.
+    pub(super) records: Vec<Record>,
+    /// The sequence number and effect number of the indexed timer of that name.
+    pub(super) timer: Option<(u64, u32)>,
+}
+
+impl<'a> Lookup<'a> {
+    /// `None` if the journal need not be asked.
+    pub(super) fn of(key: &'a Key, hashes: [Option<u128>; 2]) -> Option<Self> {
+        let timer = key.timer().map(|(name, _)| name.as_str());
+        (timer.is_some() || hashes != [None; 2]).then_some(Self { hashes, timer })
+    }
+
+    pub(super) async fn run(
+        self,
+        term: &ShardTerm,
+        stream: &StreamName,
+    ) -> Result<Stored, JournalError> {
+        let (services, shard) = (term.services(), term.shard());
+        let mut stored = Stored::default();
+        for hash in self.hashes.into_iter().flatten() {
+            let now = services.clock.now();
+            let found = services.journal.fetch_key(shard, stream, hash, now).await?;
+            stored.records.extend(found);
+        }
+        if let Some(name) = self.timer {
+            stored.timer = services.journal.fetch_timer(shard, stream, name).await?;
+        }
+        Ok(stored)
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs the journal's reads for async code, so that no runtime worker waits for the device.
+//!
+//! A read is first tried on the spot from memory (log cache, memtables, block cache), because a thread
+//! hop costs more than most reads. Otherwise it runs on one of a bounded number of blocking threads.
+//! On the simulated disk every read runs on the spot, which keeps a simulation deterministic.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use metrics::{Counter, counter, describe_counter};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::JournalError;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use crate::journal::Journal;
+use crate::journal::disk::blocking::{self, WORKER_READS};
+use crate::journal::format::types::LogEntry;
+
+const POOL_READS: &str = "phalanx_journal_pool_reads_total";
+
+/// Concurrent reads of everything but Raft.
+const GENERAL_THREADS: usize = 32;
+/// Concurrent reads of Raft, which must not queue behind activations.
+const RAFT_THREADS: usize = 8;
+
+/// Limits the blocking threads that read. Callers wait in order; their own limits bound that queue.
+#[derive(Debug)]
+pub(crate) struct ReadPool {
+    general: Arc<Semaphore>,
+    raft: Arc<Semaphore>,
+    reads: Counter,
+}
+
+impl Default for ReadPool {
+    fn default() -> Self {
+        describe_counter!(POOL_READS, "Journal reads that ran on a blocking thread");
+        describe_counter!(
+            WORKER_READS,
+            "Disk reads that could have blocked a runtime worker"
+        );
+        counter!(WORKER_READS).increment(0);
+        Self {
+            general: Arc::new(Semaphore::new(GENERAL_THREADS)),
+            raft: Arc::new(Semaphore::new(RAFT_THREADS)),
+            reads: counter!(POOL_READS),
+        }
+    }
+}
+
+impl Journal {
+    /// Runs `read` from memory, or else again on the pool. It must have no side effects.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl Fn(&Self) -> T + Send + 'static,
+    ) -> T {
+        self.read_on(&self.0.pool.general, read).await
+    }
+
+    /// Runs `read` on the pool without trying memory first.
+    pub(crate) async fn read_blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        self.offload(&self.0.pool.general, read).await
+    }
+
+    /// [`Journal::read_log`] for Raft.
+    #[allow(dead_code, reason = "the log store is about to use it")]
+    pub(crate) async fn fetch_log(
+        &self,
+        shard: ShardId,
+        range: Range<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, JournalError> {
+        let read = move |journal: &Self| journal.read_log(shard, range.clone(), max_bytes);
+        self.read_on(&self.0.pool.raft, read).await
+    }
+
+    /// Runs `open` on this blocking thread, where its reads are not counted as those of a worker.
+    pub(crate) fn on_blocking_thread<T>(open: impl FnOnce() -> T) -> T {
+        blocking::allow(open)
+    }
+
+    async fn read_on<T: Send + 'static>(
+        &self,
+        slots: &Arc<Semaphore>,
+        read: impl Fn(&Self) -> T + Send + 'static,
+    ) -> T {
+        if let Some(result) = blocking::from_memory(|| read(self)) {
+            return result;
+        }
+        // Boxed, so that the future of a read from memory stays small.
+        Box::pin(self.offload(slots, read)).await
+    }
+
+    async fn offload<T: Send + 'static>(
+        &self,
+        slots: &Arc<Semaphore>,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        if self.0.shared.inline || Handle::try_current().is_err() {
+            return read(self);
+        }
+        // Nobody closes the semaphore. The thread keeps the slot even if the caller gives up.
+        let slot = Arc::clone(slots).acquire_owned().await.ok();
+        self.0.pool.reads.increment(1);
+        let journal = self.clone();
+        let task = tokio::task::spawn_blocking(move || {
+            let _slot = slot;
+            blocking::allow(|| read(&journal))
+        });
+        match task.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down and drops the caller next. An error would pass for a disk failure.
+            Err(Err(_cancelled)) => std::future::pending().await,
+        }
+    }
+}
