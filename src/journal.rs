@@ -48,6 +48,7 @@ pub use self::format::types::{
 #[doc(hidden)]
 pub use crate::compat::journal::Kept;
 
+pub(crate) use self::format::disk::ReclaimStep;
 pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queued_at_us};
 pub(crate) use self::open::maintenance::{
     check_unused, forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
@@ -591,6 +592,7 @@ impl Inner {
             self.shared.drain();
         }
         self.shared.writer.finish(&self.shared);
+        self.shared.disk.stop_background_work();
     }
 }
 

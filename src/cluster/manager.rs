@@ -365,6 +365,11 @@ impl ClusterManager {
         self.discard_check.discardable(shards).await
     }
 
+    /// Those of [`Self::discardable`] whose voters all answer and are intact, so that a further copy is of no use.
+    pub(crate) async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
+        self.discard_check.surplus(shards).await
+    }
+
     /// Whether every shard is served with three voters or more, and nobody refuses one. Asks all members anew.
     pub async fn is_whole(&self) -> bool {
         self.discard_check.is_whole().await

@@ -1,9 +1,11 @@
 //! The implementations of the disk trait: RocksDB, memory, and a read-only overlay.
 
+mod blob_files;
 pub(super) mod blocking;
 pub(super) mod derived;
 pub(super) mod memory;
 pub(super) mod overlay;
+mod reclaim;
 pub(super) mod rocks;
 mod rocks_options;
 pub(super) mod wal;

@@ -12,3 +12,4 @@ mod feed;
 mod golden;
 pub(crate) mod kit;
 mod quarantine;
+mod space;

@@ -5,6 +5,7 @@ mod effect_index;
 pub(super) mod expiry_clock;
 pub(super) mod index;
 pub(super) mod queue;
+mod reclaim;
 pub(super) mod shard;
 pub(super) mod shared;
 pub(super) mod writer;

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::access::Access;
 use super::care::scrub::Scrubber;
-use super::care::{ballast, restart};
+use super::care::{ballast, reclaim, restart};
 use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
 use super::{Node, NodeError, hidden_types, members, open_files, outbox, read_side};
@@ -314,6 +314,9 @@ impl NodeBuilder {
         background.push(tokio::spawn(
             Scrubber::new(&settings, journal.clone()).run(),
         ));
+        if core.router.has_peers() {
+            background.push(tokio::spawn(reclaim::run(journal.clone())));
+        }
         background.push(tokio::spawn(ballast::keep(
             settings.node.data_dir.clone(),
             settings.journal.reserve_free_bytes,

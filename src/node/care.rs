@@ -3,5 +3,6 @@
 
 pub(super) mod ballast;
 pub(super) mod copied;
+pub(super) mod reclaim;
 pub(super) mod restart;
 pub(super) mod scrub;

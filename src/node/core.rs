@@ -184,6 +184,7 @@ impl Core {
                 started.shards.clone(),
                 Arc::clone(&routing.manager),
                 Arc::clone(&routing.leaders),
+                Duration::from_secs(settings.journal.keep_moved_replicas_s),
             );
             background.push(tokio::spawn(repair.run()));
         }
@@ -367,7 +368,7 @@ async fn watch_health(
         let in_flight = services.admission.in_flight();
         services.metrics.in_flight.set(in_flight as f64);
         for handle in &shards {
-            let Err(error) = journal.shard_health(handle.shard()) else {
+            let Some(error) = journal.fault(handle.shard()) else {
                 continue;
             };
             if handle.refusal().is_none() {

@@ -5,10 +5,13 @@
 //! rebalancer removes it from its group, which ends the group here; then it is discarded, and a new, blank group starts
 //! and catches up like a new member. Discarding waits until the shard's leader shows that it no
 //! longer counts this node ([`ClusterManager::discardable`]). Repeated repairs back off, because a
-//! disk that corrupts everything should not hold replicas.
+//! disk that corrupts everything should not hold replicas. `moved` discards intact replicas in
+//! the same way once they have moved to other nodes.
 //!
 //! Invariant: a replica is discarded only after its group has stopped, and written again only after
 //! it is completely deleted.
+
+mod moved;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use self::moved::MovedReplicas;
 use super::starter::GroupStarter;
 use crate::cluster::manager::ClusterManager;
 use crate::journal::{Done, Journal, RetainedState};
@@ -73,6 +77,7 @@ pub(crate) struct Repair {
     manager: Arc<ClusterManager>,
     leaders: Arc<LeaderCache>,
     cases: BTreeMap<ShardId, Case>,
+    moved: MovedReplicas,
     /// What new groups need, and the deletion of a database; ends with this.
     tasks: JoinSet<()>,
 }
@@ -113,6 +118,7 @@ impl Repair {
         shards: Vec<ShardHandle>,
         manager: Arc<ClusterManager>,
         leaders: Arc<LeaderCache>,
+        keep_moved_for: Duration,
     ) -> Self {
         Self {
             journal,
@@ -122,6 +128,7 @@ impl Repair {
             manager,
             leaders,
             cases: BTreeMap::new(),
+            moved: MovedReplicas::new(keep_moved_for),
             tasks: JoinSet::new(),
         }
     }
@@ -142,6 +149,7 @@ impl Repair {
             self.throw_away().await;
             self.begin_anew().await;
             self.follow();
+            Box::pin(self.discard_moved()).await;
         }
     }
 
@@ -229,21 +237,29 @@ impl Repair {
     /// Starts a group where a copy is empty. It knows nobody until a leader sends it something.
     async fn begin_anew(&mut self) {
         for shard in self.at(Stage::Empty) {
-            let Some(handle) = handle_of(&self.shards, shard).cloned() else {
-                continue;
-            };
-            match self.starter.start(shard, &[]).await {
-                Ok(group) => {
-                    self.tasks.spawn(Arc::clone(&group).watch(handle.clone()));
-                    let leaders = Arc::clone(&self.leaders);
-                    self.tasks.spawn(Arc::clone(&group).report(leaders));
-                    self.groups.add(group);
-                    handle.accept();
-                    self.stage(shard, Stage::Blank);
-                }
-                Err(reason) => {
-                    tracing::error!(shard, %reason, "failed to start a new group");
-                }
+            if self.start_group(shard).await {
+                self.stage(shard, Stage::Blank);
+            }
+        }
+    }
+
+    /// Starts the group of a shard that has none. Returns whether it runs.
+    async fn start_group(&mut self, shard: ShardId) -> bool {
+        let Some(handle) = handle_of(&self.shards, shard).cloned() else {
+            return false;
+        };
+        match self.starter.start(shard, &[]).await {
+            Ok(group) => {
+                self.tasks.spawn(Arc::clone(&group).watch(handle.clone()));
+                let leaders = Arc::clone(&self.leaders);
+                self.tasks.spawn(Arc::clone(&group).report(leaders));
+                self.groups.add(group);
+                handle.accept();
+                true
+            }
+            Err(reason) => {
+                tracing::error!(shard, %reason, "failed to start a new group");
+                false
             }
         }
     }

@@ -94,6 +94,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("journal.max_open_files", -1, 1_000_000),
     ("journal.scrub_bytes_per_second", 0, 10_737_418_240),
     ("journal.scrub_interval_s", 1, 31_536_000),
+    ("journal.keep_moved_replicas_s", 0, 31_536_000),
     ("actors.max_resident", 1, 100_000_000),
     ("actors.idle_timeout_s", 1, 86_400),
     ("actors.snapshot_every_events", 1, 1_000_000),

@@ -9,6 +9,7 @@ mod join;
 mod leave;
 mod mischief;
 mod mistakes;
+mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -551,6 +551,7 @@ fn settings(
         settings.transport.keepalive_timeout_ms = 1500;
         // Much comes and goes, and snapshots are taken often.
         settings.actors.max_resident = resident;
+        settings.journal.keep_moved_replicas_s = 1;
         settings.actors.idle_timeout_s = 1;
         settings.actors.snapshot_every_events = 4;
         settings.actors.snapshot_on_passivation_events = 2;

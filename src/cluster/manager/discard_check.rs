@@ -1,4 +1,4 @@
-//! Decides whether a corrupt replica or database of this node may be discarded.
+//! Decides whether a corrupt or moved replica, or a corrupt database, of this node may be discarded.
 //!
 //! Local state is not trusted, since it may be the corrupt part. Invariant: discarding is allowed
 //! only when the shard's leader has committed a membership without this node, and a majority of
@@ -32,6 +32,19 @@ impl DiscardCheck {
         &self,
         shards: &[ShardId],
     ) -> Vec<(ShardId, LeaderHint, LogEnd)> {
+        self.released(shards, |_, _| true).await
+    }
+
+    /// See [`super::ClusterManager::surplus`].
+    pub(super) async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
+        self.released(shards, has_all_voters).await
+    }
+
+    async fn released(
+        &self,
+        shards: &[ShardId],
+        also: fn(&[NodeView], ShardId) -> bool,
+    ) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         if shards.is_empty() {
             return Vec::new();
         }
@@ -39,7 +52,7 @@ impl DiscardCheck {
         let released = shards.iter().filter_map(|shard| {
             let known = self.node.leaders.newest_term(*shard);
             let (led, end) = releases(&views, *shard, self.node.membership.me, known)?;
-            Some((*shard, led, end))
+            also(&views, *shard).then_some((*shard, led, end))
         });
         released.collect()
     }
@@ -79,6 +92,12 @@ fn releases(
     let released = settled && !counted && followed && view.term >= known;
     let (node, term) = (view.leader?, view.term);
     released.then(|| (LeaderHint { node, term }, view.log_end()))
+}
+
+/// Whether every voter of a shard follows its leader, and no replica is damaged.
+fn has_all_voters(views: &[NodeView], shard: ShardId) -> bool {
+    let all_follow = |leads: &ShardView| followers(views, leads) == leads.voters.len();
+    leader_view(views, shard).is_some_and(all_follow) && damaged(views, shard).is_empty()
 }
 
 /// How many voters of a leader's membership say that they know of no later term. Who does not count
@@ -138,6 +157,15 @@ mod tests {
         assert_eq!((led.node, led.term, end.index), (1, 7, 100));
         assert!(released(&views()[..2]), "two of three are enough");
         assert!(releases(&views(), 1, 4, 7).is_none(), "no such shard");
+    }
+
+    #[test]
+    fn an_intact_replica_is_kept_while_a_voter_is_missing_or_damaged() {
+        let mut views = views();
+        assert!(has_all_voters(&views, 0));
+        assert!(!has_all_voters(&views[..2], 0));
+        views[2].shards[0].refusal = Some("damaged".to_owned());
+        assert!(!has_all_voters(&views, 0));
     }
 
     #[test]

@@ -12,15 +12,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Clock;
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, DBRecoveryMode, ErrorKind, FlushOptions, ReadOptions,
     ReadTier, WriteBatch, WriteOptions,
 };
 
+use super::reclaim::Reclaimer;
 use super::{blocking, derived, rocks_options, wal};
 use crate::journal::format::disk::{
-    Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit,
+    Batch, Change, Disk, DiskError, Durability, ReclaimStep, Row, Scan, Table, Visit,
 };
 use crate::journal::format::mark;
 use crate::journal::format::rows::LogKey;
@@ -33,6 +35,7 @@ const BAD_CHECKSUM: &str = "checksum mismatch";
 /// The RocksDB database and the mark file of a data directory.
 pub(crate) struct RocksDisk {
     db: DB,
+    reclaimer: Reclaimer,
     dir: PathBuf,
     mark: File,
     logged: WriteOptions,
@@ -93,6 +96,7 @@ impl RocksDisk {
         lazy.disable_wal(true);
         Ok(Self {
             db,
+            reclaimer: Reclaimer::open(&dir),
             dir,
             mark,
             logged,
@@ -132,6 +136,7 @@ impl RocksDisk {
             .map_err(|error| open_error(&dir, options.identity.shards, &error))?;
         Ok(Self {
             db,
+            reclaimer: Reclaimer::open(&dir),
             dir,
             mark,
             logged: WriteOptions::default(),
@@ -140,6 +145,12 @@ impl RocksDisk {
             from_memory: memory_only(),
             is_read_only: true,
         })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn wait_for_compactions(&self) {
+        let options = rocksdb::WaitForCompactOptions::default();
+        self.db.wait_for_compact(&options).unwrap();
     }
 
     /// Converts the error of a read, and records damage to a derived table.
@@ -152,6 +163,7 @@ impl RocksDisk {
         let error = disk_error(error);
         if let (DiskError::Corrupt(reason), false) = (&error, self.is_read_only) {
             derived::note_damage(&self.dir, table, reason);
+            self.reclaimer.note_damage(reason);
         }
         error
     }
@@ -249,7 +261,7 @@ impl Disk for RocksDisk {
         let table = self.table(Table::Log)?;
         let values = self.db.batched_multi_get_cf(table, keys, true);
         let copy = |value: Result<Option<rocksdb::DBPinnableSlice<'_>>, _>| {
-            let value = value.map_err(disk_error)?;
+            let value = value.map_err(|error| self.read_error(Table::Log, error))?;
             Ok(value.map(|value| Bytes::copy_from_slice(&value)))
         };
         values.into_iter().map(copy).collect()
@@ -313,6 +325,22 @@ impl Disk for RocksDisk {
             self.db.flush_cf_opt(table, &options).map_err(disk_error)?;
         }
         Ok(())
+    }
+
+    fn before_discard(&self, shard: ShardId) {
+        self.reclaimer.before_discard(&self.db, shard);
+    }
+
+    fn reclaim(
+        &self,
+        room_bytes: u64,
+        settled_ends: &dyn Fn() -> Option<Vec<u64>>,
+    ) -> Result<ReclaimStep, DiskError> {
+        self.reclaimer.step(&self.db, room_bytes, settled_ends)
+    }
+
+    fn stop_background_work(&self) {
+        self.reclaimer.stop(&self.db);
     }
 }
 

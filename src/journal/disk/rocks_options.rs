@@ -4,10 +4,11 @@
 //! table), and none weakens the durability of a synced write.
 //!
 //! - Log values go to blob files, and tables hold only keys. An event is written to the write-ahead
-//!   log, once more on flush, and never again. Reading a record does not read its neighbours.
-//! - The index has small rows in random order; universal compaction rewrites each only a few times.
-//!   Whole-key filters answer lookups of a new idempotency key from memory, and stream-prefix
-//!   filters those of a new aggregate.
+//!   log and once more on flush; only `reclaim` moves it again.
+//! - Compaction is leveled, with file and level sizes derived from the reserve, so that the merges
+//!   under way fit into it whatever the size of the database.
+//! - Whole-key filters of the index answer lookups of a new idempotency key from memory, and
+//!   stream-prefix filters those of a new aggregate.
 //! - `TolerateCorruptedTailRecords`: a log with a truncated last write opens, a corrupt one does
 //!   not. Log files are not recycled, because a recycled file hides where it ends.
 
@@ -17,8 +18,8 @@ use jiff::Timestamp;
 use phalanx_actors::replay::ports::Clock;
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle,
-    DBCompressionType, DBRecoveryMode, Options, SliceTransform, UniversalCompactOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    DBRecoveryMode, Options, SliceTransform,
 };
 
 use crate::journal::format::disk::Table;
@@ -36,6 +37,14 @@ const BLOCK_BYTES: usize = 4 << 10;
 const MAX_UNMERGED: i32 = 100_000;
 /// The same in bytes.
 const MAX_UNMERGED_BYTES: usize = 1 << 50;
+/// The reserve holds this many table files, within the two bounds below.
+const FILES_PER_RESERVE: u64 = 20;
+const MIN_FILE_BYTES: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
+/// The size of the first level in files, and of each further level in multiples of the one above.
+const LEVEL_FANOUT: u8 = 5;
+/// The most files in one merge. Two merges run at a time.
+const FILES_PER_MERGE: u64 = 8;
 /// Of the small tables.
 const SMALL_WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// Of the snapshot table.
@@ -55,8 +64,10 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
         ..0 => -1,
         some => some.max(64),
     });
-    // One merge of the whole index takes minutes once it is large; small ones go on beside it.
-    db.set_max_background_jobs(4);
+    // One flush and two merges.
+    db.set_max_background_jobs(3);
+    // RocksDB has no readahead of its own for blob files, and this hint would turn off the kernel's.
+    db.set_advise_random_on_open(false);
     db.set_bytes_per_sync(1 << 20);
     // Tables whose rows are not in the write-ahead log, or that are rarely written, would keep
     // old log files alive; past this they are flushed instead.
@@ -92,7 +103,7 @@ pub(crate) fn tables(
         let options = match table {
             Table::Log => log(options, &cache),
             Table::Index => index(options, &cache, clock),
-            Table::Snapshot => snapshot(&cache),
+            Table::Snapshot => snapshot(options, &cache),
             Table::Meta => small(&cache),
         };
         ColumnFamilyDescriptor::new(table.name(), options)
@@ -101,10 +112,29 @@ pub(crate) fn tables(
     Table::ALL.into_iter().map(table).chain([default]).collect()
 }
 
+/// The target size of a table file. Without a reserve, no merge has to fit into one.
+fn file_bytes(options: &JournalOptions) -> u64 {
+    match options.reserve_free_bytes {
+        0 => MAX_FILE_BYTES,
+        reserve => (reserve / FILES_PER_RESERVE).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
+    }
+}
+
 /// Options of a table that grows with every command. Files that wait to be merged make reads slower, and
 /// never keep anybody from writing: RocksDB would hold up the writes of all tables, votes included.
-fn growing() -> Options {
+fn growing(options: &JournalOptions) -> Options {
     let mut cf = Options::default();
+    let file_bytes = file_bytes(options);
+    cf.set_target_file_size_base(file_bytes);
+    cf.set_max_bytes_for_level_base(file_bytes * u64::from(LEVEL_FANOUT));
+    cf.set_max_bytes_for_level_multiplier(f64::from(LEVEL_FANOUT));
+    cf.set_max_compaction_bytes(file_bytes * FILES_PER_MERGE);
+    // Release 0.1.0 left a few sorted runs in the last levels, where one file may overlap the whole run
+    // below it. Levels of fixed size fill from the top and reach those runs file by file. Dynamic sizes, or
+    // compaction by age, would merge them at once.
+    cf.set_level_compaction_dynamic_level_bytes(false);
+    cf.set_ttl(0);
+    cf.set_periodic_compaction_seconds(0);
     cf.set_level_zero_slowdown_writes_trigger(MAX_UNMERGED);
     cf.set_level_zero_stop_writes_trigger(MAX_UNMERGED);
     cf.set_soft_pending_compaction_bytes_limit(MAX_UNMERGED_BYTES);
@@ -113,7 +143,7 @@ fn growing() -> Options {
 }
 
 fn log(options: &JournalOptions, cache: &Cache) -> Options {
-    let mut cf = growing();
+    let mut cf = growing(options);
     cf.set_write_buffer_size(options.write_buffer_bytes);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);
@@ -127,14 +157,10 @@ fn log(options: &JournalOptions, cache: &Cache) -> Options {
 }
 
 fn index(options: &JournalOptions, cache: &Cache, clock: &Arc<dyn Clock>) -> Options {
-    let mut cf = growing();
+    let mut cf = growing(options);
     cf.set_write_buffer_size(options.index_write_buffer_bytes);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);
-    cf.set_compaction_style(DBCompactionStyle::Universal);
-    let mut universal = UniversalCompactOptions::default();
-    universal.set_max_size_amplification_percent(100);
-    cf.set_universal_compaction_options(&universal);
     cf.set_prefix_extractor(SliceTransform::create(
         "phalanx.stream.1",
         rows::stream_prefix,
@@ -161,8 +187,8 @@ fn is_expired(key: &[u8], value: &[u8], now: Timestamp) -> bool {
         && rows::DedupRow::open(value).is_ok_and(|row| row.expires_us <= now.as_microsecond())
 }
 
-fn snapshot(cache: &Cache) -> Options {
-    let mut cf = growing();
+fn snapshot(options: &JournalOptions, cache: &Cache) -> Options {
+    let mut cf = growing(options);
     cf.set_write_buffer_size(SNAPSHOT_WRITE_BUFFER_BYTES);
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);

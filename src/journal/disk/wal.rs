@@ -171,7 +171,7 @@ fn first_torn_frame(bytes: &[u8]) -> Option<usize> {
 }
 
 /// How RocksDB stores a checksum, so that a checksum over stored checksums stays sound.
-fn masked(crc: u32) -> u32 {
+pub(super) fn masked(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 

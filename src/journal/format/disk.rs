@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::names::ShardId;
 
 use super::rows::LogKey;
 
@@ -29,6 +30,8 @@ pub(crate) enum Table {
 
 impl Table {
     pub(crate) const ALL: [Self; 4] = [Self::Log, Self::Index, Self::Snapshot, Self::Meta];
+    /// Tables whose keys begin with the shard.
+    pub(crate) const BY_SHARD: [Self; 3] = [Self::Log, Self::Index, Self::Snapshot];
 
     /// The name under which it is stored.
     pub(crate) fn name(self) -> &'static str {
@@ -242,6 +245,19 @@ pub(crate) struct Scan<'a> {
     pub(crate) within_stream: bool,
 }
 
+/// What one step of reclaiming space came to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReclaimStep {
+    /// There is nothing to do.
+    Idle,
+    /// A shard is refused, or a table file is damaged.
+    Blocked,
+    /// Something was done, and more may follow.
+    Progress,
+    /// The smallest step needs more free space.
+    NoRoom { missing_bytes: u64 },
+}
+
 /// The storage under the journal: four ordered tables and a mark file.
 pub(crate) trait Disk: Debug + Send + Sync {
     /// Makes a batch take effect for readers.
@@ -274,6 +290,23 @@ pub(crate) trait Disk: Debug + Send + Sync {
 
     /// Puts everything on disk, lazy batches included.
     fn flush(&self) -> Result<(), DiskError>;
+
+    /// Announces that all rows of a refused shard are about to be deleted.
+    fn before_discard(&self, _shard: ShardId) {}
+
+    /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes`.
+    /// `settled_ends` gives the index below which each shard's log rows never change, or `None` while a
+    /// shard is refused.
+    fn reclaim(
+        &self,
+        _room_bytes: u64,
+        _settled_ends: &dyn Fn() -> Option<Vec<u64>>,
+    ) -> Result<ReclaimStep, DiskError> {
+        Ok(ReclaimStep::Idle)
+    }
+
+    /// Aborts reclaiming and compaction for good. Nothing is written afterwards.
+    fn stop_background_work(&self) {}
 
     /// Whether an inline writer must not work yet: somebody else says when.
     fn puts_off(&self) -> bool {

@@ -35,6 +35,9 @@ pub(crate) struct Shard {
     lives: AtomicU64,
     /// Why the shard must not be served.
     refused: RwLock<Option<JournalError>>,
+    /// Whether it is refused only because its replica has moved and is being discarded. Changes under the
+    /// lock of `refused`.
+    is_released: AtomicBool,
     /// Whether most of its voters have no space for more of it.
     pub(crate) is_short: AtomicBool,
     /// Whether the shard can do without this copy until it is built again.
@@ -53,6 +56,7 @@ impl Shard {
             effect_news: watch::Sender::new(EffectNews::NONE),
             lives: AtomicU64::new(0),
             refused: RwLock::new(None),
+            is_released: AtomicBool::new(false),
             is_short: AtomicBool::new(false),
             is_replaceable: AtomicBool::new(false),
             keeps_voting: AtomicBool::new(false),
@@ -84,7 +88,37 @@ impl Shard {
         self.indexed.send_replace(0);
         self.committed.send_replace(0);
         self.effect_news.send_replace(EffectNews::NONE);
-        *self.refused.write() = None;
+        let mut refused = self.refused.write();
+        *refused = None;
+        self.is_released.store(false, Ordering::Relaxed);
+    }
+
+    /// Refuses the shard without reporting damage, so that it can be discarded.
+    pub(crate) fn release(&self) {
+        // Readers of the feed turn to other members.
+        self.committed.send_replace(0);
+        let mut refused = self.refused.write();
+        self.is_released.store(true, Ordering::Relaxed);
+        refused.get_or_insert_with(|| JournalError::Corrupt {
+            shard: self.id,
+            what: "the replica".to_owned(),
+            reason: "it moved to another node and is being discarded".to_owned(),
+        });
+        drop(refused);
+        self.indexed.send_modify(|_| {});
+    }
+
+    /// Makes the refusal of a released shard count as damage.
+    pub(crate) fn abort_release(&self) {
+        let _refused = self.refused.write();
+        self.is_released.store(false, Ordering::Relaxed);
+    }
+
+    /// Why the shard is refused, unless it is only released.
+    pub(crate) fn fault(&self) -> Option<JournalError> {
+        let refused = self.refused.read();
+        let is_released = self.is_released.load(Ordering::Relaxed);
+        refused.clone().filter(|_| !is_released)
     }
 
     /// Its rows of now.

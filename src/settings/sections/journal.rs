@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct JournalSettings {
     /// Free space on the file system below which commands are refused with 507, in bytes.
     ///
-    /// Default 268435456 (256 MiB), range 0 to 1099511627776. Larger leaves more room for
-    /// compaction and for repair; smaller uses the disk further, 0 until it is full.
+    /// Default 268435456 (256 MiB), range 0 to 1099511627776. Compaction sizes its files to fit
+    /// into it. Larger makes fewer files; smaller uses the disk further, 0 until it is full.
     pub reserve_free_bytes: u64,
     /// Memory for log entries before they go to a table file, in bytes.
     ///
@@ -53,6 +53,11 @@ pub struct JournalSettings {
     ///
     /// Default 86400 (24 hours), range 1 to 31536000. Larger reads less; smaller finds damage sooner.
     pub scrub_interval_s: u64,
+    /// How long the data of a replica that moved to another node is kept, in seconds.
+    ///
+    /// Default 300, range 0 to 31536000. Larger lets a replica that moves back reuse it; smaller frees
+    /// its disk space sooner.
+    pub keep_moved_replicas_s: u64,
 }
 
 impl Default for JournalSettings {
@@ -67,6 +72,7 @@ impl Default for JournalSettings {
             max_open_files: 512,
             scrub_bytes_per_second: 8 * 1024 * 1024,
             scrub_interval_s: 86_400,
+            keep_moved_replicas_s: 300,
         }
     }
 }

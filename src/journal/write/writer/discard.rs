@@ -24,9 +24,6 @@ use crate::journal::write::shard::LogState;
 use crate::journal::write::shared::Shared;
 use crate::util::failpoints::crash_point;
 
-/// Tables whose keys begin with the shard.
-const BY_SHARD: [Table; 3] = [Table::Log, Table::Index, Table::Snapshot];
-
 impl Writer {
     /// Throws everything of a damaged shard away but for what is kept, on the writer's thread.
     pub(super) fn discard(
@@ -79,9 +76,10 @@ impl Writer {
             votes = mark.votes.max(known) + 1;
         })?;
         crash_point!("journal::discard_marked");
+        shared.disk.before_discard(shard);
         let mut batch = Batch::default();
         let (from, to) = rows::shard_range(shard);
-        for table in BY_SHARD {
+        for table in Table::BY_SHARD {
             batch.delete_range(table, &from, &to);
         }
         batch.delete(Table::Meta, &rows::purged_key(shard));
@@ -118,7 +116,7 @@ impl Writer {
 /// Looks at the shard as the next start would: nothing but the vote must be there.
 fn look(disk: &dyn Disk, shard: ShardId, votes: u64) -> Result<LogState, ReadError> {
     let (from, to) = rows::shard_range(shard);
-    for table in BY_SHARD {
+    for table in Table::BY_SHARD {
         let mut left = false;
         let scan = Scan {
             table,

@@ -1,0 +1,77 @@
+//! Lists the blob files of the log with their garbage, and reads the keys in one. RocksDB has no
+//! call for the latter.
+//!
+//! A blob file is a header, records and a footer. A record is `key length u64, value length u64,
+//! expiry u64, masked crc32c of these u32, crc of the rest u32, key, value`, little-endian.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read as _};
+use std::path::Path;
+
+use super::wal::masked;
+use crate::journal::format::rows::LogKey;
+
+const FILE_HEADER_BYTES: i64 = 30;
+const RECORD_HEADER_BYTES: usize = 32;
+
+/// A blob file, as RocksDB accounts for it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BlobFile {
+    pub(super) number: u64,
+    records: u64,
+    pub(super) bytes: u64,
+    /// Of records that a compaction has dropped.
+    pub(super) garbage_bytes: u64,
+}
+
+impl BlobFile {
+    /// The files that the property `rocksdb.sstables` names.
+    pub(super) fn listed_in(property: &str) -> Vec<Self> {
+        property.lines().filter_map(Self::parse).collect()
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let field = |name: &str| -> Option<u64> {
+            let (_, rest) = line.split_once(name)?;
+            rest.split_whitespace().next()?.parse().ok()
+        };
+        Some(Self {
+            number: field("blob_file_number:")?,
+            records: field("total_blob_count:")?,
+            bytes: field("total_blob_bytes:")?,
+            garbage_bytes: field("garbage_blob_bytes:")?,
+        })
+    }
+
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.garbage_bytes)
+    }
+
+    /// The key of every record, live or not. Keys are not verified.
+    pub(super) fn keys(&self, database: &Path) -> io::Result<Vec<LogKey>> {
+        let path = database.join(format!("{:06}.blob", self.number));
+        let mut file = BufReader::with_capacity(256 << 10, File::open(path)?);
+        file.seek_relative(FILE_HEADER_BYTES)?;
+        let mut keys = Vec::new();
+        for _ in 0..self.records {
+            let (mut header, mut key) = ([0; RECORD_HEADER_BYTES], LogKey::default());
+            file.read_exact(&mut header)?;
+            let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a damaged record header");
+            let value_bytes = value_bytes(&header).ok_or_else(damaged)?;
+            file.read_exact(&mut key)?;
+            file.seek_relative(value_bytes.cast_signed())?;
+            keys.push(key);
+        }
+        Ok(keys)
+    }
+}
+
+/// The length of the value, if the header is intact and that of a log row.
+fn value_bytes(header: &[u8; RECORD_HEADER_BYTES]) -> Option<u64> {
+    let (lengths, checksums) = header.split_first_chunk::<24>()?;
+    let (key_bytes, rest) = lengths.split_first_chunk::<8>()?;
+    let checksum = u32::from_le_bytes(*checksums.first_chunk::<4>()?);
+    let is_log_key = u64::from_le_bytes(*key_bytes) == size_of::<LogKey>() as u64;
+    let value_bytes = u64::from_le_bytes(*rest.first_chunk::<8>()?);
+    (is_log_key && masked(crc32c::crc32c(lengths)) == checksum).then_some(value_bytes)
+}

@@ -1,0 +1,50 @@
+//! Frees the disk space of discarded replicas in the background, working at most half of the time.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::journal::{Journal, ReclaimStep};
+use crate::util::aligned_interval::AlignedInterval;
+use crate::util::log_throttle::LogThrottle;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Finding out what a step needs may read a whole file.
+const NO_ROOM_BACKOFF: Duration = Duration::from_secs(15);
+
+/// Works until it is dropped.
+pub(crate) async fn run(journal: Journal) {
+    let mut rounds = AlignedInterval::every(POLL_INTERVAL);
+    let throttle = LogThrottle::default();
+    let mut has_worked = false;
+    loop {
+        let (journal, began) = (journal.clone(), Instant::now());
+        let Ok(step) = tokio::task::spawn_blocking(move || journal.reclaim()).await else {
+            return;
+        };
+        match step {
+            Ok(ReclaimStep::Progress) => {
+                has_worked = true;
+                sleep(began.elapsed()).await;
+                continue;
+            }
+            Ok(ReclaimStep::Idle) if std::mem::take(&mut has_worked) => {
+                tracing::info!("reclaimed the space of discarded replicas");
+            }
+            Ok(ReclaimStep::NoRoom { missing_bytes }) => {
+                if throttle.is_news("no room") {
+                    tracing::warn!(
+                        missing_bytes,
+                        "too little free space to reclaim that of discarded replicas"
+                    );
+                }
+                sleep(NO_ROOM_BACKOFF).await;
+            }
+            Err(error) if throttle.is_news("failed") => {
+                tracing::warn!(%error, "failed to reclaim some space of discarded replicas");
+            }
+            Ok(_) | Err(_) => {}
+        }
+        rounds.next().await;
+    }
+}

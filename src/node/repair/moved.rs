@@ -1,0 +1,103 @@
+//! Discards intact replicas that have moved to other nodes.
+//!
+//! Such a replica is kept for `journal.keep_moved_replicas_s`, because a move back would reuse it. Then it
+//! takes the path of a damaged one: its group stops, the other members confirm that nobody counts it, it is
+//! discarded, and a blank group starts.
+//!
+//! Invariant: the confirmation that allows the discard is requested after the group has stopped, so the
+//! replica has acknowledged nothing since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use phalanx_actors::names::ShardId;
+use tokio::time::Instant;
+
+use super::Repair;
+
+/// The replicas that no membership seems to count.
+#[derive(Debug)]
+pub(super) struct MovedReplicas {
+    keep_for: Duration,
+    /// The last index of each, and since when it has been so. A learner reads old memberships that do not
+    /// count it either, but its log grows.
+    unused: BTreeMap<ShardId, (u64, Instant)>,
+    /// Shards whose group was stopped and must start again.
+    stopped: BTreeSet<ShardId>,
+}
+
+impl MovedReplicas {
+    pub(super) fn new(keep_for: Duration) -> Self {
+        Self {
+            keep_for,
+            unused: BTreeMap::new(),
+            stopped: BTreeSet::new(),
+        }
+    }
+
+    /// Notes the last index of a shard's unused replica, if there is one. Returns whether to ask the other
+    /// members now; if they disagree, the wait begins again.
+    fn is_due(&mut self, shard: ShardId, last_index: Option<u64>) -> bool {
+        let (before, now) = (self.unused.remove(&shard), Instant::now());
+        let Some(last_index) = last_index else {
+            return false;
+        };
+        let unchanged = before.filter(|(index, _)| *index == last_index);
+        if unchanged.is_some_and(|(_, since)| now - since >= self.keep_for) {
+            return true;
+        }
+        let unused = unchanged.unwrap_or((last_index, now));
+        self.unused.insert(shard, unused);
+        false
+    }
+}
+
+impl Repair {
+    /// Discards the moved replicas that are due.
+    pub(super) async fn discard_moved(&mut self) {
+        let mut due = Vec::new();
+        for handle in &self.shards {
+            let shard = handle.shard();
+            let last_index = self.last_index_if_unused(shard);
+            if self.moved.is_due(shard, last_index) {
+                due.push(shard);
+            }
+        }
+        let mut stopped = Vec::new();
+        for (shard, ..) in self.manager.surplus(&due).await {
+            let group = self.groups.get(shard);
+            if let Some(group) = group.filter(|group| !group.has_replica()) {
+                self.journal.set_keeps_voting(shard, false);
+                group.shutdown().await;
+                self.groups.remove(shard);
+                stopped.push(shard);
+            }
+        }
+        for (shard, led, end) in self.manager.surplus(&stopped).await {
+            self.journal.release(shard);
+            match self.discard(shard, led, end).await {
+                Ok(()) => tracing::info!(shard, "discarded a replica that moved to another node"),
+                Err(reason) => {
+                    tracing::error!(shard, %reason, "failed to discard a replica that moved");
+                    self.journal.abort_release(shard);
+                }
+            }
+        }
+        stopped.extend(std::mem::take(&mut self.moved.stopped));
+        for shard in stopped {
+            // The repair starts the group of a damaged shard.
+            if !self.journal.is_damaged(shard) && !self.start_group(shard).await {
+                self.moved.stopped.insert(shard);
+            }
+        }
+    }
+
+    fn last_index_if_unused(&self, shard: ShardId) -> Option<u64> {
+        let is_unused = !self.groups.get(shard)?.has_replica();
+        // A copied directory is still establishing whom its groups may vote for.
+        if !is_unused || self.journal.is_damaged(shard) || self.journal.is_copy() {
+            return None;
+        }
+        Some(self.journal.log_bounds(shard).ok()??.last_index)
+    }
+}

@@ -1,0 +1,87 @@
+//! A node that joins relieves the disks of the others.
+
+use std::fs;
+
+use harness::cluster::Cluster;
+use harness::http::{Client, Request};
+use harness::load::{Load, audit};
+use harness::{client, temp_dir, wait};
+
+use crate::members::{CHANGE, SHARDS, accounts, assert_spread, cli, everything, finish, newcomer};
+
+const DISCARDED: &str = "discarded a replica that moved";
+
+/// The blob files of the first three nodes, with their sizes.
+fn blob_files(cluster: &Cluster) -> Vec<(std::path::PathBuf, u64)> {
+    let directories = cluster.setups[..3].iter().map(|s| s.data_dir.join("db"));
+    let files = directories.flat_map(|db| fs::read_dir(db).unwrap().flatten());
+    let blobs = files.filter(|file| file.path().extension().is_some_and(|end| end == "blob"));
+    let sized = blobs.filter_map(|file| Some((file.path(), file.metadata().ok()?.len())));
+    sized.collect()
+}
+
+/// Stops the first three nodes, which puts their logs into files, and starts them again.
+fn restart(cluster: &mut Cluster) {
+    for node in &mut cluster.nodes[..3] {
+        node.take().expect("the node runs").stop();
+    }
+    cluster.start_ready();
+}
+
+#[test]
+fn replicas_that_moved_free_their_space_and_can_move_back() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        harness::load::patient(setup)
+            .set("CLUSTER__SHARDS", SHARDS)
+            .set("JOURNAL__KEEP_MOVED_REPLICAS_S", 1)
+    });
+    cluster.start_ready();
+    let accounts = accounts(&cluster);
+    let mut http = cluster.anywhere();
+    let fillers: Vec<String> = (0..200).map(|n| format!("filler-{n}")).collect();
+    for id in &fillers {
+        client::store(&mut http, &client::open(id));
+    }
+    restart(&mut cluster);
+    let before = blob_files(&cluster);
+
+    let (id, address) = newcomer(&mut cluster, directory.path());
+    let join = ["join", "--id", "4", "--address", &address.to_string()];
+    finish(&cluster, cli(&cluster, 1, &join));
+    assert_spread(&cluster, 1, &[1, 2, 3, id], 3);
+    let freed = wait::poll(CHANGE, || {
+        let logs = (1..=3).map(|node| cluster.node(node).log());
+        let discards: usize = logs.map(|log| log.matches(DISCARDED).count()).sum();
+        // The new node took a quarter of the 24 replicas.
+        (discards >= 6 && before.iter().all(|(path, _)| !path.exists())).then_some(())
+    });
+    assert!(freed.is_some(), "{}", everything(&cluster));
+    for node in 1..=3 {
+        let log = cluster.node(node).log();
+        assert!(!log.contains("damaged"), "{log}");
+        assert!(!log.contains("the shard is refused"), "{log}");
+        assert_eq!(cluster.ask(node, &Request::get("/readyz")).status, 200);
+    }
+    // Initial members must not bootstrap the groups of their empty logs again.
+    restart(&mut cluster);
+    let bytes = |files: &[(_, u64)]| files.iter().map(|(_, bytes)| bytes).sum::<u64>();
+    let (before, after) = (bytes(&before), bytes(&blob_files(&cluster)));
+    assert!(after * 10 < before * 9, "{after} of {before} bytes");
+    for node in 1..=3 {
+        assert_spread(&cluster, node, &[1, 2, 3, id], 3);
+    }
+
+    let load = Load::start(2, &cluster.addresses()[..3], &accounts);
+    finish(&cluster, cli(&cluster, 1, &["leave", "--id", "4"]));
+    assert_spread(&cluster, 1, &[1, 2, 3], 3);
+    let deposits = load.stop_after(50);
+    cluster.wait_same_logs();
+    audit(Client::new(cluster.address(1)), &deposits);
+    let accounts = [accounts, fillers].concat();
+    let histories = harness::views::histories(&mut cluster.anywhere(), &accounts);
+    for node in 1..=3 {
+        harness::views::check_accounts(&mut Client::new(cluster.address(node)), &histories);
+    }
+}
