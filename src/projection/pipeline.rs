@@ -1,5 +1,6 @@
 //! The path from committed events to rows.
 
+mod parked;
 pub(super) mod plan;
 pub(super) mod projector;
 pub(super) mod retry;

@@ -206,10 +206,8 @@ impl Store {
         if !self.is_shared() {
             return self.open_seal(build).await;
         }
-        let letters = self.letters(build).await?;
         let empty = CommitDigest::empty(self.shards, 0);
         Ok(CommitDigest {
-            letters: dead_letters::sum_of(&letters),
             offsets: self.offsets(build).await?,
             ..empty
         })

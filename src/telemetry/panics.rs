@@ -2,20 +2,27 @@
 //!
 //! The standard hook writes several lines of plain text, which a JSON log parser cannot read.
 //!
-//! Invariant: a panic is one line, in the same format as all others.
+//! Invariant: a panic is one line, in the same format as all others. A handler may panic for every
+//! event, so each place in the code is logged at most once a minute.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
 
+use crate::util::log_throttle::LogThrottle;
+
 /// From now on, panics of this process are logged.
 pub(crate) fn log() {
-    std::panic::set_hook(Box::new(tell));
+    let throttle = LogThrottle::default();
+    std::panic::set_hook(Box::new(move |info| tell(info, &throttle)));
 }
 
-fn tell(info: &PanicHookInfo<'_>) {
+fn tell(info: &PanicHookInfo<'_>, throttle: &LogThrottle) {
     let reason = info.payload_as_str().unwrap_or("non-string panic payload");
     let place = info.location().map(ToString::to_string);
     let place = place.as_deref().unwrap_or("unknown");
+    if !throttle.is_news(place) {
+        return;
+    }
     let thread = std::thread::current();
     let thread = thread.name().unwrap_or("unnamed");
     // Made only where RUST_BACKTRACE asks for it.

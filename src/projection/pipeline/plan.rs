@@ -65,7 +65,7 @@ pub(crate) async fn plan<'d>(
             next = Some(store.create(definition, BuildState::Building).await?);
         }
         for build in next.iter().chain([&live]) {
-            let letters = store.letters(build.id).await?.len() as u64;
+            let letters = store.count_letters(build.id).await?;
             build.letters.store(letters, Ordering::Relaxed);
         }
         planned.push(Planned {

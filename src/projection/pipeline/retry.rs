@@ -5,6 +5,7 @@
 //! build's offset, after which the aggregate is projected normally again. Invariant: an aggregate's
 //! rows change in event order, however often it is retried.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use phalanx_actors::format::record::Record;
@@ -182,13 +183,14 @@ impl Writer {
         let Some(space) = self.spaces.get_mut(&build.id) else {
             return Err(StoreError::Stopping);
         };
-        let parked = space.parked.remove(&attempt.stream).unwrap_or(0);
-        let refused = space.run(&mut self.store, &events).await?;
+        let stored_sum = attempt.letter.sum();
+        let refused = space.run(&mut self.store, &events, &HashSet::new()).await?;
         let done = refused.as_ref().map_or(events.len(), |(at, _)| *at);
         // Whether the stream is still set aside, by which letter, and what came of this step.
         let (letter, step) = match refused {
             None if complete => {
                 self.store.delete_letter(attempt.letter.id).await?;
+                space.parked.remove(stored_sum);
                 (None, Step::Resolved)
             }
             None => {
@@ -207,14 +209,12 @@ impl Writer {
                 let letter = events
                     .get(at)
                     .map(|event| attempt.letter_of(event, &reason));
-                if letter.is_none() {
-                    space.parked.insert(attempt.stream.clone(), parked);
-                }
                 (letter, Step::Refused(reason))
             }
         };
         if let Some(letter) = letter {
-            space.parked.insert(attempt.stream.clone(), letter.sum());
+            space.parked.remove(stored_sum);
+            space.parked.add(&attempt.stream, letter.sum());
             self.store.put_letter(build.id, &letter).await?;
         }
         if let Some(space) = self.spaces.get_mut(&build.id) {
@@ -238,7 +238,7 @@ impl Writer {
         }
         if let Some(space) = self.spaces.get_mut(&build.id) {
             space.workspace.stored();
-            let parked = space.parked.len() as u64;
+            let parked = space.parked.digest.rows;
             build
                 .letters
                 .store(parked, std::sync::atomic::Ordering::Relaxed);

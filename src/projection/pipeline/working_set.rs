@@ -5,17 +5,17 @@
 //! equals the stored state plus the changes of the open transaction, and is discarded if that
 //! transaction fails.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{
     Change, DecodedEvent, Dialect, Key, Loaded, Run, StoredForm, Workspace,
 };
 
+use super::parked::Parked;
 use crate::projection::state::build::Build;
 use crate::projection::state::error::StoreError;
 use crate::projection::store::Store;
-use crate::projection::store::dead_letters::sum_of;
 use crate::projection::store::postgres::as_stored;
 use crate::projection::store::postgres::indexes::MAX_BYTES;
 use crate::projection::store::sql::TableSql;
@@ -26,8 +26,7 @@ use crate::projection::store::sqlite::commit_digest::CommitDigest;
 pub(crate) struct WorkingSet {
     pub(crate) workspace: Workspace,
     sql: Vec<TableSql>,
-    /// Who is set aside, with the sum of the letter.
-    pub(crate) parked: HashMap<StreamName, u64>,
+    pub(crate) parked: Parked,
     pub(crate) offsets: Vec<u64>,
     /// In a file, the rows that are stored.
     tally: TableDigest,
@@ -41,9 +40,9 @@ impl WorkingSet {
         build: &Build,
         cache_rows: usize,
     ) -> Result<Self, StoreError> {
-        let letters = store.letters(build.id).await?;
+        let parked = Parked::load(store, build.id).await?;
         let sealed = store.sealed(build.id).await?;
-        if sealed.letters != sum_of(&letters) {
+        if !store.is_shared() && sealed.letters != parked.digest.sum {
             return Err(StoreError::Build {
                 build: build.id,
                 reason: "its dead letters do not match their digest".to_owned(),
@@ -61,10 +60,7 @@ impl WorkingSet {
                 }),
             },
             sql: build.tables.iter().map(table).collect(),
-            parked: letters
-                .iter()
-                .filter_map(|letter| Some((letter.stream_name()?, letter.sum())))
-                .collect(),
+            parked,
             offsets: sealed.offsets,
             tally: sealed.rows,
             what: sealed.what,
@@ -73,10 +69,9 @@ impl WorkingSet {
 
     /// What is to be sealed in a file.
     pub(crate) fn sealed(&self) -> CommitDigest {
-        let letters = self.parked.values();
         CommitDigest {
             rows: self.tally,
-            letters: letters.fold(0, |sum, letter| sum.wrapping_add(*letter)),
+            letters: self.parked.digest.sum,
             offsets: self.offsets.clone(),
             what: self.what,
         }
@@ -87,19 +82,18 @@ impl WorkingSet {
     }
 
     /// Runs handlers over events, reading the rows that they want, until the end or the first event
-    /// that is refused.
+    /// that is refused. Events of the `parked` aggregates are passed over.
     pub(crate) async fn run(
         &mut self,
         store: &mut Store,
         events: &[DecodedEvent],
+        parked: &HashSet<StreamName>,
     ) -> Result<Option<(usize, String)>, StoreError> {
         let mut from = 0;
         let mut wanted: Vec<(usize, Key)> = Vec::new();
         loop {
             let rest = events.get(from..).unwrap_or_default();
-            let parked = &self.parked;
-            let skip =
-                |event: &DecodedEvent| !parked.is_empty() && parked.contains_key(&event.stream);
+            let skip = |event: &DecodedEvent| !parked.is_empty() && parked.contains(&event.stream);
             let ran = self.workspace.run(rest, &skip);
             match ran {
                 Run::Done => return Ok(None),

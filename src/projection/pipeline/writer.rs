@@ -30,6 +30,7 @@ use crate::projection::store::Store;
 use crate::projection::store::dead_letters::StoredDeadLetter;
 use crate::projection::store::sqlite::commit_digest;
 use crate::util::failpoints::crash_point;
+use crate::util::log_throttle::LogThrottle;
 
 /// Pieces of work that share a transaction, at most.
 const MAX_GROUP: usize = 256;
@@ -67,6 +68,8 @@ pub(crate) struct Writer {
     pub(crate) streams: Arc<dyn Streams>,
     pub(crate) clock: Arc<dyn Clock>,
     metrics: WriterMetrics,
+    /// A handler may fail for millions of aggregates.
+    letter_log: LogThrottle,
 }
 
 impl Writer {
@@ -87,6 +90,7 @@ impl Writer {
             streams,
             clock,
             metrics: WriterMetrics::default(),
+            letter_log: LogThrottle::default(),
         };
         (writer, handle)
     }
@@ -297,7 +301,7 @@ impl Writer {
                     .changes
                     .note(build.id, changes.filter(|c| build.shows(c)), &moves);
                 space.workspace.stored();
-                let parked = space.parked.len() as u64;
+                let parked = space.parked.digest.rows;
                 build.letters.store(parked, Ordering::Relaxed);
             }
         }
@@ -328,18 +332,24 @@ impl Writer {
             return Err(fenced());
         }
         let mut rest = &batch.events[..];
-        while let Some((at, reason)) = space.run(&mut self.store, rest).await? {
+        let mut parked = space.parked.among(&mut self.store, rest).await?;
+        while let Some((at, reason)) = space.run(&mut self.store, rest, &parked).await? {
             rest = rest.get(at..).unwrap_or_default();
             let Some(event) = rest.first() else {
                 break;
             };
-            tracing::error!(
-                projection = batch.build.name, stream = %event.stream,
-                event = event.sequence_number, reason, "set aside"
-            );
+            if self.letter_log.is_news(&batch.build.name) {
+                tracing::error!(
+                    projection = batch.build.name, stream = %event.stream,
+                    event = event.sequence_number, reason,
+                    dead_letters = space.parked.digest.rows + 1,
+                    "set aside as a dead letter; this is logged at most once a minute"
+                );
+            }
             let letter = StoredDeadLetter::new(event, reason, 1, self.clock.now().as_microsecond());
             self.store.put_letter(batch.build.id, &letter).await?;
-            space.parked.insert(event.stream.clone(), letter.sum());
+            space.parked.add(&event.stream, letter.sum());
+            parked.insert(event.stream.clone());
         }
         let slot = usize::try_from(batch.shard).ok();
         if let Some(offset) = slot.and_then(|slot| space.offsets.get_mut(slot)) {

@@ -3,13 +3,16 @@
 //! Invariant: a build has at most one dead letter per aggregate, for its first event that could not
 //! be handled; the later events wait in the journal.
 
+use std::collections::HashSet;
+
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{ColumnType, DecodedEvent, Value};
 
 use super::Store;
 use super::database::Connection;
 use super::fields::{Fields, number};
-use super::sqlite::checksums::sum;
+use super::sql::placeholders;
+use super::sqlite::checksums::{TableDigest, sum};
 use crate::projection::state::build::BuildId;
 use crate::projection::state::error::StoreError;
 
@@ -43,6 +46,9 @@ const TYPES: [ColumnType; 10] = [
     ColumnType::Integer,
     ColumnType::Integer,
 ];
+
+/// Aggregates that one statement looks up.
+const LOOKUP_STREAMS: usize = 64;
 
 /// Between type and id in a name that is stored. Names have a NUL there, which PostgreSQL does not
 /// take; neither part has one of these before it ends: types have none at all.
@@ -98,20 +104,44 @@ impl StoredDeadLetter {
     }
 
     pub(crate) fn stream_name(&self) -> Option<StreamName> {
-        if self.stream.contains('\0') {
-            return StreamName::from_stored(&self.stream);
-        }
-        StreamName::from_stored(&self.stream.replacen(SEPARATOR, "\0", 1))
+        from_stored(&self.stream)
     }
 }
 
 impl Store {
-    /// The letters of a build, the oldest first.
-    pub(crate) async fn letters(
+    /// How many letters a build has.
+    pub(crate) async fn count_letters(&mut self, build: BuildId) -> Result<u64, StoreError> {
+        let text = "SELECT count(*) FROM phalanx_dead_letters WHERE build = ?";
+        let rows = self
+            .rows(text, &[build.into()], &[ColumnType::Integer])
+            .await?;
+        Ok(Fields::of(rows.into_iter().next().unwrap_or_default()).number()?)
+    }
+
+    /// Those of `streams` that have a letter.
+    pub(crate) async fn with_letters(
         &mut self,
         build: BuildId,
-    ) -> Result<Vec<StoredDeadLetter>, StoreError> {
-        list(self.connection()?, build, 0, u32::MAX).await
+        streams: &[&StreamName],
+    ) -> Result<HashSet<StreamName>, StoreError> {
+        let mut found = HashSet::new();
+        let is_shared = self.is_shared();
+        for chunk in streams.chunks(LOOKUP_STREAMS) {
+            // Repeats fill the last chunk, so that one prepared statement serves all.
+            let names = chunk.iter().cycle().take(LOOKUP_STREAMS);
+            let mut values = vec![Value::from(build)];
+            for name in names {
+                values.push(as_stored(name.as_str(), is_shared).into());
+            }
+            let text = format!(
+                "SELECT stream FROM phalanx_dead_letters WHERE build = ? AND stream IN ({})",
+                placeholders(LOOKUP_STREAMS)
+            );
+            for row in self.rows(&text, &values, &[ColumnType::Text]).await? {
+                found.extend(from_stored(&Fields::of(row).text()?));
+            }
+        }
+        Ok(found)
     }
 
     /// One letter of a build.
@@ -166,11 +196,35 @@ impl Store {
     }
 }
 
-/// The sums of letters together.
-pub(crate) fn sum_of(letters: &[StoredDeadLetter]) -> u64 {
-    letters
-        .iter()
-        .fold(0, |sum, letter| sum.wrapping_add(letter.sum()))
+/// Shows each letter of a build to `visit`, holding one at a time, and returns their number and sum.
+pub(crate) async fn digest(
+    mut connection: Connection<'_>,
+    build: BuildId,
+    visit: &mut (dyn FnMut(&StoredDeadLetter) + Send),
+) -> Result<TableDigest, StoreError> {
+    let text = format!("SELECT {COLUMNS} FROM phalanx_dead_letters WHERE build = ?");
+    let (mut digest, mut failure) = (TableDigest::default(), None);
+    let mut take = |row| match StoredDeadLetter::read(row) {
+        Ok(letter) => {
+            digest.add(letter.sum());
+            visit(&letter);
+            true
+        }
+        Err(error) => {
+            failure = Some(error);
+            false
+        }
+    };
+    let values = [Value::from(build)];
+    connection.each(text, &values, &TYPES, &mut take).await?;
+    failure.map_or(Ok(digest), |error| Err(error.into()))
+}
+
+fn from_stored(stream: &str) -> Option<StreamName> {
+    if stream.contains('\0') {
+        return StreamName::from_stored(stream);
+    }
+    StreamName::from_stored(&stream.replacen(SEPARATOR, "\0", 1))
 }
 
 /// A stream's name as it is stored, in a database that nodes share or in a file.

@@ -14,6 +14,7 @@ use crate::domain::{Account, AccountEvent};
 on_both_stores!(
     what_cannot_be_handled_is_set_aside_and_taken_in_later_in_order,
     what_an_attempt_has_changed_is_not_passed_over_after_a_restart,
+    many_dead_letters_hold_back_their_own_aggregates_only,
 );
 
 /// Whether the handler below is broken.
@@ -205,4 +206,55 @@ async fn what_cannot_be_handled_is_set_aside_and_taken_in_later_in_order(mut wor
     let gone = views.retry("deposits", letter("a-1"), false).await;
     assert!(matches!(gone, Err(OperationError::NoLetter)), "{gone:?}");
     projections.stop().await;
+}
+
+/// More than one lookup names, and so many that some other aggregates share a bit with one.
+async fn many_dead_letters_hold_back_their_own_aggregates_only(mut world: World) {
+    const EACH: u64 = 1200;
+    let _handler = HANDLER.lock().await;
+    BROKEN.store(true, Ordering::SeqCst);
+    for n in 0..EACH {
+        world.deposit(&format!("bad-{n}"), 13);
+    }
+    let projections = world.start(&registry()).await;
+    assert!(
+        all(projections.views(), "deposits", &world)
+            .await
+            .is_empty()
+    );
+    projections.stop().await;
+
+    BROKEN.store(false, Ordering::SeqCst);
+    for n in 0..EACH {
+        world.deposit(&format!("bad-{n}"), 1);
+        world.deposit(&format!("good-{n}"), 1);
+    }
+    let options = ProjectionOptions {
+        batch_bytes: 1 << 20,
+        ..world.options()
+    };
+    let projections = Projections::start(&registry(), options, world.ground()).await;
+    let projections = projections.unwrap();
+    super::kit::writes(&projections).await;
+    let views = projections.views();
+    let rows = all(views, "deposits", &world).await;
+    assert_eq!(rows.len() as u64, EACH);
+    let is_good = |row: &serde_json::Value| row["id"].as_str().unwrap().starts_with("good-");
+    assert!(rows.iter().all(is_good));
+    assert_eq!(views.status("deposits").unwrap().dead_letters, EACH);
+
+    let letter = views
+        .dead_letters("deposits", 0, 1)
+        .await
+        .unwrap()
+        .remove(0);
+    let retried = views.retry("deposits", letter.id, false).await.unwrap();
+    assert!(retried.resolved && retried.handled == 2, "{retried:?}");
+    assert_eq!(views.status("deposits").unwrap().dead_letters, EACH - 1);
+    projections.stop().await;
+    if world.postgres.is_none() {
+        let path = world.options().path;
+        let checked = crate::projection::store::sqlite::check::check(&path).await;
+        assert_eq!(checked.unwrap(), EACH + 1);
+    }
 }

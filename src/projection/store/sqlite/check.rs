@@ -84,16 +84,15 @@ pub(crate) async fn check_build(
         let stored_as = stored_as(build.id, &table.name);
         check_table(connection, table, &stored_as, &mut tally).await?;
     }
-    let letters = dead_letters::list(connection.again(), build.id, 0, u32::MAX).await?;
-    if tally == sealed.rows && dead_letters::sum_of(&letters) == sealed.letters {
+    let letters = dead_letters::digest(connection.again(), build.id, &mut |_| {}).await?;
+    if tally == sealed.rows && letters.sum == sealed.letters {
         return Ok(tally.rows);
     }
     Err(StoreError::Build {
         build: build.id,
         reason: format!(
             "it has {} rows and {} dead letters, which do not match the last commit",
-            tally.rows,
-            letters.len()
+            tally.rows, letters.rows
         ),
     })
 }

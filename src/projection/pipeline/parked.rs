@@ -1,0 +1,88 @@
+//! Tells which aggregates of a build have a dead letter, in constant memory.
+//!
+//! The letters stay in the store. A bitmap of hashed stream names rules out most aggregates, and the store
+//! is asked about the rest. Invariant: the bit of every aggregate with a letter is set.
+
+use std::collections::HashSet;
+
+use phalanx_actors::names::StreamName;
+use phalanx_actors::projection::DecodedEvent;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::projection::state::build::BuildId;
+use crate::projection::state::error::StoreError;
+use crate::projection::store::sqlite::checksums::TableDigest;
+use crate::projection::store::{Store, dead_letters};
+
+/// 32 KiB: with 1,000 letters, one other aggregate in 260 is looked up in vain.
+const WORDS: usize = 4096;
+
+/// The dead letters of a build, as of the open transaction.
+#[derive(Debug)]
+pub(crate) struct Parked {
+    build: BuildId,
+    bitmap: Vec<u64>,
+    /// Their number, and in a file the sum of their checksums.
+    pub(crate) digest: TableDigest,
+}
+
+impl Parked {
+    pub(crate) async fn load(store: &mut Store, build: BuildId) -> Result<Self, StoreError> {
+        let mut parked = Self {
+            build,
+            bitmap: vec![0; WORDS],
+            digest: TableDigest::default(),
+        };
+        let mut mark = |letter: &dead_letters::StoredDeadLetter| {
+            if let Some(stream) = letter.stream_name() {
+                parked.mark(&stream);
+            }
+        };
+        let digest = dead_letters::digest(store.connection()?, build, &mut mark).await?;
+        Ok(Self { digest, ..parked })
+    }
+
+    /// Notes a letter that was stored, by its checksum.
+    pub(crate) fn add(&mut self, stream: &StreamName, sum: u64) {
+        self.mark(stream);
+        self.digest.add(sum);
+    }
+
+    /// Notes a letter that was deleted or replaced. Its bit stays, for others may share it.
+    pub(crate) fn remove(&mut self, sum: u64) {
+        self.digest.take(sum);
+    }
+
+    /// The aggregates of these events that have a letter.
+    pub(crate) async fn among(
+        &self,
+        store: &mut Store,
+        events: &[DecodedEvent],
+    ) -> Result<HashSet<StreamName>, StoreError> {
+        let mut candidates = HashSet::new();
+        if self.digest.rows > 0 {
+            let streams = events.iter().map(|event| &event.stream);
+            candidates.extend(streams.filter(|stream| self.is_marked(stream)));
+        }
+        let candidates: Vec<&StreamName> = candidates.into_iter().collect();
+        store.with_letters(self.build, &candidates).await
+    }
+
+    fn mark(&mut self, stream: &StreamName) {
+        let (word, bit) = place(stream);
+        if let Some(word) = self.bitmap.get_mut(word) {
+            *word |= bit;
+        }
+    }
+
+    fn is_marked(&self, stream: &StreamName) -> bool {
+        let (word, bit) = place(stream);
+        self.bitmap.get(word).is_some_and(|word| word & bit != 0)
+    }
+}
+
+fn place(stream: &StreamName) -> (usize, u64) {
+    let [.., a, b, c] = xxh3_64(stream.as_str().as_bytes()).to_le_bytes();
+    let word = usize::from(u16::from_le_bytes([a, b])) % WORDS;
+    (word, 1 << (c % 64))
+}
