@@ -111,7 +111,7 @@ pub struct ProjectionOptions {
     pub cache_rows: usize,
     /// Connections for queries.
     pub read_connections: u32,
-    /// Whether a file is checked for damage when it is opened, before its views answer.
+    /// Whether a file is checked for damage when it is opened.
     pub check_at_start: bool,
     /// How often it is checked while it is used; zero for never.
     pub check_interval: Duration,
@@ -156,12 +156,19 @@ impl Projections {
         ground: ProjectionDeps,
     ) -> Result<Self, StartError> {
         let timeline = Timeline::default();
-        Box::pin(Self::start_on(&timeline, registry, options, ground)).await
+        // Views wait for the whole check.
+        let check_wait = Duration::MAX;
+        Box::pin(Self::start_on(
+            &timeline, check_wait, registry, options, ground,
+        ))
+        .await
     }
 
-    /// [`Self::start`] for a node that refuses a shared database of another timeline.
+    /// [`Self::start`] for a node that refuses a shared database of another timeline, and whose views wait
+    /// at most `check_wait` for the check at start.
     pub(crate) async fn start_on(
         timeline: &Timeline,
+        check_wait: Duration,
         registry: &ProjectionRegistry,
         options: ProjectionOptions,
         ground: ProjectionDeps,
@@ -227,7 +234,7 @@ impl Projections {
         let mut caretaker = None;
         if let Some(alarm) = alarm {
             let checks = options.check_at_start && was_there;
-            let recovery = corruption_recovery(shared, alarm, &options, checks);
+            let recovery = corruption_recovery(shared, alarm, &options, checks, check_wait);
             // Nobody has asked anything yet.
             caretaker = Some(tokio::spawn(recovery.begin()));
         }
@@ -412,12 +419,14 @@ fn corruption_recovery(
     alarm: CorruptionAlarm,
     options: &ProjectionOptions,
     checks: bool,
+    check_wait: Duration,
 ) -> CorruptionRecovery {
     CorruptionRecovery {
         shared: Arc::clone(shared),
         alarm,
         path: options.path.clone(),
         checks,
+        check_wait,
         interval: options.check_interval,
     }
 }

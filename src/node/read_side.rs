@@ -93,6 +93,7 @@ pub(crate) async fn start(
         check_at_start: settings.projections.check_at_start,
         check_interval: Duration::from_secs(settings.projections.check_interval_s),
     };
-    let started = Box::pin(Projections::start_on(timeline, registry, options, ground)).await?;
-    Ok(Some(started))
+    let check_wait = Duration::from_millis(settings.projections.check_wait_ms);
+    let starting = Projections::start_on(timeline, check_wait, registry, options, ground);
+    Ok(Some(Box::pin(starting).await?))
 }

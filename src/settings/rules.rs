@@ -113,6 +113,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("projections.cache_rows", 1, 100_000_000),
     ("projections.read_connections", 1, 1024),
     ("projections.follow_interval_ms", 1, 10_000),
+    ("projections.check_wait_ms", 0, 86_400_000),
     ("projections.check_interval_s", 0, 31_536_000),
     ("projections.max_wait_ms", 0, 600_000),
     ("tracing.sample_one_in", 0, 1_000_000),

@@ -3,7 +3,11 @@
 //! Rows are derived data, so recovery derives them again into a new file; a file that has proved
 //! untrustworthy is never partly repaired. Invariant: views serve nothing from the moment
 //! corruption is detected until the new rows have caught up.
+//!
+//! The check at start holds views back only briefly. After that they answer as between two scrubs: each row
+//! is verified when read, and a missing or outdated one is found when the check ends.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +47,8 @@ pub(crate) struct CorruptionRecovery {
     pub(crate) path: PathBuf,
     /// Whether the file is to be checked at the start.
     pub(crate) checks: bool,
+    /// How long views wait for that check.
+    pub(crate) check_wait: Duration,
     /// How often it is checked from then on; zero for never.
     pub(crate) interval: Duration,
 }
@@ -57,11 +63,13 @@ impl CorruptionRecovery {
         }
     }
 
-    /// Withholds the views until it has run.
+    /// Withholds the views until the returned task releases them.
     pub(crate) fn begin(self) -> impl Future<Output = ()> + Send {
         if let Some(why) = self.withholds() {
             self.withhold(why);
         }
+        let is_checking = self.withholds() == Some(Withheld::Checked);
+        self.alarm.set_checking(is_checking);
         self.alarm.begin();
         self.run()
     }
@@ -70,7 +78,10 @@ impl CorruptionRecovery {
     async fn run(self) {
         match self.withholds() {
             Some(Withheld::Rebuilt) => self.release_in_time(),
-            Some(Withheld::Checked) => self.check_at_start().await,
+            Some(Withheld::Checked) => {
+                self.check_at_start().await;
+                self.alarm.set_checking(false);
+            }
             None => {}
         }
         let mut backoff = BACKOFF;
@@ -107,8 +118,20 @@ impl CorruptionRecovery {
 
     async fn check_at_start(&self) {
         let started = Instant::now();
+        let checking = async {
+            while is_check_held() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            check(&self.path).await
+        };
+        let releasing = async {
+            tokio::time::sleep(self.check_wait).await;
+            self.release_all();
+            std::future::pending::<Infallible>().await
+        };
         let checked = tokio::select! {
-            checked = check(&self.path) => checked,
+            checked = checking => checked,
+            never = releasing => match never {},
             // Somebody was quicker.
             () = self.alarm.rung() => return,
         };
@@ -123,6 +146,11 @@ impl CorruptionRecovery {
                 "failed to check the read models; rows are still verified when read"
             ),
         }
+        self.release_all();
+    }
+
+    /// Lets the views answer, unless damage was found.
+    fn release_all(&self) {
         for entry in self.shared.entries.values() {
             self.alarm.release(entry, &entry.live());
         }
@@ -228,6 +256,12 @@ impl CorruptionRecovery {
             tokio::spawn(release(self.alarm.clone(), entry, build, feed));
         }
     }
+}
+
+/// Lets a test make the check at start last as long as that of a large file.
+fn is_check_held() -> bool {
+    fail::fail_point!("projection::hold_check", |_| true);
+    false
 }
 
 async fn release(

@@ -7,6 +7,7 @@ use crate::projection::query::views::Views;
 use crate::projection::state::build::{Build, Progress};
 use crate::projection::state::entry::{Entry, Rebuild, Withheld};
 use crate::projection::state::lag::{Lag, Reached};
+use crate::projection::store::sqlite::alarm::CorruptionAlarm;
 use crate::timeline::events_between;
 
 /// What a projection is at.
@@ -21,7 +22,7 @@ pub enum Activity {
     Failing,
     /// Only a build of another version answers; the present one is being built.
     Outdated,
-    /// It answers nothing yet: its file is being checked for damage.
+    /// Its file is being checked for damage. It answers after `projections.check_wait_ms`.
     Checking,
     /// It answers nothing yet: its file was damaged, and is being built again.
     Repairing,
@@ -125,6 +126,13 @@ impl Views {
                 Withheld::Checked => Activity::Checking,
                 Withheld::Rebuilt => Activity::Repairing,
             }
+        } else if self
+            .0
+            .alarm
+            .as_ref()
+            .is_some_and(CorruptionAlarm::is_checking)
+        {
+            Activity::Checking
         } else if *entry.paused.borrow() {
             Activity::Paused
         } else if live.definition.is_none() {

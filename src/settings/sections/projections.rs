@@ -69,11 +69,15 @@ pub struct ProjectionSettings {
     ///
     /// Default 10000, range 0 to 600000. Larger hides longer lags; smaller tells clients sooner.
     pub max_wait_ms: u64,
-    /// Whether the SQLite file is checked for damage when the node starts, before its views answer.
+    /// Whether the SQLite file is checked for damage when the node starts.
     ///
-    /// Default true. A million rows take a few seconds, during which views answer 503 `not-ready`;
-    /// commands go on. False lets views answer at once, and damage is found when a row is read.
+    /// Default true. False saves that work, and leaves a missing row to the periodic check.
     pub check_at_start: bool,
+    /// How long views answer 503 `not-ready` while that check runs, in milliseconds.
+    ///
+    /// Default 500, range 0 to 86400000. Larger lets more files be checked completely before their first
+    /// answer; smaller lets views answer sooner. Rows are verified when read in any case.
+    pub check_wait_ms: u64,
     /// How often the SQLite file is checked for damage while the node runs, in seconds; 0 for never.
     ///
     /// Default 3600, range 0 to 31536000. Larger costs less; smaller finds sooner that a row is missing
@@ -94,6 +98,7 @@ impl Default for ProjectionSettings {
             follow_interval_ms: 10,
             max_wait_ms: 10_000,
             check_at_start: true,
+            check_wait_ms: 500,
             check_interval_s: 3600,
         }
     }

@@ -23,6 +23,7 @@ pub(crate) struct AlarmState {
     rung: Mutex<Option<String>>,
     news: Notify,
     at_start: AtomicBool,
+    is_checking: AtomicBool,
     /// What lay at the path when it was looked at last.
     files: Mutex<Files>,
 }
@@ -34,6 +35,7 @@ impl CorruptionAlarm {
             rung: Mutex::new(None),
             news: Notify::new(),
             at_start: AtomicBool::new(false),
+            is_checking: AtomicBool::new(false),
             files: Mutex::default(),
         }))
     }
@@ -69,6 +71,15 @@ impl CorruptionAlarm {
     /// Whether one was.
     pub(crate) fn was_found_at_start(&self) -> bool {
         self.0.at_start.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_checking(&self, is_checking: bool) {
+        self.0.is_checking.store(is_checking, Ordering::Relaxed);
+    }
+
+    /// Whether the check at start is under way.
+    pub(crate) fn is_checking(&self) -> bool {
+        self.0.is_checking.load(Ordering::Relaxed)
     }
 
     /// Reports damage.
