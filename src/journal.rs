@@ -344,33 +344,6 @@ impl Journal {
         })
     }
 
-    /// Throws everything of a damaged shard away but for this; when `done` says so, the shard is
-    /// blank and may be written again. Whoever asks for it knows that nothing in it is counted on any
-    /// more. A crash meanwhile leaves the shard damaged.
-    ///
-    /// `done` fails, and the shard stays refused, when it is not damaged, or when its damage keeps the
-    /// disk from showing that nothing is left.
-    pub fn discard(&self, shard: ShardId, kept: RetainedState, done: Done) {
-        let shared = &self.0.shared;
-        if !self.is_damaged(shard) {
-            return done(Err(StorageFailure::Refused {
-                shard,
-                reason: "only a damaged shard can be discarded".to_owned(),
-            }));
-        }
-        self.set_keeps_voting(shard, false);
-        let queued = shared.queue.push_log(LogWork {
-            shard,
-            truncations: 0,
-            kind: LogWorkKind::Discard(kept),
-            done,
-        });
-        if let Err(work) = queued {
-            (work.done)(Err(StorageFailure::Closed));
-        }
-        shared.drain_inline();
-    }
-
     /// Indexes committed records and moves the applied mark with them. Needs no fsync: after a
     /// crash the mark is where its rows are, and what follows must be applied again.
     pub fn apply(&self, shard: ShardId, records: Vec<AppliedRecord>, applied: Applied) {

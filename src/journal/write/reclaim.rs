@@ -1,11 +1,13 @@
-//! The journal's calls for giving up an intact replica, and for freeing the space of discarded ones.
+//! The journal's calls for discarding a replica and freeing its space.
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 
+use super::queue::{LogWork, LogWorkKind};
 use super::shard::Shard;
 use crate::journal::Journal;
 use crate::journal::format::disk::{DiskError, ReclaimStep};
+use crate::journal::format::types::{Done, RetainedState, StorageFailure};
 
 /// Reclaiming leaves one part in so many of the reserve free. A full node stops following at a quarter, and
 /// must still be able to free space then.
@@ -17,6 +19,33 @@ impl Journal {
         if let Some(state) = self.0.shared.shard(shard) {
             state.release();
         }
+    }
+
+    /// Throws everything of a damaged shard away but for this; when `done` says so, the shard is
+    /// blank and may be written again. Whoever asks for it knows that nothing in it is counted on any
+    /// more. A crash meanwhile leaves the shard damaged.
+    ///
+    /// `done` fails, and the shard stays refused, when it is not damaged, or when its damage keeps the
+    /// disk from showing that nothing is left.
+    pub fn discard(&self, shard: ShardId, kept: RetainedState, done: Done) {
+        let shared = &self.0.shared;
+        if !self.is_damaged(shard) {
+            return done(Err(StorageFailure::Refused {
+                shard,
+                reason: "only a damaged shard can be discarded".to_owned(),
+            }));
+        }
+        self.set_keeps_voting(shard, false);
+        let queued = shared.queue.push_log(LogWork {
+            shard,
+            truncations: 0,
+            kind: LogWorkKind::Discard(kept),
+            done,
+        });
+        if let Err(work) = queued {
+            (work.done)(Err(StorageFailure::Closed));
+        }
+        shared.drain_inline();
     }
 
     /// Makes a released shard whose discard has failed count as damaged.
