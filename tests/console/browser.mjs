@@ -79,12 +79,14 @@ export async function inBrowser(scenario) {
       await steps();
       for (const status of statuses) tolerated.delete(status);
     },
-    /** Checks that the page fits a phone. With CONSOLE_SCREENSHOTS it also saves it in light, dark and at that width. */
+    /** Checks that the page fits a laptop and a phone. With CONSOLE_SCREENSHOTS it also saves it in light, dark and at that width. */
     async look(name) {
       const directory = process.env.CONSOLE_SCREENSHOTS;
       const save = (kind) => directory && page.screenshot({ path: `${directory}/${name}-${kind}.png` });
       await page.locator(".loading").first().waitFor({ state: "detached" });
       await save("light");
+      const isClipped = () => [...document.querySelectorAll(".table")].some((table) => table.querySelector("button") && table.scrollWidth > table.clientWidth);
+      assert(!(await page.evaluate(isClipped)), `${name} has buttons outside its table`);
       await page.emulateMedia({ colorScheme: "dark" });
       await save("dark");
       await page.emulateMedia({ colorScheme: "light" });

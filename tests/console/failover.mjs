@@ -1,14 +1,14 @@
-// Operates three nodes from node 1's console. The arguments are its URL, and the process ids of nodes 3 and 1.
+// Operates three nodes from node 1's console. The arguments are its URL, and the process ids of nodes 3, 2 and 1.
 
 import assert from "node:assert/strict";
 
 import { client, inBrowser, until } from "./browser.mjs";
 
-const [third, first] = process.argv.slice(3).map(Number);
+const [third, second, first] = process.argv.slice(3).map(Number);
 const { ask, command } = client();
 const leads = async (id) => (await ask("GET", "/v1/shards")).shards.filter((shard) => shard.leader === id).length;
 
-await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look }) => {
+await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {
   // A busy machine may have an election at any time.
   await tolerating([503, 504], async () => {
     await command("account/a", "OpenAccount", { owner: "Ada", currency: "EUR" });
@@ -19,6 +19,29 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
       return /\d/.test(await page.getByRole("figure", { name: "Latency, p99" }).locator("strong").innerText());
     });
     await look("overview");
+
+    await open("backup");
+    await see("running", card("Shards"));
+    await look("backup");
+
+    // With effects.max_depth = 1, the deposit of a transfer is parked.
+    for (const id of ["retried", "discarded"]) {
+      await command(`account/${id}`, "OpenAccount", { owner: id, currency: "EUR" });
+      await command(`account/${id}`, "Deposit", { amount_cents: 100 });
+      await command(`transfer/${id}`, "StartTransfer", { from: id, to: "a", amount_cents: 100 });
+    }
+    await open("");
+    await follow("2 effects parked.");
+    await see("may be a loop");
+    await look("parked");
+    await press("Discard", page.getByRole("row", { name: "transfer/discarded" }));
+    await confirm("Discard");
+    await page.getByRole("row", { name: "transfer/discarded" }).waitFor({ state: "detached" });
+    await press("Retry");
+    await see("Nothing is parked");
+    await until("the retried transfer ends", async () => (await ask("GET", "/v1/aggregates/transfer/retried/events")).length === 3);
+    await open("");
+    await see("Healthy", card("Health"));
 
     await press("Drain node 2");
     await press("Cancel");
@@ -41,6 +64,13 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
     await see("Degraded", card("Health"));
     assert.match(await page.title(), /^(Degraded|Unavailable)/);
     await look("killed");
+
+    // Node 1 still takes itself for the leader of some shards, but can serve none.
+    await until("node 1 leads something", async () => (await leads(1)) > 0);
+    process.kill(second, "SIGKILL");
+    await see("No leader with a quorum for 4 shards", card("Health"));
+    assert.equal(await page.getByRole("img", { name: /on node 1: leader/ }).count(), 0);
+    await look("no-quorum");
 
     await tolerating([502], async () => {
       process.kill(first, "SIGKILL");

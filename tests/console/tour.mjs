@@ -14,6 +14,10 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
     await fill("Token", text);
     await page.keyboard.press("Enter");
   };
+  const tabTo = (target) => until(`Tab reaches ${target}`, async () => {
+    await page.keyboard.press("Tab");
+    return target.evaluate((element) => element === document.activeElement);
+  });
 
   // A token is asked for, and a wrong one explained.
   await open("");
@@ -41,12 +45,15 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await command("account/cy", "OpenAccount", { owner: "Cy", currency: "EUR" });
 
   // Find an account, and move through its history by keyboard and by link.
-  await follow("Aggregates");
+  await tabTo(page.getByRole("link", { name: "Aggregates", exact: true }));
+  await page.keyboard.press("Enter");
   await see("bob+1@x");
   await look("aggregates");
-  await fill("Id or its beginning", "ad");
+  await tabTo(page.getByLabel("Id or its beginning"));
+  await page.keyboard.type("ad");
   await page.getByText("bob+1@x").waitFor({ state: "detached" });
-  await follow("ada-1");
+  await see("Create “ad”");
+  await page.keyboard.press("Enter");
   await see("(412.12)", card("State"));
   await see("40400 → 40804", card("Events"));
   await see("by admin", card("Events"));
@@ -61,13 +68,16 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   // A payment of 100.00 was found three months late.
   await follow("What if");
   await choose("Event", "MoneyDeposited");
-  await fill("After event", "2");
+  await press("Insert after event 2");
+  await see("Event 2 is MoneyDeposited.");
   await fill("amount_cents", "10000");
   await press("Insert and compare");
   await see("(515.15)", card("Outcomes"));
   await page.reload();
   await see("(515.15)", card("Outcomes"));
   await see("(412.12)", card("Outcomes"));
+  assert.equal(await page.getByLabel("After event", { exact: true }).inputValue(), "2");
+  await see("InterestCredited", card("Recorded events"));
   await look("what-if");
   assert.equal((await history("account/ada-1")).length, 5);
 
@@ -92,17 +102,19 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   assert.equal((await history("account/bob+1@x")).length, 2);
   assert.equal(await page.locator("main img, main b").count(), 0);
 
-  // The tail shows a transfer that was made while it was paused, and the transfer's chain is drawn.
+  // The tail begins with the last events, and shows a transfer that was made while it was paused. Its chain is drawn.
   await follow("Events");
-  await see(/^live$/);
+  await see("8 events received");
+  await see("9007199254740993", page.locator("tbody tr").first());
   await command("account/cy", "Deposit", { amount_cents: 1 });
-  await see("account/cy");
+  await see("account/cy", page.locator("tbody tr").first());
   await press("Pause");
   await command("transfer/rent", "StartTransfer", { from: "ada-1", to: "cy", amount_cents: 2500 });
   await until("the transfer ends", async () => (await history("transfer/rent")).length === 3);
-  await see("1 event received");
+  await see("9 events received");
   await press("Resume");
-  await see("6 events received");
+  await see("14 events received");
+  await see("TransferCompleted", page.locator("tbody tr").first());
   await look("events");
   await fill("Contains", "completed");
   assert.equal(await page.locator("tbody tr").count(), 1);
@@ -125,6 +137,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await look("effects");
   await press("Resume");
   await see("Effects are running.");
+  assert.equal(await page.getByText("Effects are paused.").count(), 0);
 
   // A long history has pages.
   for (let n = 0; n < 22; n++) await command("account/cy", "Deposit", { amount_cents: 1 });
@@ -202,6 +215,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await press("Sign out");
   await signIn(token("teller"));
   await see("Audit is not available");
+  assert.equal(await page.locator(".toasts > *").count(), 0);
   assert.deepEqual(await page.getByRole("navigation", { name: "Sections" }).getByRole("link").allTextContents(), ["Overview", "Aggregates", "Views"]);
   await follow("Views");
   await follow("accounts");

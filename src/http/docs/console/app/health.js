@@ -18,9 +18,10 @@ export function isUp(member) {
   return member?.state === "this" || member?.state === "connected";
 }
 
-/** Whether it has a leader that is up. @param {Shard} shard @param {Member[]} members */
+/** Whether its leader and a majority of its voters are up. @param {Shard} shard @param {Member[]} members */
 export function isLed(shard, members) {
-  return isUp(members.find((member) => member.id === shard.leader));
+  const up = members.filter(isUp).map((member) => member.id);
+  return up.some((id) => id === shard.leader) && 2 * shard.voters.filter((id) => up.includes(id)).length > shard.voters.length;
 }
 
 /** @param {Status} status @returns {Generator<Reason>} */
@@ -40,7 +41,7 @@ function* ofCluster({ readiness, cluster, shards }) {
   if (cluster.pending_moves) yield { tone: "info", text: `${count(cluster.pending_moves, "replica")} still to be moved.` };
   const all = shards?.shards ?? [];
   const leaderless = all.filter((shard) => !isLed(shard, cluster.members)).map((shard) => shard.shard);
-  if (leaderless.length) yield { tone: "bad", text: `No leader for ${count(leaderless.length, "shard")}: ${leaderless.join(", ")}.` };
+  if (leaderless.length) yield { tone: "bad", text: `No leader with a quorum for ${count(leaderless.length, "shard")}: ${leaderless.join(", ")}.` };
   for (const member of cluster.members.filter(isUp)) {
     const lags = all.flatMap((shard) => shard.followers).filter(({ node, lag }) => node === member.id && lag > MAX_REPLICA_LAG_ENTRIES);
     if (lags.length) yield { tone: "warn", text: `Node ${member.id} is far behind in ${count(lags.length, "shard")}.` };

@@ -87,6 +87,7 @@ function signOut(reason) {
   signedIn.abort();
   opened.abort();
   setToken("");
+  replace(toasts);
   document.title = "Sign in · Phalanx";
   replace(document.body, signInView(reason, (token) => {
     setToken(token);

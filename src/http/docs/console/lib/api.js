@@ -70,7 +70,7 @@ export async function send(target, { method = "GET", body, headers = {}, signal 
   const problem = await response.text().then(parse).catch(() => null);
   const error = isObject(problem) && problem.title
     ? new ApiError(response.status, `${problem.title}: ${problem.detail}`, problem)
-    : new ApiError(response.status, `The server answered with status ${response.status}.`);
+    : new ApiError(response.status, `The server answered with status ${response.status}.${response.status >= 502 ? " A proxy may have failed to reach the node." : ""}`);
   if (response.status === 401) authentication.dispatchEvent(new CustomEvent("unauthenticated", { detail: error.problem.detail ?? error.message }));
   throw error;
 }

@@ -1,6 +1,7 @@
 // A small line chart of the last minutes.
 
 import { h, svg } from "./dom.js";
+import { duration } from "./format.js";
 
 /** @import { Tone } from "./types.js" */
 
@@ -38,7 +39,8 @@ export function chart({ title, scope, tone, points, format }) {
   });
   const latest = points.at(-1)?.[1] ?? null;
   return h("figure", { class: `card chart ${tone}`, "aria-label": title },
-    h("figcaption", {}, h("span", {}, title), h("strong", {}, latest === null ? "–" : format(latest))),
+    h("figcaption", {}, h("span", {}, title), h("small", {}, `last ${duration(Math.round(span / 1000))}`),
+      h("strong", {}, latest === null ? "–" : format(latest))),
     svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" }, shapes),
     h("footer", {}, h("span", {}, scope), h("span", {}, `peak ${format(peak)}`)));
 }

@@ -1,7 +1,7 @@
 // Buttons that act: confirmation before, one request at a time, and a message afterwards.
 
 import { describe } from "./api.js";
-import { h } from "./dom.js";
+import { h, replace } from "./dom.js";
 import { changes } from "./live.js";
 import { form } from "./widgets.js";
 
@@ -10,15 +10,13 @@ import { form } from "./widgets.js";
 
 const TOAST_MS = 6000;
 const ERROR_TOAST_MS = 20_000;
-const MAX_TOASTS = 3;
 
 export const toasts = h("div", { class: "toasts", "aria-live": "polite" });
 
-/** @param {Tone} tone @param {string} text */
+/** Shows a message in place of the last one, which it may contradict. @param {Tone} tone @param {string} text */
 export function toast(tone, text) {
   const element = h("div", { class: `notice ${tone}` }, text);
-  toasts.append(element);
-  if (toasts.children.length > MAX_TOASTS) toasts.firstElementChild?.remove();
+  replace(toasts, element);
   setTimeout(() => element.remove(), tone === "bad" ? ERROR_TOAST_MS : TOAST_MS);
 }
 

@@ -6,7 +6,7 @@ const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignif
 
 /** @param {number} value */
 export function compact(value) {
-  return COMPACT.format(value);
+  return COMPACT.format(Math.round(value * 10) / 10);
 }
 
 /** @param {number} number @param {string} noun */

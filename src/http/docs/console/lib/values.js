@@ -26,6 +26,7 @@ export function scalar(value, name = "") {
 /** The fields of a value on one line. @param {Json} value */
 export function inline(value) {
   const entries = [...leaves(value)].filter(([path, leaf]) => path || typeof leaf !== "object");
+  if (!entries.length) return null;
   const chips = entries.map(([path, leaf]) => h("span", { class: "chip" }, h("span", { class: "quiet" }, path), " ", scalar(leaf, path)));
   const rest = chips.slice(MAX_INLINE_FIELDS);
   return h("div", { class: "chips" }, chips.slice(0, MAX_INLINE_FIELDS),
@@ -42,7 +43,11 @@ export function delta({ path, before, after }) {
 
 /** What differs between two states. @param {Json | undefined} before @param {Json} after */
 export function difference(before, after) {
-  const changed = pair(before, after).filter((one) => one.differs);
+  const differing = pair(before, after).filter((one) => one.differs);
+  // An empty list that gains its first item is no change of its own.
+  const hasItems = (/** @type {Pair} */ one) => (one.after === undefined && ["[]", "{}"].includes(stringify(one.before ?? null))
+    && differing.some(({ path }) => path.startsWith(`${one.path}[`) || path.startsWith(`${one.path}.`)));
+  const changed = differing.filter((one) => !hasItems(one));
   if (!changed.length) return h("div", { class: "changes quiet" }, "The state did not change.");
   return h("ul", { class: "changes" }, changed.map((one) => h("li", {}, h("span", { class: "quiet" }, one.path), " ",
     one.before !== undefined && [scalar(one.before), " → "], scalar(one.after), " ", delta(one))));

@@ -25,6 +25,11 @@ export function badge(tone, text) {
   return h("span", { class: `badge ${tone}` }, text);
 }
 
+/** A count that needs attention unless it is zero. @param {number} number */
+export function alarm(number) {
+  return number ? badge("bad", number) : 0;
+}
+
 /** @param {Tone} tone @param {Children} content */
 export function notice(tone, ...content) {
   return h("div", { class: `notice ${tone}`, role: tone === "bad" ? "alert" : "status" }, content);

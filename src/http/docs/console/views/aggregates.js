@@ -1,7 +1,7 @@
 // Finds aggregates by type and id prefix.
 
 import { go, href, remember, withQuery } from "../app/router.js";
-import { aggregateLink, may, mayOpen, session } from "../app/session.js";
+import { aggregateLink, may, mayOpen, session, viewNames } from "../app/session.js";
 import { call, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { live } from "../lib/live.js";
@@ -9,6 +9,7 @@ import { card, empty, field, form, heading, pager, table, tabs } from "../lib/wi
 import { aggregateView } from "./aggregate.js";
 
 /** @import { Page } from "../lib/types.js" */
+/** @typedef {{aggregates: {aggregate_id: string, sequence_number: number}[], next_cursor: string | null}} Listing */
 
 const PAGE_SIZE = 25;
 const REFRESH_MS = 10_000;
@@ -24,19 +25,23 @@ export function aggregatesView(page) {
 
   const input = h("input", { type: "search", value: page.query.get("prefix"), autocomplete: "off", spellcheck: "false" });
   let cursor = page.query.get("cursor") ?? "";
+  /** @param {string} prefix @param {number} limit @param {string} after @returns {Promise<Listing>} */
+  const list = (prefix, limit, after) => call(path`/v1/aggregates/${type.name}?prefix=${prefix}&limit=${limit}&cursor=${after}`);
   const results = live(page.signal, async () => {
     const prefix = input.value.trim();
     if (prefix && !ID.test(prefix)) return empty("No id looks like that", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -");
     if (!may("history", type.name, "*")) return empty("Enter a whole id", `Listing needs the permission history:${type.name}/*.`);
-    /** @type {{aggregates: {aggregate_id: string, sequence_number: number}[], next_cursor: string | null}} */
-    const found = await call(path`/v1/aggregates/${type.name}?prefix=${prefix}&limit=${PAGE_SIZE}&cursor=${cursor}`);
+    const found = await list(prefix, PAGE_SIZE, cursor);
+    const isNew = prefix && !cursor && found.aggregates[0]?.aggregate_id !== prefix && may("command", type.name, prefix, null);
+    const create = isNew && h("a", { href: href(["aggregates", type.name, prefix, "commands"]) }, `Create “${prefix}”`);
     if (!found.aggregates.length) {
-      return empty(prefix ? `No id begins with “${prefix}”` : `No ${type.name} yet`, "To create one, open a new id and send its first command.");
+      return prefix ? empty(`No id begins with “${prefix}”`, create) : empty(`No ${type.name} yet`, "To create one, enter a new id.");
     }
     return [
       table(["Id", "Events"], found.aggregates.map((one) =>
         [aggregateLink(`${type.name}/${one.aggregate_id}`, undefined, one.aggregate_id), one.sequence_number])),
-      pager(["First page", cursor && withQuery({ cursor: null })], ["Next page", found.next_cursor && withQuery({ cursor: found.next_cursor })]),
+      h("div", { class: "heading" }, h("small", {}, create),
+        pager(["First page", cursor && withQuery({ cursor: null })], ["Next page", found.next_cursor && withQuery({ cursor: found.next_cursor })])),
     ];
   }, REFRESH_MS);
   input.addEventListener("input", () => {
@@ -44,10 +49,18 @@ export function aggregatesView(page) {
     remember({ prefix: input.value.trim(), cursor });
     results.refresh();
   });
-  const open = () => ID.test(input.value.trim()) && go(href(["aggregates", type.name, input.value.trim()]));
+  // Opens the first match, which is the id itself if that exists.
+  const open = async () => {
+    const prefix = input.value.trim();
+    if (!ID.test(prefix)) return;
+    const found = may("history", type.name, "*") ? await list(prefix, 1, "").catch(() => null) : null;
+    if (!page.signal.aborted) go(href(["aggregates", type.name, found?.aggregates[0]?.aggregate_id ?? prefix]));
+  };
+  const views = type.views.filter((view) => viewNames().includes(view) && may("view", view));
+  const hint = views.length > 0 && ["To search by other fields:", views.map((view) => h("a", { class: "id", href: href(["views", view]) }, view))];
   return [
     heading("Aggregates", type.description),
     tabs(types.map((one) => [one.name, href(["aggregates", one.name]), one === type])),
-    card(`Find ${type.name}`, null, form("toolbar", open, field("Id or its beginning", input), h("button", {}, "Open")), results.element),
+    card(`Find ${type.name}`, hint, form("toolbar", open, field("Id or its beginning", input), h("button", {}, "Open")), results.element),
   ];
 }

@@ -18,7 +18,8 @@ import { card, empty, table, time } from "../lib/widgets.js";
 const MAX_READS = 30;
 const MAX_EVENTS = 100;
 const REFRESH_MS = 5000;
-const [LANE, BOX, ROW, HEIGHT, TOP] = [250, 200, 62, 44, 40];
+const [BOX, ROW, HEIGHT] = [200, 62, 44];
+const PHONE = matchMedia("(max-width: 720px)");
 
 /** The event that caused one, unless a client did. @param {CloudEvent} event */
 export function causeOf({ causationid = "" }) {
@@ -74,9 +75,12 @@ function shorten(text, length) {
 /** @param {CloudEvent[]} events @param {CloudEvent} chosen */
 function diagram(events, chosen) {
   const lanes = [...new Set(events.map(aggregateOf))];
-  const [width, height] = [lanes.length * LANE - (LANE - BOX) + 4, TOP + events.length * ROW];
-  const centre = (/** @type {string} */ lane) => lanes.indexOf(lane) * LANE + BOX / 2 + 2;
-  const boxes = events.map((event, row) => ({ event, x: centre(aggregateOf(event)), y: TOP + row * ROW }));
+  // Each box has a row of its own, so on a phone the lanes can overlap. Their names then take two rows.
+  const [spacing, stagger] = PHONE.matches ? [130, 18] : [250, 0];
+  const top = 40 + stagger;
+  const [width, height] = [(lanes.length - 1) * spacing + BOX + 4, top + events.length * ROW];
+  const centre = (/** @type {string} */ lane) => lanes.indexOf(lane) * spacing + BOX / 2 + 2;
+  const boxes = events.map((event, row) => ({ event, x: centre(aggregateOf(event)), y: top + row * ROW }));
   const began = Date.parse(events[0]?.time ?? "");
   const arrows = boxes.map(({ event, x, y }) => {
     const from = boxes.find((box) => box.event.id === event.causationid);
@@ -86,9 +90,9 @@ function diagram(events, chosen) {
     return svg("path", { class: "arrow", d: `${start}V${y - 2}m-4,-6l4,6l4,-6` });
   });
   return h("div", { class: "table" }, svg("svg", { class: "saga", width, height, role: "group", "aria-label": "Chain of causes" },
-    lanes.map((lane) => [
-      svg("text", { class: "lane", x: centre(lane), y: 16 }, shorten(lane, 28)),
-      svg("path", { class: "lifeline", d: `M${centre(lane)},26V${height}` })]),
+    lanes.map((lane, index) => [
+      svg("text", { class: "lane", x: centre(lane), y: 16 + (index % 2) * stagger }, shorten(lane, 28)),
+      svg("path", { class: "lifeline", d: `M${centre(lane)},${top - 14}V${height}` })]),
     arrows,
     boxes.map(({ event, x, y }) =>
       svg("a", { href: href(["aggregates", ...aggregateOf(event).split("/")], { at: Number(event.sequence) }), class: event.id === chosen.id && "chosen" },
@@ -100,10 +104,11 @@ function diagram(events, chosen) {
 /** @param {AggregatePage} page */
 export function causesTab({ target, query, signal }) {
   const at = query.get("at");
-  return live(signal, async () => {
+  const chain = live(signal, async () => {
     /** @type {CloudEvent[]} */
-    const [start] = await call(`${target}/events?order=desc&limit=1${at ? path`&from_sequence=${at}` : ""}`);
-    if (!start) return empty("There is no event");
+    const [start] = await call(`${target}/events?order=desc&limit=1${at ? path`&from_sequence=${at}` : ""}`).catch((error) =>
+      (error.problem?.code === "aggregate-not-found" ? [] : Promise.reject(error)));
+    if (!start) return empty("It does not exist yet");
     const { events, isPartial } = await chainOf(start);
     return [
       card("Chain of causes", `${count(events.length, "event")} around event ${Number(start.sequence)}`, diagram(events, start),
@@ -112,5 +117,7 @@ export function causesTab({ target, query, signal }) {
       card("Steps", null, table(["Time", "Aggregate", "Command", "Event", "Data"], events.map((event) =>
         [time(event.time), aggregateLink(aggregateOf(event), Number(event.sequence)), event.command, event.type, inline(event.data)]))),
     ];
-  }, REFRESH_MS).element;
+  }, REFRESH_MS);
+  PHONE.addEventListener("change", chain.refresh, { signal });
+  return chain.element;
 }

@@ -23,7 +23,7 @@ export function deadLetters(owner, letters, total) {
     const text = `Event ${letter.sequence_number} of ${name} is left out, and its later events are handled without it.`;
     return [
       aggregateLink(name, letter.sequence_number), `${letter.event_type ?? "unreadable"} (${letter.sequence_number})`,
-      h("span", { class: "text" }, letter.reason), letter.attempts, time(letter.parked_at),
+      h("div", { class: "reason" }, letter.reason), letter.attempts, time(letter.parked_at),
       letter.state === "retrying" ? badge("info", "retrying") : h("div", { class: "actions end" },
         action("Retry", attempt("retry")), action("Skip", attempt("skip"), { ask: { title: "Skip this event?", text, verb: "Skip" } })),
     ];

@@ -7,7 +7,7 @@ import { h } from "../lib/dom.js";
 import { action } from "../lib/feedback.js";
 import { live } from "../lib/live.js";
 import { inline } from "../lib/values.js";
-import { badge, card, empty, heading, pager, stats, table, tabs, time } from "../lib/widgets.js";
+import { alarm, badge, card, empty, heading, pager, stats, table, tabs, time } from "../lib/widgets.js";
 
 /** @import { Effect, Effects, Page } from "../lib/types.js" */
 
@@ -29,7 +29,7 @@ export function effectTable(effects) {
     [h("strong", {}, effect.command), inline(effect.body)],
     aggregateLink(effect.target),
     effect.state === "parked"
-      ? [badge("bad", "parked"), h("div", { class: "text" }, effect.reason)]
+      ? [badge("bad", "parked"), h("div", { class: "reason" }, effect.reason)]
       : [badge("info", effect.timer ? `timer ${effect.timer}` : "pending"), h("div", {}, h("small", {}, effect.due ? "due " : "since ", time(effect.due ?? effect.time)))],
     effect.state === "parked" && may("operate") && buttons(effect)]));
 }
@@ -47,7 +47,7 @@ export function effectsView({ query, signal }) {
         paused
           ? action("Resume", () => post("/v1/effects/resume").then(() => "Effects are running."))
           : action("Pause", () => post("/v1/effects/pause").then(() => "Effects are paused."), { ask }),
-        stats([["State", paused ? badge("warn", "paused") : badge("good", "running")], ["Commands", totals.commands], ["Timers", totals.timers], ["Parked", totals.parked]])),
+        stats([["State", paused ? badge("warn", "paused") : badge("good", "running")], ["Commands", totals.commands], ["Timers", totals.timers], ["Parked", alarm(totals.parked)]])),
       tabs([["Pending", href(["effects"]), state === "pending"], ["Parked", href(["effects"], { state: "parked" }), state === "parked"]]),
       card(state === "parked" ? "Parked effects" : "Pending effects and timers", null,
         effects.length ? effectTable(effects) : empty(`Nothing is ${state}`, state === "parked" && "An effect that cannot be delivered waits here for you."),

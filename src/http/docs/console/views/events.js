@@ -2,7 +2,7 @@
 
 import { go, href, remember } from "../app/router.js";
 import { aggregateLink, may, session } from "../app/session.js";
-import { path } from "../lib/api.js";
+import { ApiError, call, path } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { stringify } from "../lib/json.js";
@@ -11,11 +11,26 @@ import { inline } from "../lib/values.js";
 import { badge, card, empty, failure, field, heading, select, table, time } from "../lib/widgets.js";
 import { aggregateOf } from "./causes.js";
 
-/** @import { CloudEvent, Page } from "../lib/types.js" */
+/** @import { CloudEvent, Page, Projections } from "../lib/types.js" */
 
 const MAX_KEPT = 1000;
 const MAX_SHOWN = 100;
 const REDRAW_MS = 400;
+const MAX_SHARDS_WITH_BACKLOG = 64;
+
+/** Positions a little before the end of each shard, so that a quiet cluster shows its last events. Only operators can read them. */
+async function recentPositions() {
+  /** @type {Projections | null} */
+  const status = may("operate") ? await call("/v1/projections").catch(() => null) : null;
+  const shards = status?.projections[0]?.shards ?? [];
+  if (!shards.length || shards.length > MAX_SHARDS_WITH_BACKLOG) return "now";
+  return shards.map(({ shard, committed }) => `${shard}:${Math.max(0, committed - MAX_SHOWN)}`).join(",");
+}
+
+/** Times in UTC sort as text without their "Z", whatever the length of the fraction. @param {CloudEvent} event */
+function sortKey(event) {
+  return event.time.slice(0, -1);
+}
 
 /** @param {Page} page */
 export function eventsView({ query, signal }) {
@@ -25,13 +40,14 @@ export function eventsView({ query, signal }) {
   const typeChoice = select([["", "All types"], ...types.map(({ name }) => name)], type?.name);
   const eventChoice = select([["", "All events"], ...eventNames], query.get("event"));
   const search = h("input", { type: "search", value: query.get("text"), placeholder: "Id, principal or data" });
-  const [toggle, status, error, rows] = [h("button", {}, "Pause"), h("span", { class: "actions" }), h("div"), h("div")];
+  const [toggle, status, error, rows] = [h("button", {}, "Pause"), h("span", { class: "actions" }), h("div"), h("div", { class: "tail" })];
 
   const named = type?.name ?? (may("events", "*") ? "" : types.map(({ name }) => name).join(","));
-  const target = `/v1/events?after=now${named && path`&aggregate_type=${named}`}${eventChoice.value && path`&event_type=${eventChoice.value}`}`;
+  const filter = `${named && path`&aggregate_type=${named}`}${eventChoice.value && path`&event_type=${eventChoice.value}`}`;
   const position = { id: "" };
-  /** Oldest first. @type {CloudEvent[]} */
+  /** Oldest first. @type {{key: string, event: CloudEvent}[]} */
   const kept = [];
+  let after = "";
   let connection = new AbortController();
   let [received, isConnected, isDirty] = [0, false, false];
 
@@ -42,7 +58,7 @@ export function eventsView({ query, signal }) {
   const draw = () => {
     isDirty = false;
     const isPaused = connection.signal.aborted;
-    const shown = kept.filter(matches).slice(-MAX_SHOWN).toReversed();
+    const shown = kept.map(({ event }) => event).filter(matches).slice(-MAX_SHOWN).toReversed();
     patch(toggle, isPaused ? "Resume" : "Pause");
     patch(status, `${count(received, "event")} received`,
       isPaused ? badge("quiet", "paused") : badge(isConnected ? "good" : "warn", isConnected ? "live" : "not connected"));
@@ -52,17 +68,30 @@ export function eventsView({ query, signal }) {
       : empty("Waiting for events", "Those that match appear here as they are committed."));
   };
   // A pause closes the stream, and resuming goes on from its position.
-  const connect = () => {
+  const connect = async () => {
     connection = new AbortController();
-    follow(target, {
-      signal: connection.signal,
+    const { signal: connected } = connection;
+    if (!after) after = await recentPositions();
+    follow(path`/v1/events?after=${after}` + filter, {
+      signal: connected,
       position,
       onMessage: (/** @type {CloudEvent} */ event) => {
         received += 1;
         isDirty = true;
-        if (matches(event) && kept.push(event) > MAX_KEPT) kept.shift();
+        if (!matches(event)) return;
+        // Shards arrive independently of each other.
+        const key = sortKey(event);
+        kept.splice(kept.findLastIndex((one) => one.key <= key) + 1, 0, { key, event });
+        if (kept.length > MAX_KEPT) kept.shift();
       },
       onStatus: (cause) => {
+        // After a restore, positions just before the end may belong to another history.
+        if (cause instanceof ApiError && cause.status === 409 && after !== "now" && !received) {
+          after = "now";
+          position.id = "";
+          connect();
+          return;
+        }
         isConnected = cause === null;
         patch(error, !isConnected && failure(cause));
         draw();
@@ -70,7 +99,9 @@ export function eventsView({ query, signal }) {
     });
   };
 
-  const timer = setInterval(() => isDirty && !document.hidden && draw(), REDRAW_MS);
+  // Rows stand still under the pointer and the focus, or a click would open another aggregate than the one it aimed at.
+  const isInUse = () => rows.querySelector("a:hover, a:focus") !== null;
+  const timer = setInterval(() => isDirty && !document.hidden && !isInUse() && draw(), REDRAW_MS);
   signal.addEventListener("abort", () => {
     clearInterval(timer);
     connection.abort();

@@ -6,7 +6,7 @@ import { h } from "../lib/dom.js";
 import { action } from "../lib/feedback.js";
 import { lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
+import { alarm, badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
 import { deadLetters } from "./dead-letters.js";
 
 /** @import { DeadLetter, Page, Subscription } from "../lib/types.js" */
@@ -23,7 +23,7 @@ async function list() {
   if (!subscriptions.length) return empty("No subscriptions", ["Create one with ", h("code", {}, "PUT /v1/subscriptions/{name}"), "."]);
   return table(["Name", "Publication", "Sink", "State", "Lag", "Dead letters"], subscriptions.map((one) => [
     h("a", { class: "id", href: href(["subscriptions", one.name]) }, one.name), one.publication, one.sink ?? "pull consumer",
-    stateBadge(one), lag(one.lag), one.parked ? badge("bad", one.parked) : 0]));
+    stateBadge(one), lag(one.lag), alarm(one.parked)]));
 }
 
 /** @param {string} name */
@@ -38,7 +38,7 @@ async function details(name) {
       one.state === "paused"
         ? action("Resume", () => post(`${target}/resume`).then(() => `Subscription ${name} is running.`))
         : action("Pause", () => post(`${target}/pause`).then(() => `Subscription ${name} is paused.`)),
-      stats([["State", stateBadge(one)], ["Publication", one.publication], ["Sink", one.sink ?? "pull consumer"], ["Lag", lag(one.lag)], ["Dead letters", one.parked]]),
+      stats([["State", stateBadge(one)], ["Publication", one.publication], ["Sink", one.sink ?? "pull consumer"], ["Lag", lag(one.lag)], ["Dead letters", alarm(one.parked)]]),
       one.paused_reason && notice("warn", `Paused: ${one.paused_reason}`),
       one.last_error && notice("warn", `Last error: ${one.last_error}`),
       one.unavailable_shards.length > 0 && notice("warn", `These figures leave out shards ${one.unavailable_shards.join(", ")}, which did not answer.`)),

@@ -69,7 +69,7 @@ function entry({ type, id }, event, states, isChosen, choose) {
       cause && [" · caused by ", aggregateLink(cause.name, cause.sequence), " · ",
         h("a", { href: href(["aggregates", type.name, id, "causes"], { at: sequence }) }, "chain")])),
     inline(event.data),
-    after !== undefined && before !== undefined && difference(before, after)));
+    after !== undefined && (before !== undefined || sequence === 1) && difference(before, after)));
 }
 
 /** @param {AggregatePage} page */

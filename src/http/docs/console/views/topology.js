@@ -37,7 +37,7 @@ function cell(member, { shard, leader, term, voters, learners, followers }, hasL
     return learners.includes(member.id) ? tile("learner", `${name}: learner`) : tile("absent", `${name}: no replica`);
   }
   if (!isUp(member)) return tile("down", `${name}: ${member.state}`);
-  if (!hasLeader) return tile("leaderless", `${name}: no leader`);
+  if (!hasLeader) return tile("leaderless", `${name}: no leader with a quorum`);
   if (leader === member.id) {
     const isNew = monitor.moves.some((move) => move.shard === shard && Date.now() - Date.parse(move.time) < HIGHLIGHT_MS);
     return tile(isNew ? "leader moved" : "leader", `${name}: leader in term ${term}`);
@@ -62,7 +62,13 @@ export function topology({ members }, shards) {
       h("small", {}, member.address, isUp(member) && ` · leads ${member.leads}`)),
     h("div", { class: "shards" }, shards.map((shard) => cell(member, shard, isLed(shard, members)))),
     h("div", {}, members.length > 1 && isUp(member) && drainButton(member))));
-  const legend = Object.entries({ leader: "leader", follower: "follower", down: "down" })
+  const legend = Object.entries({
+    leader: "leader",
+    follower: "follower",
+    down: "down",
+    ...(shards.some((shard) => shard.learners.length) && { learner: "learner" }),
+    ...(shards.some((shard) => !isLed(shard, members)) && { leaderless: "unavailable" }),
+  })
     .map(([kind, text]) => h("span", { class: "legend" }, h("span", { class: `shard ${kind}` }), text));
   return [
     card("Nodes and shards", legend, rows,

@@ -7,7 +7,7 @@ import { h } from "../lib/dom.js";
 import { action } from "../lib/feedback.js";
 import { compact, count, duration, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
+import { alarm, badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
 import { deadLetters } from "./dead-letters.js";
 import { rowsCard } from "./rows.js";
 
@@ -34,7 +34,7 @@ async function list() {
   /** @type {Projections} */
   const { projections } = await call("/v1/projections");
   return table(["View", "State", "Lag", "Events/s", "Dead letters"], projections.map((one) => [
-    title(one.name), stateBadge(one), lag(one.lag), compact(one.events_per_second), one.dead_letters ? badge("bad", one.dead_letters) : 0]));
+    title(one.name), stateBadge(one), lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)]));
 }
 
 /** @param {string} name */
@@ -53,7 +53,7 @@ async function operations(name) {
       state === "paused" ? action("Resume", order("resume", "is running")) : action("Pause", order("pause", "is paused")),
       !rebuild && action("Rebuild", order("rebuild", "is being rebuilt"), { ask: { title: `Rebuild ${name}?`, text, verb: "Rebuild" } }),
     ],
-    stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Dead letters", projection.dead_letters]]),
+    stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Dead letters", alarm(projection.dead_letters)]]),
     rebuild && h("div", {}, h("progress", { max: 100, value: rebuild.percent, "aria-label": "Rebuild" }),
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
     [...failures].map((reason) => notice("bad", reason))),

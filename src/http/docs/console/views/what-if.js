@@ -2,16 +2,18 @@
 
 import { remember } from "../app/router.js";
 import { call, post } from "../lib/api.js";
-import { h, replace } from "../lib/dom.js";
+import { h, patch, replace } from "../lib/dom.js";
 import { schemaFields } from "../lib/form.js";
 import { pair, parse, stringify } from "../lib/json.js";
 import { coalesce } from "../lib/live.js";
 import { delta, inline, scalar } from "../lib/values.js";
-import { card, empty, failure, field, form, select, table } from "../lib/widgets.js";
+import { card, empty, failure, field, form, select, table, time } from "../lib/widgets.js";
 
 /** @import { CloudEvent, Json } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
 /** @typedef {{after_sequence: number, type: string, data: Json}} Insertion */
+
+const CONTEXT_EVENTS = 7;
 
 /** The question in an address. @param {string | null} text @returns {Insertion[]} */
 function insertions(text) {
@@ -32,6 +34,17 @@ function comparison({ actual, hypothetical }) {
       h(one.differs ? "mark" : "span", {}, scalar(one.after, one.path)), delta(one)])),
     h("small", {}, pairs.some((one) => one.differs) ? "Nothing was stored. To act on this, send a correcting command." : "The outcome is the same."),
   ];
+}
+
+/** The events around the place of insertion, oldest first. @param {CloudEvent[]} events @param {number} chosen @param {(sequence: number) => void} choose */
+function recorded(events, chosen, choose) {
+  return h("ol", { class: "timeline" }, events.map((event) => {
+    const sequence = Number(event.sequence);
+    const marker = h("button", { class: "marker", "aria-label": `Insert after event ${sequence}`, "aria-pressed": String(sequence === chosen) }, sequence);
+    marker.onclick = () => choose(sequence);
+    return h("li", { class: sequence === chosen && "chosen" }, marker,
+      h("div", {}, h("div", { class: "actions" }, h("strong", {}, event.type), h("small", {}, time(event.occurredat ?? event.time)), inline(event.data))));
+  }));
 }
 
 /** @param {AggregatePage} page */
@@ -58,14 +71,21 @@ export function whatIfTab({ type, target, query, signal }) {
     }
   });
 
-  const kind = select(type.events.map(({ name }) => name));
-  const after = h("input", { type: "number", min: 0, value: 1, required: true });
-  const neighbour = h("small");
+  // The first kind of event usually creates the aggregate, and so is the least likely to be inserted.
+  const kind = select(type.events.map(({ name }) => name), inserted.at(-1)?.type ?? type.events[1]?.name);
+  const after = h("input", { type: "number", min: 0, value: inserted.at(-1)?.after_sequence ?? 1, required: true });
+  const [neighbour, history] = [h("small"), h("div")];
   const showNeighbour = coalesce(async () => {
-    const sequence = after.valueAsNumber;
+    const sequence = after.validity.valid ? after.valueAsNumber : -1;
+    const from = Math.max(1, sequence - Math.floor(CONTEXT_EVENTS / 2));
     /** @type {CloudEvent[]} */
-    const [event] = sequence >= 1 && after.validity.valid ? await call(`${target}/events?from_sequence=${sequence}&limit=1`).catch(() => []) : [];
+    const events = await call(`${target}/events?from_sequence=${from}&limit=${CONTEXT_EVENTS}`).catch(() => []);
+    const event = events.find((one) => Number(one.sequence) === sequence);
     replace(neighbour, sequence === 0 ? "Before all events." : event ? `Event ${sequence} is ${event.type}.` : "There is no such event.");
+    patch(history, events.length > 0 && card("Recorded events", "choose one to insert after it", recorded(events, sequence, (chosen) => {
+      after.valueAsNumber = chosen;
+      showNeighbour();
+    })));
   });
   let inputs = schemaFields({});
   const showFields = () => {
@@ -92,5 +112,5 @@ export function whatIfTab({ type, target, query, signal }) {
   place.append(neighbour);
   return h("div", { class: "columns reversed" },
     card("Insert an event", null, form("stack", insert, field("Event", kind), place, data, h("div", {}, button), error)),
-    card("Outcomes", null, list, outcome));
+    h("div", { class: "stack" }, card("Outcomes", null, list, outcome), history));
 }
