@@ -30,6 +30,10 @@ build: setup ## Compile the node; for production: make build PROFILE=dist
 run: build ## Start one node from config/node.toml
 	$(PHALANX) serve --config $(CONFIG)
 
+.PHONY: demo
+demo: build ## Try the console on three temporary nodes with sample traffic
+	$(PHALANX) demo
+
 .PHONY: test
 test: ## Run every kind of test, at small counts
 	@.ci/setup tests

@@ -75,6 +75,8 @@ enum Command {
     New(new::Arguments),
     /// Run a node until SIGTERM or Ctrl-C
     Serve(serve::Arguments),
+    /// Try the console on a temporary cluster with sample traffic, until Ctrl-C
+    Demo(cluster::demo::Arguments),
     /// Check the settings and print every key, its value and where it came from
     CheckConfig(check_config::Arguments),
     /// Check that this build reads a data directory as the build that wrote it did
@@ -137,6 +139,7 @@ where
     match cli.command {
         Command::New(arguments) => arguments.run(),
         Command::Serve(arguments) => arguments.run(|settings| serve(node(), settings)),
+        Command::Demo(arguments) => arguments.run(node()),
         Command::CheckConfig(arguments) => arguments.run(&node()),
         Command::Verify(arguments) => arguments.run(node()),
         Command::Recover(arguments) => arguments.run(),

@@ -127,7 +127,18 @@ pub(crate) fn post(
     json: &str,
     patience: Duration,
 ) -> Result<Vec<u8>, AskError> {
-    Ok(ask(url, &format!("POST {path}"), &[], Some(json), patience)?.body)
+    post_with(url, path, &[], json, patience)
+}
+
+/// The same with header fields.
+pub(crate) fn post_with(
+    url: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    json: &str,
+    patience: Duration,
+) -> Result<Vec<u8>, AskError> {
+    Ok(ask(url, &format!("POST {path}"), headers, Some(json), patience)?.body)
 }
 
 /// The same for `PUT path`.

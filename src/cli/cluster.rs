@@ -4,7 +4,9 @@
 //! The status only renders the responses of `GET /v1/cluster` and `GET /v1/shards`; `--json` prints
 //! both verbatim.
 
+pub(super) mod demo;
 mod leaders;
+mod local;
 mod members;
 mod tour;
 

@@ -5,6 +5,7 @@
 //! to one node at a time may show it an error.
 
 mod bench;
+mod demo;
 mod drains;
 mod failures;
 mod moves;

@@ -2,35 +2,23 @@
 //! failover.
 //!
 //! Runs this executable three times with `config/node-1.toml` to `node-3.toml` and a temporary data
-//! directory. It touches only processes that it started.
-//!
-//! Invariant: on any exit other than SIGKILL, its nodes are stopped and their data is deleted.
+//! directory.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::sync::Arc;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::REQUEST_TIMEOUT;
+use super::local::{LocalCluster, LocalError, say};
 use crate::cli::client::{AskError, get, post};
 use crate::cli::output;
 use crate::settings::{Settings, SettingsError};
 
-/// How long the nodes may take to be ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command may take after a leader has died.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a node may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two looks.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -46,14 +34,8 @@ enum TourError {
     Missing(PathBuf),
     #[error(transparent)]
     Settings(SettingsError),
-    #[error("failed to prepare the tour: {0}")]
-    Prepare(#[source] std::io::Error),
-    #[error("failed to start node {node}: {source}")]
-    Start {
-        node: usize,
-        #[source]
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    Local(#[from] LocalError),
     #[error(
         "node {node} cannot listen at {address}, its {setting}: {source}. Stop what runs there, or \
          change the address in a copy of the config files (--config)"
@@ -65,178 +47,40 @@ enum TourError {
         #[source]
         source: std::io::Error,
     },
-    #[error("node {node} ended with {status}; its log says:\n{log}")]
-    Ended {
-        node: usize,
-        status: std::process::ExitStatus,
-        log: String,
-    },
-    #[error("node {node} is not ready after {READY_TIMEOUT:?}: {reason}")]
-    NotReady { node: usize, reason: String },
     #[error(transparent)]
     Ask(#[from] AskError),
     #[error("an answer lacks {0}")]
     Answer(&'static str),
-    #[error("interrupted")]
-    Interrupted,
-}
-
-/// A node of the tour.
-#[derive(Debug)]
-struct Node {
-    number: usize,
-    url: String,
-    log: PathBuf,
-    child: Child,
-}
-
-impl Node {
-    /// Fails when its process has ended.
-    fn check(&mut self) -> Result<(), TourError> {
-        match self.child.try_wait() {
-            Ok(Some(status)) => Err(TourError::Ended {
-                node: self.number,
-                status,
-                log: std::fs::read_to_string(&self.log).unwrap_or_default(),
-            }),
-            Ok(None) | Err(_) => Ok(()),
-        }
-    }
-}
-
-/// The nodes that run. Dropping them kills what is left.
-#[derive(Debug, Default)]
-struct Nodes {
-    running: Vec<Node>,
-    /// Nothing is started any more: whoever ends the tour does not wait for the step it is at.
-    closed: bool,
-}
-
-impl Nodes {
-    /// Starts one more. Under the lock, so that nobody ends the tour between its start and its entry
-    /// here.
-    fn add(&mut self, start: impl FnOnce() -> Result<Node, TourError>) -> Result<(), TourError> {
-        if self.closed {
-            return Err(TourError::Interrupted);
-        }
-        let node = start()?;
-        self.running.push(node);
-        Ok(())
-    }
-
-    /// Asks every node to stop and waits for it.
-    fn stop(&mut self) {
-        for node in &self.running {
-            // A node that has ended already needs no signal.
-            kill_process(Pid::from_child(&node.child), Signal::TERM).ok();
-        }
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        for node in &mut self.running {
-            while matches!(node.child.try_wait(), Ok(None)) && Instant::now() < deadline {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-        }
-        self.kill();
-    }
-
-    fn kill(&mut self) {
-        self.closed = true;
-        for mut node in self.running.drain(..) {
-            // It fails for a process that has ended, which is what is wanted.
-            node.child.kill().ok();
-            node.child.wait().ok();
-        }
-    }
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Where the tour keeps its data. Dropping it deletes them.
-#[derive(Debug)]
-struct Directory(PathBuf);
-
-impl Directory {
-    fn make() -> std::io::Result<Self> {
-        let name = format!("phalanx-tour-{}", std::process::id());
-        let directory = Self(std::env::temp_dir().join(name));
-        std::fs::create_dir(&directory.0)?;
-        Ok(directory)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        // What cannot be deleted lies in the system's directory for such things.
-        std::fs::remove_dir_all(&self.0).ok();
-    }
-}
-
-/// Ready at Ctrl-C, at SIGTERM, and when the terminal is closed. Takes them from when it is called.
-fn interrupted() -> std::io::Result<impl Future<Output = ()>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut quit = signal(SignalKind::quit())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = quit.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
-    })
 }
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
-        let nodes = Arc::new(Mutex::new(Nodes::default()));
-        let outcome = self.run_until_interrupted(&nodes);
-        nodes.lock().kill();
-        match outcome {
+        match LocalCluster::run("tour", move |cluster| tour(&self.config, cluster)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => output::failed(&error),
         }
     }
-
-    fn run_until_interrupted(self, nodes: &Arc<Mutex<Nodes>>) -> Result<(), TourError> {
-        let directory = Directory::make().map_err(TourError::Prepare)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .map_err(TourError::Prepare)?;
-        let (path, held) = (directory.0.clone(), Arc::clone(nodes));
-        let outcome = runtime.block_on(async {
-            let interrupted = interrupted().map_err(TourError::Prepare)?;
-            let tour = tokio::task::spawn_blocking(move || tour(&self.config, &path, &held));
-            tokio::select! {
-                done = tour => done.unwrap_or(Err(TourError::Interrupted)),
-                () = interrupted => Err(TourError::Interrupted),
-            }
-        });
-        // The tour may be in the middle of a step; without nodes it gets nowhere.
-        runtime.shutdown_background();
-        nodes.lock().kill();
-        outcome
-    }
 }
 
-fn tour(config: &Path, directory: &Path, nodes: &Mutex<Nodes>) -> Result<(), TourError> {
+fn tour(config: &Path, cluster: &LocalCluster) -> Result<(), TourError> {
     (1..=3).try_for_each(|number| is_free(config, number))?;
     say("Starting three nodes ...");
     for number in 1..=3 {
-        nodes.lock().add(|| {
-            let node = start(config, directory, number)?;
-            let (process, url) = (node.child.id(), &node.url);
-            say(&format!("  node {number}: process {process}, {url}"));
-            Ok(node)
-        })?;
+        let file = config.join(format!("node-{number}.toml"));
+        let url = format!(
+            "http://{}",
+            Settings::load(Some(&file))?.settings.http.listen
+        );
+        let process = cluster.start(number, &url, &mut cluster.command(number, &file)?)?;
+        say(&format!("  node {number}: process {process}, {url}"));
     }
-    let urls = wait_until_ready(nodes)?;
+    let started = Instant::now();
+    for number in 1..=3 {
+        cluster.wait_until_ready(number)?;
+        let took = started.elapsed();
+        say(&format!("  node {number} is ready after {took:.1?}"));
+    }
+    let urls = cluster.urls();
     say("\nWhere shards live, as `phalanx cluster status` shows it:\n");
     status(urls.first().ok_or(TourError::Answer("a node"))?)?;
     say("Commands, each sent to another node than the one before:");
@@ -249,9 +93,9 @@ fn tour(config: &Path, directory: &Path, nodes: &Mutex<Nodes>) -> Result<(), Tou
         };
         command(url, &id, name, &fields)?;
     }
-    fail_over(nodes, &urls)?;
+    fail_over(cluster, &urls)?;
     say("\nStopping the others ...");
-    nodes.lock().stop();
+    cluster.stop();
     say("Done. Nothing is left behind.");
     Ok(())
 }
@@ -285,70 +129,6 @@ fn is_free(config: &Path, number: usize) -> Result<(), TourError> {
     Ok(())
 }
 
-/// Starts one node with its own data below `directory`.
-fn start(config: &Path, directory: &Path, number: usize) -> Result<Node, TourError> {
-    let file = config.join(format!("node-{number}.toml"));
-    let settings = Settings::load(Some(&file))?.settings;
-    let failed = |source| TourError::Start {
-        node: number,
-        source,
-    };
-    let log = directory.join(format!("node-{number}.log"));
-    let out = std::fs::File::create(&log).map_err(failed)?;
-    let child = Command::new(std::env::current_exe().map_err(failed)?)
-        .args(["serve", "--config"])
-        .arg(&file)
-        .env(
-            "PHALANX__NODE__DATA_DIR",
-            directory.join(format!("node-{number}")),
-        )
-        .stdin(Stdio::null())
-        .stdout(out.try_clone().map_err(failed)?)
-        .stderr(out)
-        .spawn()
-        .map_err(failed)?;
-    Ok(Node {
-        number,
-        url: format!("http://{}", settings.http.listen),
-        log,
-        child,
-    })
-}
-
-/// Waits until every node says that it is ready, and shows how that goes; gives their addresses.
-fn wait_until_ready(nodes: &Mutex<Nodes>) -> Result<Vec<String>, TourError> {
-    let started = Instant::now();
-    let mut urls = Vec::new();
-    while urls.len() < 3 {
-        let at = urls.len();
-        let (number, url) = {
-            let mut nodes = nodes.lock();
-            for node in &mut nodes.running {
-                node.check()?;
-            }
-            let node = nodes.running.get(at).ok_or(TourError::Interrupted)?;
-            (node.number, node.url.clone())
-        };
-        match get(&url, "/readyz?verbose", REQUEST_TIMEOUT) {
-            Ok(_) => {
-                say(&format!(
-                    "  node {number} is ready after {:.1?}",
-                    started.elapsed()
-                ));
-                urls.push(url);
-            }
-            Err(reason) if started.elapsed() > READY_TIMEOUT => {
-                return Err(TourError::NotReady {
-                    node: number,
-                    reason: reason.to_string(),
-                });
-            }
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
-        }
-    }
-    Ok(urls)
-}
-
 fn status(url: &str) -> Result<(), TourError> {
     let cluster = get(url, "/v1/cluster", REQUEST_TIMEOUT)?;
     let shards = get(url, "/v1/shards", REQUEST_TIMEOUT)?;
@@ -374,7 +154,7 @@ fn command(url: &str, id: &str, name: &str, fields: &Value) -> Result<Value, Tou
 }
 
 /// Kills the leader of an account's shard, then sends that account a command through another node.
-fn fail_over(nodes: &Mutex<Nodes>, urls: &[String]) -> Result<(), TourError> {
+fn fail_over(cluster: &LocalCluster, urls: &[String]) -> Result<(), TourError> {
     let any = urls.first().ok_or(TourError::Answer("a node"))?;
     let answer = command(any, "tour-0", "Deposit", &json!({"amount_cents": 1}))?;
     let position = answer["position"]
@@ -391,13 +171,7 @@ fn fail_over(nodes: &Mutex<Nodes>, urls: &[String]) -> Result<(), TourError> {
     say(&format!(
         "\nKilling node {leader} (kill -9), which leads shard {shard} ..."
     ));
-    {
-        let mut nodes = nodes.lock();
-        let at = nodes.running.iter().position(|node| node.number == leader);
-        let mut killed = nodes.running.remove(at.ok_or(TourError::Interrupted)?);
-        killed.child.kill().map_err(TourError::Prepare)?;
-        killed.child.wait().map_err(TourError::Prepare)?;
-    }
+    cluster.kill(leader)?;
     let other = urls.get(leader % 3).ok_or(TourError::Answer("a node"))?;
     let died = Instant::now();
     command(other, "tour-0", "Deposit", &json!({"amount_cents": 1}))?;
@@ -409,37 +183,4 @@ fn fail_over(nodes: &Mutex<Nodes>, urls: &[String]) -> Result<(), TourError> {
         again.elapsed()
     ));
     status(other)
-}
-
-/// Writes a line. When nobody reads any more, the tour goes on and cleans up all the same.
-fn say(line: &str) {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{line}").and_then(|()| out.flush()).ok();
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn asleep() -> Result<Node, TourError> {
-        let child = Command::new("sleep").arg("600").spawn();
-        let child = child.map_err(TourError::Prepare)?;
-        Ok(Node {
-            number: 1,
-            url: String::new(),
-            log: PathBuf::new(),
-            child,
-        })
-    }
-
-    #[test]
-    fn nothing_is_started_once_the_tour_has_ended() {
-        let mut nodes = Nodes::default();
-        nodes.add(asleep).unwrap();
-        nodes.kill();
-        // The step that was under way goes on in another thread.
-        let refused = nodes.add(asleep).unwrap_err();
-        assert!(matches!(refused, TourError::Interrupted));
-        assert!(nodes.running.is_empty());
-    }
 }

@@ -1,0 +1,135 @@
+//! The demo's three nodes: their ports and settings, and their restart after a kill.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use super::DemoError;
+use super::traffic::PRINCIPAL_HEADER;
+use crate::cli::cluster::local::{LocalCluster, LocalError, say};
+use crate::settings::VARIABLE_PREFIX;
+
+/// Long enough to see a node missing in the console.
+pub(super) const RESTART_DELAY: Duration = Duration::from_secs(15);
+const PREFERRED_PORT: u16 = 8080;
+
+#[derive(Debug)]
+pub(super) struct DemoNode {
+    pub(super) number: usize,
+    pub(super) url: String,
+    /// The id of its latest process.
+    pub(super) process: u32,
+    command: Command,
+    ended_at: Option<Instant>,
+}
+
+impl DemoNode {
+    pub(super) fn start(&mut self, cluster: &LocalCluster) -> Result<(), LocalError> {
+        let (number, url) = (self.number, &self.url);
+        let process = cluster.start(number, url, &mut self.command)?;
+        say(&format!("  node {number}: process {process}, {url}"));
+        self.process = process;
+        self.ended_at = None;
+        Ok(())
+    }
+}
+
+/// Chooses free ports and writes the settings files. `port` is that of the first node's HTTP API.
+pub(super) fn prepare(
+    cluster: &LocalCluster,
+    port: Option<u16>,
+) -> Result<[DemoNode; 3], DemoError> {
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    let console = match port {
+        Some(port) => bind(port).map_err(|source| DemoError::Port { port, source })?,
+        None => bind(PREFERRED_PORT)
+            .or_else(|_| bind(0))
+            .map_err(LocalError::Prepare)?,
+    };
+    // All are held until the last is chosen, so that they differ.
+    let listeners = std::iter::once(Ok(console)).chain((0..5).map(|_| bind(0)));
+    let addresses: Vec<SocketAddr> = listeners
+        .collect::<io::Result<Vec<_>>>()
+        .and_then(|listeners| listeners.iter().map(TcpListener::local_addr).collect())
+        .map_err(LocalError::Prepare)?;
+    let (http, members) = addresses.split_at(3);
+    let backup = cluster.directory().join("backup");
+    std::fs::create_dir(&backup).map_err(LocalError::Prepare)?;
+
+    let node = |number: usize| -> Result<DemoNode, LocalError> {
+        let http = http[number - 1];
+        let file = cluster.directory().join(format!("node-{number}.toml"));
+        let text = settings(number, http, members, &backup);
+        std::fs::write(&file, text).map_err(LocalError::Prepare)?;
+        let mut command = cluster.command(number, &file)?;
+        ignore_overrides(&mut command);
+        Ok(DemoNode {
+            number,
+            url: format!("http://{http}"),
+            process: 0,
+            command,
+            ended_at: None,
+        })
+    };
+    Ok([node(1)?, node(2)?, node(3)?])
+}
+
+/// Inherited variables could send the sample data to a real database or backup store.
+fn ignore_overrides(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let is_own = command.get_envs().any(|(own, _)| own == name);
+        if !is_own && name.to_string_lossy().starts_with(VARIABLE_PREFIX) {
+            command.env_remove(name);
+        }
+    }
+}
+
+fn settings(number: usize, http: SocketAddr, members: &[SocketAddr], backup: &Path) -> String {
+    let listen = members[number - 1];
+    let backup = format!("file://{}", backup.to_string_lossy().replace('%', "%25"));
+    let backup = toml_edit::Value::from(backup);
+    let peer = |(id, address)| format!("{{ id = {id}, address = \"{address}\" }}");
+    let peers: Vec<String> = (1_usize..).zip(members).map(peer).collect();
+    let peers = peers.join(", ");
+    // The journal's sizes are small, because the temporary directory may be in memory.
+    format!(
+        r#"node.id = {number}
+http.listen = "{http}"
+http.allowed_hosts = ["localhost"]
+http.principal_header = "{PRINCIPAL_HEADER}"
+cluster.name = "demo"
+cluster.listen = "{listen}"
+cluster.peers = [{peers}]
+journal.reserve_free_bytes = 16777216
+journal.write_buffer_bytes = 4194304
+journal.index_write_buffer_bytes = 4194304
+journal.block_cache_bytes = 33554432
+backup.url = {backup}
+"#
+    )
+}
+
+/// Starts the nodes again that ended [`RESTART_DELAY`] ago.
+pub(super) fn restart_ended(
+    cluster: &LocalCluster,
+    nodes: &mut [DemoNode],
+) -> Result<(), LocalError> {
+    let ended = cluster.take_ended();
+    for node in nodes {
+        if let Some((number, status)) = ended.filter(|(number, _)| *number == node.number) {
+            let log = cluster.directory().join(format!("node-{number}.log"));
+            say(&format!(
+                "\nNode {number} ended ({status}), and starts again in {RESTART_DELAY:?}. Its log is {}",
+                log.display()
+            ));
+            node.ended_at = Some(Instant::now());
+        }
+        let is_due = |ended_at: Instant| ended_at.elapsed() >= RESTART_DELAY;
+        if node.ended_at.is_some_and(is_due) {
+            node.start(cluster)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! Sends the demo's stories to the cluster, and consumes its two subscriptions.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use rand::seq::IndexedRandom as _;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::stories::{self, Step, Story};
+use crate::cli::client::{AskError, post, post_with, put};
+use crate::cli::cluster::REQUEST_TIMEOUT;
+
+/// Names the caller, so that timelines show who sent a command.
+pub(super) const PRINCIPAL_HEADER: &str = "X-Demo-User";
+
+/// How long a request of the initial data is retried.
+const SEED_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const CONCURRENT_STORIES: usize = 24;
+/// Each subscription with its publication.
+const SUBSCRIPTIONS: [(&str, &str); 2] = [("billing", "payments"), ("warehouse", "shipping")];
+const PULL_INTERVAL: Duration = Duration::from_secs(2);
+/// A pull returns events of one shard, and there are eight.
+const MAX_PULLS: usize = 8;
+/// Payments from this amount on are refused once, which lets the user cause a dead letter.
+const REFUSED_FROM_CENTS: i64 = 1_000_000;
+const MAX_REFUSED: usize = 100;
+
+#[derive(Debug, Deserialize)]
+struct Batch {
+    events: Vec<Message>,
+    ack_token: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Message {
+    id: String,
+    data: Value,
+}
+
+#[derive(Debug)]
+pub(super) struct Traffic {
+    /// The stories under way, with the commands that they have left.
+    stories: Vec<Story>,
+    stories_begun: u64,
+    pulled_at: Instant,
+    /// Ids of the messages that were refused, oldest first.
+    refused: VecDeque<String>,
+}
+
+impl Traffic {
+    /// Creates the subscriptions and stores the initial data.
+    pub(super) fn seed(url: &str) -> Result<Self, AskError> {
+        for (name, publication) in SUBSCRIPTIONS {
+            let path = format!("/v1/subscriptions/{name}");
+            let body = json!({"publication": publication, "start": "start"}).to_string();
+            retry(|| put(url, &path, &body, REQUEST_TIMEOUT))?;
+        }
+        for step in stories::initial() {
+            let key = Uuid::new_v4().to_string();
+            retry(|| send(url, &step, &key))?;
+        }
+        Ok(Self {
+            stories: Vec::new(),
+            stories_begun: 0,
+            pulled_at: Instant::now(),
+            refused: VecDeque::new(),
+        })
+    }
+
+    /// Sends the next command of some story to one of the nodes.
+    pub(super) fn step(&mut self, urls: &[String]) {
+        let Some(url) = urls.choose(&mut rand::rng()) else {
+            return;
+        };
+        while self.stories.len() < CONCURRENT_STORIES {
+            self.stories_begun += 1;
+            self.stories.push(stories::random(self.stories_begun));
+        }
+        let mut story = self
+            .stories
+            .swap_remove(rand::random_range(0..CONCURRENT_STORIES));
+        let key = Uuid::new_v4().to_string();
+        let outcome = story.pop_front().map(|step| send(url, &step, &key));
+        // A rejection or an outage ends a story.
+        if matches!(outcome, Some(Ok(_))) && !story.is_empty() {
+            self.stories.push(story);
+        }
+        if self.pulled_at.elapsed() >= PULL_INTERVAL {
+            for (name, _) in SUBSCRIPTIONS {
+                (0..MAX_PULLS).try_for_each(|_| self.consume(url, name));
+            }
+            self.pulled_at = Instant::now();
+        }
+    }
+
+    /// Pulls and acknowledges one batch. `None` if there is none or a request fails; the batch is
+    /// then delivered again.
+    fn consume(&mut self, url: &str, name: &str) -> Option<()> {
+        let path = format!("/v1/subscriptions/{name}/pull?lease=5s");
+        let batch = post(url, &path, "", REQUEST_TIMEOUT).ok()?;
+        let Batch { events, ack_token } = serde_json::from_slice(&batch).ok()?;
+        let refused: Vec<String> = events
+            .into_iter()
+            .filter(|message| message.data["amount_cents"].as_i64() >= Some(REFUSED_FROM_CENTS))
+            .map(|message| message.id)
+            .filter(|id| !self.refused.contains(id))
+            .take(1)
+            .collect();
+        let ack = json!({"ack_token": ack_token?, "refused": refused}).to_string();
+        let path = format!("/v1/subscriptions/{name}/ack");
+        post(url, &path, &ack, REQUEST_TIMEOUT).ok()?;
+        self.refused.extend(refused);
+        if self.refused.len() > MAX_REFUSED {
+            self.refused.pop_front();
+        }
+        Some(())
+    }
+}
+
+fn send(url: &str, step: &Step, key: &str) -> Result<Vec<u8>, AskError> {
+    let path = format!("/v1/aggregates/{}/commands/{}", step.aggregate, step.name);
+    let occurred_at = step.occurred_at.map(|time| format!("{time:.0}"));
+    let mut headers = vec![("Idempotency-Key", key), (PRINCIPAL_HEADER, step.principal)];
+    if let Some(time) = &occurred_at {
+        headers.push(("Phalanx-Occurred-At", time.as_str()));
+    }
+    let body = step.body.to_string();
+    post_with(url, &path, &headers, &body, REQUEST_TIMEOUT)
+}
+
+fn retry(request: impl Fn() -> Result<Vec<u8>, AskError>) -> Result<(), AskError> {
+    let started = Instant::now();
+    while let Err(error) = request() {
+        if started.elapsed() > SEED_TIMEOUT {
+            return Err(error);
+        }
+        std::thread::sleep(RETRY_INTERVAL);
+    }
+    Ok(())
+}
