@@ -162,7 +162,8 @@ impl Group {
             .validate()
             .map_err(|error| failed(error.to_string()))?;
         let note = journal
-            .read_note(shard)
+            .read(move |journal| journal.read_note(shard))
+            .await
             .map_err(|error| failed(error.to_string()))?;
         let behind = note.map(|note| fence::open_note(&note)).transpose();
         let candidacy = Candidacy::new(behind.map_err(|error| failed(error.to_string()))?);

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use crate::journal::Journal;
 use crate::journal::disk::blocking::{self, WORKER_READS};
-use crate::journal::format::types::LogEntry;
+use crate::journal::format::types::{Done, LogEntry};
 
 const POOL_READS: &str = "phalanx_journal_pool_reads_total";
 
@@ -66,7 +66,6 @@ impl Journal {
     }
 
     /// [`Journal::read_log`] for Raft.
-    #[allow(dead_code, reason = "the log store is about to use it")]
     pub(crate) async fn fetch_log(
         &self,
         shard: ShardId,
@@ -75,6 +74,18 @@ impl Journal {
     ) -> Result<Vec<LogEntry>, JournalError> {
         let read = move |journal: &Self| journal.read_log(shard, range.clone(), max_bytes);
         self.read_on(&self.0.pool.raft, read).await
+    }
+
+    /// [`Journal::truncate_after`] for Raft. It reads the entry that becomes the last.
+    pub(crate) async fn truncate_log(&self, shard: ShardId, last_kept: Option<u64>, done: Done) {
+        let state = self.0.shared.shard(shard);
+        let is_cached =
+            |kept| state.is_some_and(|state| state.log.lock().cached_end(kept).is_some());
+        if last_kept.is_none_or(is_cached) {
+            return self.truncate_after(shard, last_kept, done);
+        }
+        let truncate = move |journal: &Self| journal.truncate_after(shard, last_kept, done);
+        self.offload(&self.0.pool.raft, truncate).await;
     }
 
     /// Runs `open` on this blocking thread, where its reads are not counted as those of a worker.

@@ -9,7 +9,7 @@
 //! Invariant: local answers cover only entries of earlier terms and record no lease grant. A leader
 //! commits only through entries of its own term, so no commit or read depends on them.
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use openraft::entry::RaftEntry as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
@@ -60,7 +60,7 @@ impl LogProbe {
 
     async fn ask(&self, way: &Way, vote: RaftVote) -> Result<Option<RaftLogId>, RpcError> {
         let entries = DISTANCES.map(|distance| self.log.id_before_last(distance));
-        let entries = entries.into_iter().flatten();
+        let entries = join_all(entries).await.into_iter().flatten();
         let questions = entries.filter(|entry| is_older(entry, vote));
         let answers = try_join_all(questions.map(|entry| async move {
             let question = AppendEntriesRequest {

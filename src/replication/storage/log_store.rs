@@ -1,7 +1,7 @@
 //! Adapts one shard's log and vote in the journal to openraft's log storage.
 //!
 //! The journal handles encoding, ordering and fsync. Only its writer reports a flush, after the
-//! fsync.
+//! fsync. Entries that are not in memory are read on the journal's pool, never on a runtime worker.
 
 use std::fmt::Debug;
 use std::io;
@@ -9,7 +9,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
@@ -56,14 +56,14 @@ impl ShardLog {
     }
 
     /// The id of the entry so many before the last one, if there is one and it can be read.
-    pub(crate) fn id_before_last(&self, distance: u64) -> Option<RaftLogId> {
+    pub(crate) async fn id_before_last(&self, distance: u64) -> Option<RaftLogId> {
         let last = self.journal.log_bounds(self.shard).ok()??.last_index;
         let index = last.checked_sub(distance)?;
-        let read = self.read(index, index + 1, READ_BYTES).ok()?;
+        let read = self.read(index, index + 1, READ_BYTES).await.ok()?;
         read.first().map(|entry| entry.log_id())
     }
 
-    fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<RaftEntry>> {
+    async fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<RaftEntry>> {
         let start = match self.purged()? {
             Some(purged) => start.max(purged.index() + 1),
             None => start,
@@ -72,6 +72,7 @@ impl ShardLog {
             return Ok(Vec::new());
         }
         self.read_stored(start, end, max_bytes)
+            .await
             .map_err(|error| {
                 // openraft ends the group for good, and nothing would tell.
                 self.journal.group_failed(self.shard, &error);
@@ -89,7 +90,7 @@ impl ShardLog {
     /// group then ends after all, so that the others can elect a leader.
     async fn read_around_damage(&mut self, index: u64) -> io::Result<Vec<RaftEntry>> {
         let applied = self.journal.applied(self.shard).map_err(journal_error)?;
-        let read = self.read(index, index + 1, READ_BYTES);
+        let read = self.read(index, index + 1, READ_BYTES).await;
         if read.is_ok() || applied.is_none_or(|applied| applied.index < index) {
             return read;
         }
@@ -101,7 +102,7 @@ impl ShardLog {
         Ok(Vec::new())
     }
 
-    fn read_stored(
+    async fn read_stored(
         &self,
         start: u64,
         end: u64,
@@ -110,7 +111,9 @@ impl ShardLog {
         fail::fail_point!("replication::read_log", |_| Err(JournalError::Io(
             Arc::new(io::Error::other("a failpoint"))
         )));
-        self.journal.read_log(self.shard, start..end, max_bytes)
+        self.journal
+            .fetch_log(self.shard, start..end, max_bytes)
+            .await
     }
 
     fn purged(&self) -> io::Result<Option<RaftLogId>> {
@@ -126,17 +129,26 @@ impl ShardLog {
 
     /// Queues a write and waits until it is on disk.
     async fn written(&self, write: impl FnOnce(&Journal, Done)) -> io::Result<()> {
-        let (sender, receiver) = oneshot::channel();
-        let done: Done = Box::new(move |result| {
-            // The core may be shutting down and not listen any more.
-            let _gone = sender.send(result);
-        });
+        let (done, written) = completion();
         write(&self.journal, done);
+        written.await
+    }
+}
+
+/// A callback for a write, and a future that ends when the write is on disk.
+fn completion() -> (Done, impl Future<Output = io::Result<()>>) {
+    let (sender, receiver) = oneshot::channel();
+    let done: Done = Box::new(move |result| {
+        // The core may be shutting down and not listen any more.
+        let _gone = sender.send(result);
+    });
+    let written = async {
         match receiver.await {
             Ok(result) => result.map_err(storage_error),
             Err(_) => Err(io::Error::other("the journal stopped")),
         }
-    }
+    };
+    (done, written)
 }
 
 /// From which entry on, and before which.
@@ -160,7 +172,7 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         range: RB,
     ) -> Result<Vec<RaftEntry>, io::Error> {
         let (start, end) = bounds(&range);
-        self.read(start, end, usize::MAX)
+        self.read(start, end, usize::MAX).await
     }
 
     /// What is applied: after a crash it may be much.
@@ -171,28 +183,17 @@ impl RaftLogReader<TypeConfig> for ShardLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (mut start, end) = bounds(&range);
-        let log = self.clone();
-        let mut entries = Vec::new().into_iter();
-        let next = move || loop {
-            if let Some(entry) = entries.next() {
-                let entry: RaftEntry = entry;
-                start = entry.index() + 1;
-                return Some(Ok(entry));
-            }
+        let (start, end) = bounds(&range);
+        let pieces = stream::try_unfold((self.clone(), start), move |(log, start)| async move {
             if start >= end {
-                return None;
+                return Ok(None);
             }
-            match log.read(start, end, READ_BYTES) {
-                Ok(read) if read.is_empty() => return None,
-                Ok(read) => entries = read.into_iter(),
-                Err(error) => {
-                    start = end;
-                    return Some(Err(error));
-                }
-            }
-        };
-        stream::iter(std::iter::from_fn(next))
+            let entries = log.read(start, end, READ_BYTES).await?;
+            let next = entries.last().map(|last| last.index() + 1);
+            let piece = stream::iter(entries.into_iter().map(io::Result::Ok));
+            io::Result::Ok(next.map(|next| (piece, (log, next))))
+        });
+        pieces.try_flatten()
     }
 
     /// What goes to a follower. A read that does not go on from the one before is for a probe, or for another
@@ -207,7 +208,7 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         } else {
             end.min(start + 1)
         };
-        let entries = match self.read(start, end, READ_BYTES) {
+        let entries = match self.read(start, end, READ_BYTES).await {
             Err(_) if self.journal.only_votes(self.shard) => self.read_around_damage(start).await?,
             read => read?,
         };
@@ -281,8 +282,9 @@ impl RaftLogStorage<TypeConfig> for ShardLog {
 
     async fn truncate_after(&mut self, last_log_id: Option<RaftLogId>) -> Result<(), io::Error> {
         let last_kept = last_log_id.map(|log_id| log_id.index());
-        self.written(|journal, done| journal.truncate_after(self.shard, last_kept, done))
-            .await
+        let (done, written) = completion();
+        self.journal.truncate_log(self.shard, last_kept, done).await;
+        written.await
     }
 
     /// Hides what was purged. The log is the event log: nothing is ever deleted from it, and the
