@@ -13,6 +13,7 @@ mod pauses;
 mod read_models;
 mod refusals;
 mod slow_link;
+mod slow_reads;
 mod spread;
 mod streams;
 mod tls;

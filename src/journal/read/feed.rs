@@ -136,6 +136,11 @@ impl Shared {
             return Ok(first);
         }
         let (mut low, mut high) = (first, applied);
+        // A position near the end is found without the disk.
+        let cached = shard.log.lock().oldest_cached();
+        if let Some((index, _)) = cached.filter(|(_, last_position)| *last_position <= position) {
+            low = index.min(applied);
+        }
         while low < high {
             let middle = low + (high - low) / 2;
             if self.position_after(shard, middle)? > position {

@@ -317,6 +317,12 @@ impl LogState {
         )
     }
 
+    /// The index and last position of the oldest entry in memory.
+    pub(crate) fn oldest_cached(&self) -> Option<(u64, u64)> {
+        let oldest = self.cache.front()?;
+        Some((oldest.entry.index, oldest.last_position))
+    }
+
     /// A cached entry's end, for a truncation behind it.
     pub(crate) fn cached_end(&self, index: u64) -> Option<LogEnd> {
         let first = self.cache.front()?.entry.index;

@@ -1,0 +1,78 @@
+//! A cold cache on a slow disk delays only the requests that need the disk.
+
+use harness::cluster::{Cluster, SOON};
+use harness::http::{Client, Request};
+use harness::sse::Stream;
+use harness::{client, temp_dir, wait};
+
+/// Loaded at once. On the runtime's workers their reads would take several election timeouts.
+const ACCOUNTS: usize = 120;
+
+fn total(cluster: &Cluster, metric: &str) -> f64 {
+    let of_node = |node| cluster.node(node).metric(metric).expect(metric);
+    (1..=3).map(of_node).sum()
+}
+
+/// Reads a key, a stream and a past state, none of which is in memory.
+fn use_account(http: &mut Client, id: &str) {
+    let again = http.send_until_answered(&client::open(id));
+    assert_eq!(again.header("Idempotent-Replay"), Some("true"), "{id}");
+    client::store(http, &client::deposit(id, 5).key("deposit"));
+    assert_eq!(client::history(http, id).expect("a history").len(), 2);
+    let past = Request::get(&format!("{}?at_sequence=1", client::account_target(id)));
+    assert_eq!(http.send_until_answered(&past).status, 200, "{id}");
+}
+
+#[test]
+fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    // With one shard no leader is moved for balance. The timeouts allow for a busy machine.
+    cluster.set_up(|setup| {
+        setup
+            .set("CLUSTER__SHARDS", 1)
+            .set("RAFT__ELECTION_TIMEOUT_MIN_MS", 1_200)
+            .set("RAFT__ELECTION_TIMEOUT_MAX_MS", 1_600)
+    });
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(ACCOUNTS);
+    for node in 1..=3 {
+        cluster.kill(node);
+    }
+    // Recovery flushes the memtables, so every old record is on disk only.
+    cluster.set_up(|setup| setup.variable("FAILPOINTS", "journal::disk_read=sleep(60)"));
+    cluster.start_ready();
+    client::store(&mut cluster.anywhere(), &client::open("first"));
+    // Until a projector has made its first read, the lag of its view is read on the spot.
+    for node in 1..=3 {
+        wait::until("the views catch up", SOON, || {
+            let listed = cluster.ask(node, &Request::get("/v1/projections")).json();
+            let mut projections = listed["projections"].as_array()?.iter();
+            projections.all(|it| it["lag"]["events"] == 0).then_some(())
+        });
+    }
+
+    let steady = [
+        "phalanx_elections_won_total",
+        "phalanx_journal_worker_reads_total",
+    ];
+    let before = steady.map(|metric| total(&cluster, metric));
+    let pooled = total(&cluster, "phalanx_journal_pool_reads_total");
+    std::thread::scope(|scope| {
+        for (id, _) in &accounts {
+            let mut http = Client::anywhere(&cluster.addresses());
+            scope.spawn(move || use_account(&mut http, id));
+        }
+    });
+    let mut events = Stream::open(cluster.address(2), "/v1/events", None);
+    assert_eq!(events.event()["subject"], "a-0");
+    let mut http = cluster.anywhere();
+    for target in ["/v1/aggregates/account?limit=3", "/v1/export"] {
+        let answer = http.send_until_answered(&Request::get(target));
+        assert_eq!(answer.status, 200, "{target}: {}", answer.text());
+    }
+
+    assert_eq!(steady.map(|metric| total(&cluster, metric)), before);
+    let pooled = total(&cluster, "phalanx_journal_pool_reads_total") - pooled;
+    assert!(pooled >= ACCOUNTS as f64, "only {pooled} reads were cold");
+}
