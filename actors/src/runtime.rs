@@ -12,4 +12,6 @@ pub mod publications;
 pub mod sequencer;
 pub mod shard;
 pub mod shard_term;
+mod spare_actors;
+mod state_cache;
 pub mod types;

@@ -93,12 +93,17 @@ impl Core {
     /// # Errors
     /// When a shard's actor cannot be started.
     pub async fn start(settings: &Settings, mut ground: CoreDeps) -> Result<Self, NodeError> {
-        let services = Arc::new(Services::new(
+        let services = Services::new(
             Arc::new(ground.journal.clone()),
             Arc::clone(&ground.clock),
             residency_limits(settings),
             Admission::new(admission_limits(settings)),
-        ));
+        );
+        let services = Arc::new(
+            services
+                .with_state_cache(settings.actors.state_cache_bytes)
+                .with_max_resident_bytes(settings.actors.max_resident_bytes),
+        );
         let mut types = std::mem::take(&mut ground.types);
         hidden_types::register(&mut types)?;
         let placed = members::founding_placement(settings, &ground.roster);

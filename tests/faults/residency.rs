@@ -60,6 +60,17 @@ fn many_aggregates_pass_through_a_small_memory_and_all_stay_readable() {
         "most memory of the process in MiB",
         peak.bytes / (1024 * 1024),
     );
+    let metric = |name| node.metric(name).expect(name);
+    let cached = metric("phalanx_state_cache_entries");
+    let bytes_each = metric("phalanx_state_cache_bytes") / cached;
+    measured("bytes of a cached aggregate", bytes_each.round());
+    assert!(
+        bytes_each < 500.0,
+        "{bytes_each} bytes for each of {cached}"
+    );
+    // One that is asked for while it passivates is loaded again, which is rare.
+    let loads = metric("phalanx_activations_total");
+    assert!(loads < aggregates as f64 * 1.1, "{loads} loads");
     assert!(peak.resident > 0.0, "the metric must move");
     assert!(
         peak.resident <= limit as f64 * 1.1 + 64.0,

@@ -552,6 +552,7 @@ fn settings(
         // Much comes and goes, and snapshots are taken often.
         settings.actors.max_resident = resident;
         settings.journal.keep_moved_replicas_s = 1;
+        settings.actors.state_cache_bytes = 1_200;
         settings.actors.idle_timeout_s = 1;
         settings.actors.snapshot_every_events = 4;
         settings.actors.snapshot_on_passivation_events = 2;

@@ -80,6 +80,11 @@ impl Hasher {
     }
 }
 
+/// The size of a state's encoding; 0 if it has none.
+pub(crate) fn encoded_len<S: Serialize>(state: &S) -> usize {
+    guarded(|| encode(state, 0).map_err(|error| error.to_string())).map_or(0, |bytes| bytes.len())
+}
+
 /// The bytes are never decoded, so it does not matter whether they could be.
 fn encode<S: Serialize>(state: &S, capacity: usize) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::with_capacity(capacity.max(64));

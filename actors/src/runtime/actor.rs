@@ -14,8 +14,10 @@ mod lookup;
 mod message;
 mod request;
 pub(super) mod room;
+mod size;
 mod timers;
 
+use std::any::TypeId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +30,7 @@ pub(crate) use self::message::{AggregateMessage, CommandMessage, Key};
 use super::admission::Occupancy;
 use super::metrics::CommandMetrics;
 use super::shard_term::ShardTerm;
+use super::state_cache::CachedState;
 use crate::api::aggregate::Aggregate;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
@@ -49,6 +52,7 @@ pub(crate) struct AggregateArguments {
     pub(crate) incarnation: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
+    pub(crate) cached: Option<CachedState>,
 }
 
 /// What an actor holds.
@@ -58,6 +62,27 @@ pub(crate) struct AggregateState<A: Aggregate> {
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
     pub(crate) phase: Phase<A>,
+    /// For the first activation only.
+    cached: Option<CachedState>,
+}
+
+impl<A: Aggregate> From<AggregateArguments> for AggregateState<A> {
+    fn from(arguments: AggregateArguments) -> Self {
+        Self {
+            stream: arguments.stream,
+            incarnation: arguments.incarnation,
+            metrics: arguments.metrics,
+            occupancy: arguments.occupancy,
+            phase: Phase::Cold,
+            cached: arguments.cached,
+        }
+    }
+}
+
+impl<A: Aggregate> Drop for AggregateState<A> {
+    fn drop(&mut self) {
+        self.incarnation.services().resize(&self.occupancy, 0);
+    }
 }
 
 /// How far an actor is.
@@ -81,13 +106,7 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
         _myself: ActorRef<Self::Msg>,
         arguments: Self::Arguments,
     ) -> Result<Self::State, ActorProcessingErr> {
-        Ok(AggregateState {
-            stream: arguments.stream,
-            incarnation: arguments.incarnation,
-            metrics: arguments.metrics,
-            occupancy: arguments.occupancy,
-            phase: Phase::Cold,
-        })
+        Ok(arguments.into())
     }
 
     async fn handle(
@@ -96,11 +115,18 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
         message: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        if matches!(message, AggregateMessage::Passivate) {
-            state.passivate();
-            myself.stop(None);
-            return Ok(());
-        }
+        let message = match message {
+            AggregateMessage::Passivate => {
+                state.passivate();
+                (state.incarnation).offer_spare(TypeId::of::<A>(), myself.get_cell());
+                return Ok(());
+            }
+            AggregateMessage::Assign(arguments) => {
+                *state = AggregateState::from(*arguments);
+                return Ok(());
+            }
+            request => request,
+        };
         if state.has_been_quarantined_for_long() {
             state.phase = Phase::Cold;
             let clock = &state.incarnation.services().clock;
@@ -132,13 +158,14 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
             Ok(stored) => state.handle(message, &stored),
             Err(error) => message.fail(LoadError::from(error).into_failure(&state.stream)),
         }
+        state.report_size();
         Ok(())
     }
 }
 
 impl<A: Aggregate> AggregateState<A> {
     async fn activate(&mut self) -> Result<(), Failure> {
-        match Live::load(&self.stream, &self.incarnation).await {
+        match Live::activate(&self.stream, &self.incarnation, self.cached.take()).await {
             Ok(live) => self.phase = Phase::Live(Box::new(live)),
             Err(failure) if failure.kind == FailureKind::Quarantined => {
                 self.quarantine(failure.detail);
@@ -171,7 +198,7 @@ impl<A: Aggregate> AggregateState<A> {
                             &stored.records,
                         )
                         .map(AggregateMessage::Command),
-                    AggregateMessage::Read(_) | AggregateMessage::Passivate => Some(message),
+                    other => Some(other),
                 };
                 if let Some(reply) = message.and_then(AggregateMessage::into_reply) {
                     // Whoever leads by now may have stored the command, or have no trouble with the state.
@@ -197,7 +224,7 @@ impl<A: Aggregate> AggregateState<A> {
                 )
             }
             AggregateMessage::Read(reply) => live.read(&self.stream, &self.incarnation, reply),
-            AggregateMessage::Passivate => Ok(()),
+            AggregateMessage::Passivate | AggregateMessage::Assign(_) => Ok(()),
         };
         if let Err(reason) = result {
             self.quarantine(reason);
@@ -231,9 +258,22 @@ impl<A: Aggregate> AggregateState<A> {
     }
 
     fn passivate(&mut self) {
-        if let Phase::Live(live) = &mut self.phase {
-            live.snapshot_on_passivation(&self.stream, &self.incarnation);
-        }
+        let state = match std::mem::replace(&mut self.phase, Phase::Cold) {
+            Phase::Live(live) => live.passivate(&self.stream, &self.incarnation),
+            // Its only requests may have been refused before they reached the mailbox.
+            Phase::Cold => self.cached.take(),
+            Phase::Quarantined(..) => None,
+        };
+        (self.incarnation).cache_state(&self.stream, &self.occupancy, state);
+        self.report_size();
+    }
+
+    fn report_size(&self) {
+        let bytes = match &self.phase {
+            Phase::Live(live) => live.large_bytes(),
+            Phase::Cold | Phase::Quarantined(..) => 0,
+        };
+        self.incarnation.services().resize(&self.occupancy, bytes);
     }
 }
 

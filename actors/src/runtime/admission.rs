@@ -236,6 +236,8 @@ pub struct Occupancy {
     unwanted: AtomicBool,
     /// Counts when a command begins to be decided and when that ends: odd in the midst of it.
     decisions: AtomicU64,
+    /// The encoded size of its state if that is large, else 0. Only its actor writes it.
+    pub(crate) large_bytes: AtomicUsize,
 }
 
 /// A command is being decided until this is dropped.

@@ -34,6 +34,39 @@ pub const GATE_REFUSED_TOTAL: &str = "phalanx_read_gate_refused_total";
 /// Requests that are admitted and not yet answered.
 pub const IN_FLIGHT: &str = "phalanx_requests_in_flight";
 
+const CACHE_BYTES: &str = "phalanx_state_cache_bytes";
+const CACHE_ENTRIES: &str = "phalanx_state_cache_entries";
+const CACHE_HITS_TOTAL: &str = "phalanx_state_cache_hits_total";
+const CACHE_EVICTIONS_TOTAL: &str = "phalanx_state_cache_evictions_total";
+const RESIDENT_BYTES: &str = "phalanx_actors_resident_bytes";
+
+/// Handles of the state cache, and of the size of resident states.
+#[derive(Debug)]
+pub(crate) struct MemoryMetrics {
+    pub(crate) cache_bytes: Gauge,
+    pub(crate) cache_entries: Gauge,
+    pub(crate) cache_hits: Counter,
+    pub(crate) cache_evictions: Counter,
+    pub(crate) resident_bytes: Gauge,
+}
+
+impl Default for MemoryMetrics {
+    fn default() -> Self {
+        describe_gauge!(CACHE_BYTES, "Bytes of the state cache");
+        describe_gauge!(CACHE_ENTRIES, "Passivated aggregates in the state cache");
+        describe_counter!(CACHE_HITS_TOTAL, "Aggregates started from the state cache");
+        describe_counter!(CACHE_EVICTIONS_TOTAL, "States evicted from the full cache");
+        describe_gauge!(RESIDENT_BYTES, "Encoded bytes of large resident states");
+        Self {
+            cache_bytes: gauge!(CACHE_BYTES),
+            cache_entries: gauge!(CACHE_ENTRIES),
+            cache_hits: counter!(CACHE_HITS_TOTAL),
+            cache_evictions: counter!(CACHE_EVICTIONS_TOTAL),
+            resident_bytes: gauge!(RESIDENT_BYTES),
+        }
+    }
+}
+
 /// Handles of the sequencers of one node.
 #[derive(Debug)]
 pub struct SequencerMetrics {

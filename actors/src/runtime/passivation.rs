@@ -1,11 +1,13 @@
-//! Bounds the number of aggregates in memory and passivates idle ones. One task per node.
+//! Bounds the number and size of resident aggregates, and passivates idle ones. One task per node.
 //!
 //! To free capacity, it scans all resident aggregates and evicts a batch, least recently used
 //! first. For idle aggregates it scans a few shards at a time, covering all within an eighth of the
 //! idle timeout, because the cost of a full scan every second would grow with the number of
 //! residents. An aggregate with work in flight is never passivated.
 
+use std::collections::BinaryHeap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::shard::ShardHandle;
@@ -27,17 +29,26 @@ pub async fn run(services: Arc<Services>, shards: Vec<ShardHandle>) {
     let mut turns = shards.chunks(share).cycle();
     let mut pause = IDLE_SWEEP_INTERVAL;
     loop {
-        tokio::select! {
-            () = services.crowded.notified() => {}
-            () = tokio::time::sleep(pause) => {}
+        let is_quiet = tokio::select! {
+            () = services.crowded.notified() => false,
+            () = tokio::time::sleep(pause) => pause == IDLE_SWEEP_INTERVAL,
+        };
+        if is_quiet {
+            for term in serving(&shards) {
+                term.spares.stop_all();
+            }
+        }
+        pause = IDLE_SWEEP_INTERVAL;
+        if services.is_over_resident_bytes() {
+            shed_bytes(&services, &serving(&shards));
+            pause = CROWDED_SWEEP_INTERVAL;
         }
         let excess = excess(&services);
         if excess > 0 {
-            round(&services, &shards, excess);
+            round(&services, &serving(&shards), excess);
             pause = CROWDED_SWEEP_INTERVAL;
         } else {
-            round(&services, turns.next().unwrap_or_default(), 0);
-            pause = IDLE_SWEEP_INTERVAL;
+            round(&services, &serving(turns.next().unwrap_or_default()), 0);
         }
     }
 }
@@ -50,41 +61,65 @@ fn shards_per_look(idle_ns: u64, shards: usize) -> usize {
         .max(1)
 }
 
-/// One look at what is in memory of these shards.
-fn round(services: &Services, shards: &[ShardHandle], excess: usize) {
+fn serving(shards: &[ShardHandle]) -> Vec<Arc<ShardTerm>> {
+    shards.iter().filter_map(ShardHandle::serving).collect()
+}
+
+/// Passivates the `excess` least recently used aggregates of these shards, and all that are past the idle
+/// timeout.
+fn round(services: &Services, terms: &[Arc<ShardTerm>], excess: usize) {
     let now_ns = services.clock.monotonic_ns();
     let idle_since = now_ns.saturating_sub(services.limits.idle_ns);
-    let mut residents: Vec<(u64, Arc<ShardTerm>, StreamName)> = Vec::new();
-    for shard in shards {
-        let Some(incarnation) = shard.serving() else {
-            continue;
-        };
-        for entry in &incarnation.registry {
-            let used = entry.value().occupancy.last_used_ns();
-            if excess > 0 || used < idle_since {
-                residents.push((used, Arc::clone(&incarnation), entry.key().clone()));
+    // The most recently used is on top. Most residents are newer than it, and cost one comparison.
+    let mut oldest: BinaryHeap<(u64, usize, StreamName)> = BinaryHeap::new();
+    for (place, term) in terms.iter().enumerate() {
+        for entry in &term.registry {
+            let occupancy = &entry.value().occupancy;
+            let used = occupancy.last_used_ns();
+            let is_wanted = used < idle_since
+                || oldest.len() < excess
+                || oldest.peek().is_some_and(|(newest, ..)| used < *newest);
+            if !is_wanted || !occupancy.is_idle() {
+                continue;
+            }
+            oldest.push((used, place, entry.key().clone()));
+            let is_recent = |(newest, ..): &(u64, usize, StreamName)| *newest >= idle_since;
+            if oldest.len() > excess && oldest.peek().is_some_and(is_recent) {
+                oldest.pop();
             }
         }
     }
-    let excess = excess.min(residents.len());
-    if excess > 0 && excess < residents.len() {
-        residents.select_nth_unstable_by_key(excess, |(used, ..)| *used);
-    }
-    let (oldest, rest) = residents.split_at_mut(excess);
-    let mut missing = excess - oldest.iter().filter(|found| let_go(found)).count();
-    if missing > 0 {
-        // Some of the oldest are in use: their turn goes to the next in line.
-        rest.sort_unstable_by_key(|(used, ..)| *used);
-    }
-    for found in rest {
-        if (missing > 0 || found.0 < idle_since) && let_go(found) {
-            missing = missing.saturating_sub(1);
-        }
+    for (_, place, stream) in oldest.into_sorted_vec() {
+        terms[place].passivate(&stream);
     }
 }
 
-fn let_go((_, incarnation, stream): &(u64, Arc<ShardTerm>, StreamName)) -> bool {
-    incarnation.passivate(stream)
+/// Passivates large states, least recently used first, until they fit. The most recently used one stays,
+/// or a state above the limit would be loaded again for every command.
+fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
+    let mut large = Vec::new();
+    for term in terms {
+        for entry in &term.registry {
+            let occupancy = &entry.value().occupancy;
+            let bytes = occupancy.large_bytes.load(Ordering::Relaxed);
+            if bytes > 0 {
+                large.push((occupancy.last_used_ns(), bytes, term, entry.key().clone()));
+            }
+        }
+    }
+    let mut total: usize = large.iter().map(|(_, bytes, ..)| bytes).sum();
+    let max = services.max_resident_bytes;
+    if total <= max {
+        // The rest belongs to actors that are passivating already.
+        return;
+    }
+    large.sort_unstable_by_key(|(used, ..)| *used);
+    large.pop();
+    for (_, bytes, term, stream) in large {
+        if total > max - max / 32 && term.passivate(&stream) {
+            total -= bytes;
+        }
+    }
 }
 
 /// How many have to go so that there is room for a while.

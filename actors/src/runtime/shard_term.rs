@@ -3,6 +3,7 @@
 //! All speculative state belongs to a `ShardTerm` and never outlives the term. On retirement its
 //! actors stop and pending requests are answered; the next one starts from the log.
 
+use std::any::TypeId;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -18,6 +19,8 @@ use super::actor::{AggregateActor, AggregateArguments, AggregateMessage};
 use super::admission::{Admission, Exhausted, Occupancy};
 use super::metrics::{CommandMetrics, ResidencyMetrics, SequencerMetrics};
 use super::sequencer::{Reply, Sequencer, closed};
+use super::spare_actors::SpareActors;
+use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use crate::api::aggregate::Aggregate;
 use crate::api::names::{ShardId, StreamName};
@@ -58,7 +61,12 @@ pub struct Services {
     pub metrics: ResidencyMetrics,
     /// Counters of sequencers.
     pub sequencer_metrics: Arc<SequencerMetrics>,
+    pub(crate) cache: StateCache,
     resident: AtomicUsize,
+    /// The sum of [`Occupancy::large_bytes`].
+    resident_bytes: AtomicUsize,
+    pub(crate) max_resident_bytes: usize,
+    spare_room: Arc<AtomicUsize>,
     /// Wakes the passivation when there are too many residents.
     pub(crate) crowded: Notify,
     /// Wakes those who wait for room.
@@ -88,13 +96,57 @@ impl Services {
             limits,
             metrics: ResidencyMetrics::default(),
             sequencer_metrics: Arc::default(),
+            cache: StateCache::default(),
             resident: AtomicUsize::new(0),
+            resident_bytes: AtomicUsize::new(0),
+            max_resident_bytes: usize::MAX,
+            // Twice what passivation frees at once.
+            spare_room: Arc::new(AtomicUsize::new(limits.max_resident / 16 + 1)),
             crowded: Notify::new(),
             room: Notify::new(),
             turns: Arc::default(),
             types: OnceLock::new(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
+        }
+    }
+
+    /// Keeps the states of passivated aggregates in a cache of this size. Without it there is none.
+    #[must_use]
+    pub fn with_state_cache(mut self, max_bytes: usize) -> Self {
+        self.cache.max_bytes = max_bytes;
+        self
+    }
+
+    /// Passivates aggregates with large states while these take more than this, encoded.
+    #[must_use]
+    pub fn with_max_resident_bytes(mut self, max_bytes: usize) -> Self {
+        self.max_resident_bytes = max_bytes;
+        self
+    }
+
+    /// Bytes of the state cache.
+    pub fn cached_bytes(&self) -> usize {
+        self.cache.bytes()
+    }
+
+    pub(crate) fn is_over_resident_bytes(&self) -> bool {
+        self.resident_bytes.load(Ordering::Relaxed) > self.max_resident_bytes
+    }
+
+    /// Notes what an actor's state counts for now.
+    pub(crate) fn resize(&self, occupancy: &Occupancy, bytes: usize) {
+        let before = occupancy.large_bytes.load(Ordering::Relaxed);
+        if before == bytes {
+            return;
+        }
+        occupancy.large_bytes.store(bytes, Ordering::Relaxed);
+        self.resident_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.resident_bytes.fetch_sub(before, Ordering::Relaxed);
+        let gauge = &self.cache.metrics.resident_bytes;
+        gauge.increment(bytes as f64 - before as f64);
+        if bytes > before && self.is_over_resident_bytes() {
+            self.crowded.notify_one();
         }
     }
 
@@ -155,6 +207,8 @@ pub struct ShardTerm {
     services: Arc<Services>,
     supervisor: ActorCell,
     pub(crate) registry: DashMap<StreamName, Resident>,
+    cached: Arc<Partition>,
+    pub(crate) spares: SpareActors,
     /// The stream of this term's effect updates and its sequence number, once there is one.
     pub(crate) bookkeeping: Mutex<Option<(StreamName, u64)>>,
 }
@@ -178,6 +232,8 @@ impl ShardTerm {
         Arc::new(Self {
             shard,
             sequencer,
+            cached: services.cache.open(),
+            spares: SpareActors::new(Arc::clone(&services.spare_room)),
             services,
             supervisor,
             registry: DashMap::with_shard_amount(8),
@@ -277,16 +333,10 @@ impl ShardTerm {
             incarnation: Arc::clone(self),
             metrics: Arc::clone(metrics),
             occupancy: Arc::clone(&occupancy),
+            cached: self.services.cache.take(&self.cached, stream),
         };
-        let (actor, _started) = ActorRuntime::spawn_linked_instant(
-            None,
-            AggregateActor::<A>::new(),
-            arguments,
-            self.supervisor.clone(),
-        )
-        .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
         Ok(Resident {
-            cell: actor.get_cell(),
+            cell: self.actor_for::<A>(arguments)?,
             occupancy,
             passivate: |cell| {
                 // An actor that is gone already needs no farewell.
@@ -295,11 +345,47 @@ impl ShardTerm {
         })
     }
 
+    fn actor_for<A: Aggregate>(&self, arguments: AggregateArguments) -> Result<ActorCell, Failure> {
+        if let Some(spare) = self.spares.take(TypeId::of::<A>()) {
+            let assign = AggregateMessage::<A>::Assign(Box::new(arguments));
+            // A spare stops only with its shard.
+            spare.send_message(assign).map_err(|_| closed())?;
+            return Ok(spare);
+        }
+        let (actor, _started) = ActorRuntime::spawn_linked_instant(
+            None,
+            AggregateActor::<A>::new(),
+            arguments,
+            self.supervisor.clone(),
+        )
+        .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+        Ok(actor.get_cell())
+    }
+
+    /// Takes what a passivated actor leaves.
+    pub(crate) fn cache_state(
+        &self,
+        stream: &StreamName,
+        actor: &Arc<Occupancy>,
+        state: Option<CachedState>,
+    ) {
+        self.services.cache.fill(&self.cached, stream, actor, state);
+    }
+
+    /// Keeps a passivated actor for another aggregate of its type, or stops it.
+    pub(crate) fn offer_spare(&self, kind: TypeId, actor: ActorCell) {
+        self.spares.offer(kind, actor, &self.sequencer);
+    }
+
     /// Lets an aggregate go if nothing is in flight there.
     pub(crate) fn passivate(&self, stream: &StreamName) -> bool {
-        let removed = self
-            .registry
-            .remove_if(stream, |_, resident| resident.occupancy.is_idle());
+        let removed = self.registry.remove_if(stream, |stream, resident| {
+            let is_idle = resident.occupancy.is_idle();
+            if is_idle {
+                StateCache::reserve(&self.cached, stream, &resident.occupancy);
+            }
+            is_idle
+        });
         match removed {
             Some((_, resident)) => {
                 (resident.passivate)(&resident.cell);
@@ -321,6 +407,8 @@ impl ShardTerm {
             false
         });
         self.services.left(count);
+        self.spares.stop_all();
+        self.services.cache.close(&self.cached);
     }
 }
 

@@ -19,5 +19,6 @@ mod release;
 mod residency;
 mod serde_types;
 mod snapshots;
+mod state_cache;
 mod support;
 mod testkit;

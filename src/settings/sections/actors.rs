@@ -9,22 +9,33 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ActorSettings {
-    /// Aggregates that stay in memory; beyond it the least recently used idle one leaves.
+    /// Aggregates that have an actor, at about 8 KB each plus the state; beyond it the least recently
+    /// used idle one is passivated.
     ///
-    /// Default 100000, range 1 to 100000000. Larger answers more aggregates without a replay;
-    /// smaller saves memory.
+    /// Default 50000, range 1 to 100000000. Larger saves activations; smaller saves memory.
     pub max_resident: usize,
-    /// Time without a message after which an aggregate leaves memory, in seconds; it leaves at most an
+    /// Encoded bytes of the resident states of 4 KiB or more; beyond it the least recently used idle
+    /// ones are passivated. A state in memory may take several times its encoding.
+    ///
+    /// Default 268435456 (256 MiB), range 4096 to 1099511627776. Larger saves activations of large
+    /// aggregates; smaller saves memory.
+    pub max_resident_bytes: usize,
+    /// Bytes of the cache of passivated aggregates' states, from which they start without the disk.
+    ///
+    /// Default 268435456 (256 MiB), range 0 (no cache) to 1099511627776. A small aggregate takes about
+    /// 250 bytes.
+    pub state_cache_bytes: usize,
+    /// Time without a message after which an aggregate is passivated, in seconds; at most an
     /// eighth of it later.
     ///
-    /// Default 120, range 1 to 86400. Larger saves replays; smaller frees memory sooner.
+    /// Default 120, range 1 to 86400. Larger saves activations; smaller frees memory sooner.
     pub idle_timeout_s: u64,
     /// Events between two snapshots of an aggregate.
     ///
     /// Default 256, range 1 to 1000000. Larger writes less; smaller makes activation replay fewer
     /// events.
     pub snapshot_every_events: u64,
-    /// Events since the last snapshot from which an aggregate that leaves memory writes another.
+    /// Events since the last snapshot from which an aggregate that is passivated writes another.
     ///
     /// Default 16, range 1 to 1000000. Larger writes less; smaller makes the next activation replay
     /// fewer events. Below some ten events a replay is as quick as a snapshot.
@@ -60,7 +71,9 @@ pub struct ActorSettings {
 impl Default for ActorSettings {
     fn default() -> Self {
         Self {
-            max_resident: 100_000,
+            max_resident: 50_000,
+            max_resident_bytes: 256 * 1024 * 1024,
+            state_cache_bytes: 256 * 1024 * 1024,
             idle_timeout_s: 120,
             snapshot_every_events: 256,
             snapshot_on_passivation_events: 16,

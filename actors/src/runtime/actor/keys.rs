@@ -53,6 +53,12 @@ impl Keys {
         self.pending.push_back(key);
     }
 
+    /// The position of the newest record that the journal may not have indexed yet; 0 if there is none.
+    pub(crate) fn newest_position(&self) -> u64 {
+        let newest = self.pending.back();
+        newest.map_or(0, |key| key.accepted.position.number)
+    }
+
     /// The hashes under which the journal may know a key. Call it before each [`Keys::answer_again`].
     pub(crate) fn hashes_to_look_up(
         &mut self,

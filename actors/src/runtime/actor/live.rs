@@ -3,6 +3,8 @@
 //! Everything except loading is synchronous. An `Err` from a method quarantines the aggregate,
 //! because its state is no longer reliable.
 
+mod residency;
+
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -13,10 +15,11 @@ use super::message::CommandMessage;
 use super::quarantined;
 use super::request::{Content, Request};
 use super::room::{check_format_gate, check_room};
+use super::size::StateSize;
 use super::timers::{RecentTimers, is_early};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Reactor};
-use crate::api::evolution::{self, EventSchema};
+use crate::api::evolution::EventSchema;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Origin, Precondition, StateView,
@@ -27,7 +30,7 @@ use crate::format::lasting::Receipt;
 use crate::format::record::{CommandMetadata, EncodedEvents};
 use crate::format::state_hash::Hasher;
 use crate::format::variant;
-use crate::replay::fold::{self, Bound, Folded, LoadError};
+use crate::replay::fold::{self, Folded};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::{NewRecord, Reply};
 use crate::runtime::shard_term::{ShardTerm, overloaded};
@@ -37,6 +40,7 @@ pub(crate) struct Live<A: Aggregate> {
     folded: Folded<A>,
     schema: &'static EventSchema<A::Event>,
     hasher: Hasher,
+    size: StateSize,
     /// Ticket of the newest record in the state; 0 when all of it was loaded.
     pub(crate) ticket: u64,
     /// Sequence number of the newest snapshot.
@@ -58,50 +62,6 @@ enum Plan {
 }
 
 impl<A: Aggregate> Live<A> {
-    /// Loads the newest snapshot and the events after it.
-    pub(crate) async fn load(
-        stream: &StreamName,
-        incarnation: &Arc<ShardTerm>,
-    ) -> Result<Self, Failure> {
-        let services = incarnation.services();
-        let asked_ns = services.clock.monotonic_ns();
-        // Everything that anybody was told about this stream must be visible. Nothing new is told of it
-        // before it is loaded, so the place among those who load is taken afterwards.
-        services
-            .journal
-            .wait_indexed(
-                incarnation.shard(),
-                incarnation.sequencer().released_position(),
-            )
-            .await
-            .map_err(|error| LoadError::from(error).into_failure(stream))?;
-        let _slot = services.activations.slot().await;
-        let (folded, snapshot_sequence) = fold::load::<A>(
-            &*services.journal,
-            incarnation.shard(),
-            stream,
-            Bound::NEWEST,
-        )
-        .await
-        .map_err(|error| error.into_failure(stream))?;
-        let waited_ns = services.clock.monotonic_ns().saturating_sub(asked_ns);
-        services.activations.loaded(waited_ns as f64 / 1e9);
-        let mut live = Self {
-            keys: Keys::of_stream(folded.sequence > 0),
-            folded,
-            schema: evolution::schema_of::<A>(),
-            hasher: Hasher::default(),
-            ticket: 0,
-            snapshot_sequence,
-            timers: RecentTimers::default(),
-            reactors: services.types().and_then(|types| types.reactors::<A>()),
-            is_stale: false,
-        };
-        // This node may not have led the shard before. The next time it need not replay everything again.
-        live.snapshot_if_due(stream, incarnation);
-        Ok(live)
-    }
-
     /// Answers the state, once it is committed and this node is known to lead.
     pub(crate) fn read(
         &mut self,
@@ -314,6 +274,7 @@ impl<A: Aggregate> Live<A> {
                 "its events take {weight} bytes, but at most {most} can be replicated"
             ));
         }
+        self.size.note_record(weight, &self.folded.state);
         self.folded.sequence = accepted.sequence_number;
         self.folded.last_time_us = now_us;
         Ok(Plan::Store(record, accepted, section.effects))
@@ -406,40 +367,10 @@ impl<A: Aggregate> Live<A> {
         Some(ticket.last_position)
     }
 
-    fn snapshot_if_due(&mut self, stream: &StreamName, incarnation: &ShardTerm) {
-        let every = incarnation.services().limits.snapshot_every_events;
-        if self.folded.sequence - self.snapshot_sequence >= every {
-            self.snapshot(stream, incarnation);
-        }
-    }
-
     fn position(&self, incarnation: &ShardTerm) -> Position {
         Position {
             shard: incarnation.shard(),
             number: self.folded.position,
-        }
-    }
-
-    /// Saves a snapshot once the state is committed. A state that cannot be stored is replayed
-    /// instead.
-    fn snapshot(&mut self, stream: &StreamName, incarnation: &ShardTerm) {
-        self.snapshot_sequence = self.folded.sequence;
-        let written = fold::guarded(|| self.folded.to_snapshot().map_err(|e| e.to_string()));
-        match written {
-            Ok(bytes) => {
-                incarnation
-                    .sequencer()
-                    .snapshot_after(self.ticket, stream.clone(), bytes);
-            }
-            Err(error) => tracing::warn!(%stream, %error, "failed to write a snapshot"),
-        }
-    }
-
-    /// Saves a snapshot unless the stream's tail is so short that replaying it costs no more.
-    pub(crate) fn snapshot_on_passivation(&mut self, stream: &StreamName, incarnation: &ShardTerm) {
-        let tail = self.folded.sequence - self.snapshot_sequence;
-        if !self.is_stale && tail >= incarnation.services().limits.snapshot_on_passivation_events {
-            self.snapshot(stream, incarnation);
         }
     }
 }

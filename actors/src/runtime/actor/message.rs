@@ -1,5 +1,6 @@
 //! The messages of an aggregate's mailbox.
 
+use super::AggregateArguments;
 use crate::api::aggregate::Aggregate;
 use crate::api::request::{Failure, Origin, Precondition};
 use crate::format::effects::EffectId;
@@ -14,8 +15,10 @@ pub(crate) enum AggregateMessage<A: Aggregate> {
     Command(Box<CommandMessage<A>>),
     /// Answer the state.
     Read(Reply),
-    /// Nothing is in flight and nothing more will come: save what helps and stop.
+    /// Nothing is in flight and nothing more will come for this aggregate: save what helps and drop it.
     Passivate,
+    /// To a spare actor: take on this aggregate.
+    Assign(Box<AggregateArguments>),
 }
 
 /// A parsed command with everything that its decision depends on.
@@ -96,7 +99,7 @@ impl<A: Aggregate> AggregateMessage<A> {
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {
             Self::Command(command) => Some(&command.key),
-            Self::Read(_) | Self::Passivate => None,
+            Self::Read(_) | Self::Passivate | Self::Assign(_) => None,
         }
     }
 
@@ -105,7 +108,7 @@ impl<A: Aggregate> AggregateMessage<A> {
         match self {
             Self::Command(command) => Some(command.reply),
             Self::Read(reply) => Some(reply),
-            Self::Passivate => None,
+            Self::Passivate | Self::Assign(_) => None,
         }
     }
 

@@ -36,6 +36,8 @@ pub struct Options {
     pub residency: ResidencyLimits,
     pub admission: AdmissionLimits,
     pub sequencer: SequencerLimits,
+    pub state_cache_bytes: usize,
+    pub max_resident_bytes: usize,
 }
 
 impl Default for Options {
@@ -60,6 +62,8 @@ impl Default for Options {
                 batch_bytes: 1 << 20,
                 proposals_in_flight: 2,
             },
+            state_cache_bytes: 0,
+            max_resident_bytes: usize::MAX,
         }
     }
 }
@@ -98,19 +102,24 @@ impl World {
         world
     }
 
-    async fn build_of<A: Aggregate>(
+    pub async fn build_of<A: Aggregate>(
         node: u64,
         journal: Arc<MemoryJournal>,
         options: Options,
     ) -> Self {
         let clock = Arc::new(ManualClock::default());
         let replicator = Arc::new(ScriptedReplicator::new(Arc::clone(&journal)));
-        let services = Arc::new(Services::new(
+        let services = Services::new(
             Arc::clone(&journal) as _,
             Arc::clone(&clock) as _,
             options.residency,
             Admission::new(options.admission),
-        ));
+        );
+        let services = Arc::new(
+            services
+                .with_state_cache(options.state_cache_bytes)
+                .with_max_resident_bytes(options.max_resident_bytes),
+        );
         let shard = ShardHandle::start(
             0,
             Arc::clone(&services),

@@ -1,0 +1,134 @@
+//! How an aggregate enters and leaves memory: the state cache, the journal and snapshots.
+
+use super::Live;
+use crate::api::aggregate::Aggregate;
+use crate::api::evolution;
+use crate::api::names::StreamName;
+use crate::api::request::Failure;
+use crate::format::state_hash::Hasher;
+use crate::replay::fold::{self, Bound, Folded, LoadError};
+use crate::runtime::actor::keys::Keys;
+use crate::runtime::actor::size::StateSize;
+use crate::runtime::actor::timers::RecentTimers;
+use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::state_cache::CachedState;
+
+impl<A: Aggregate> Live<A> {
+    /// Starts from a cached state, or else loads the newest snapshot and the events after it.
+    pub(crate) async fn activate(
+        stream: &StreamName,
+        term: &ShardTerm,
+        cached: Option<CachedState>,
+    ) -> Result<Self, Failure> {
+        let decoded = cached.and_then(|it| Some((Folded::from_snapshot(&it.snapshot)?, it)));
+        let Some((folded, cached)) = decoded else {
+            return Box::pin(Self::load(stream, term)).await;
+        };
+        let services = term.services();
+        // The previous actor knew keys and timers that the journal must know now. It usually does.
+        let indexed = (services.journal).wait_indexed(term.shard(), cached.needs_indexed);
+        let indexed = indexed.await;
+        indexed.map_err(|error| LoadError::from(error).into_failure(stream))?;
+        services.cache.metrics.cache_hits.increment(1);
+        let size = StateSize::new(cached.snapshot.len());
+        Ok(Self::new(term, folded, cached.saved_sequence, size))
+    }
+
+    async fn load(stream: &StreamName, term: &ShardTerm) -> Result<Self, Failure> {
+        let services = term.services();
+        let asked_ns = services.clock.monotonic_ns();
+        // Everything that anybody was told about this stream must be visible. Nothing new is told of it
+        // before it is loaded, so the place among those who load is taken afterwards.
+        services
+            .journal
+            .wait_indexed(term.shard(), term.sequencer().released_position())
+            .await
+            .map_err(|error| LoadError::from(error).into_failure(stream))?;
+        let _slot = services.activations.slot().await;
+        let (folded, snapshot_sequence) =
+            fold::load::<A>(&*services.journal, term.shard(), stream, Bound::NEWEST)
+                .await
+                .map_err(|error| error.into_failure(stream))?;
+        let waited_ns = services.clock.monotonic_ns().saturating_sub(asked_ns);
+        services.activations.loaded(waited_ns as f64 / 1e9);
+        let size = StateSize::of(&folded.state);
+        let mut live = Self::new(term, folded, snapshot_sequence, size);
+        // This node may not have led the shard before. The next time it need not replay everything again.
+        live.snapshot_if_due(stream, term);
+        Ok(live)
+    }
+
+    fn new(term: &ShardTerm, folded: Folded<A>, snapshot_sequence: u64, size: StateSize) -> Self {
+        Self {
+            keys: Keys::of_stream(folded.sequence > 0),
+            folded,
+            schema: evolution::schema_of::<A>(),
+            hasher: Hasher::default(),
+            size,
+            ticket: 0,
+            snapshot_sequence,
+            timers: RecentTimers::default(),
+            reactors: (term.services().types()).and_then(|types| types.reactors::<A>()),
+            is_stale: false,
+        }
+    }
+
+    /// The state's share of the node's limit on resident bytes.
+    pub(crate) fn large_bytes(&self) -> usize {
+        self.size.large_bytes()
+    }
+
+    pub(super) fn snapshot_if_due(&mut self, stream: &StreamName, term: &ShardTerm) {
+        let every = term.services().limits.snapshot_every_events;
+        if self.folded.sequence - self.snapshot_sequence >= every {
+            self.snapshot(stream, term, self.encode());
+        }
+    }
+
+    /// Fails for a state that would not be read back unchanged.
+    fn encode(&self) -> Result<Vec<u8>, String> {
+        fold::guarded(|| self.folded.to_snapshot().map_err(|e| e.to_string()))
+    }
+
+    /// Saves a snapshot once the state is committed. A state that cannot be stored is replayed
+    /// instead.
+    fn snapshot(&mut self, stream: &StreamName, term: &ShardTerm, bytes: Result<Vec<u8>, String>) {
+        self.snapshot_sequence = self.folded.sequence;
+        match bytes {
+            Ok(bytes) => (term.sequencer()).snapshot_after(self.ticket, stream.clone(), bytes),
+            Err(error) => tracing::warn!(%stream, %error, "failed to write a snapshot"),
+        }
+    }
+
+    /// Saves a snapshot unless the stream's tail is so short that replaying it costs no more, and returns
+    /// what may be cached.
+    pub(crate) fn passivate(
+        mut self,
+        stream: &StreamName,
+        term: &ShardTerm,
+    ) -> Option<CachedState> {
+        // Requests for ids that do not exist must not displace states.
+        if self.is_stale || self.folded.sequence == 0 {
+            return None;
+        }
+        let services = term.services();
+        let tail = self.folded.sequence - self.snapshot_sequence;
+        let saves = tail >= services.limits.snapshot_on_passivation_events;
+        let caches =
+            services.cache.admits(self.size.bytes()) && term.sequencer().has_committed(self.ticket);
+        if !saves && !caches {
+            return None;
+        }
+        let encoded = self.encode();
+        let cached = encoded.as_deref().ok().filter(|_| caches);
+        let snapshot: Option<Box<[u8]>> = cached.map(Box::from);
+        if saves {
+            self.snapshot(stream, term, encoded);
+        }
+        Some(CachedState {
+            snapshot: snapshot?,
+            saved_sequence: self.snapshot_sequence,
+            needs_indexed: self.keys.newest_position(),
+        })
+    }
+}

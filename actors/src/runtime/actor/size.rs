@@ -1,0 +1,47 @@
+//! Follows the encoded size of a resident state, at a cost that is proportional to its new events.
+
+use serde::Serialize;
+
+use crate::format::state_hash::encoded_len;
+
+/// Smaller states weigh less than their actors, whose number is bounded.
+const LARGE_STATE_BYTES: usize = 4096;
+
+pub(super) struct StateSize {
+    measured: usize,
+    /// Bytes of records since then.
+    appended: usize,
+}
+
+impl StateSize {
+    pub(super) fn new(measured: usize) -> Self {
+        Self {
+            measured,
+            appended: 0,
+        }
+    }
+
+    pub(super) fn of(state: &impl Serialize) -> Self {
+        Self::new(encoded_len(state))
+    }
+
+    /// Measures again once the records since the last time could have added a quarter.
+    pub(super) fn note_record(&mut self, record_bytes: usize, state: &impl Serialize) {
+        self.appended += record_bytes;
+        if self.appended >= LARGE_STATE_BYTES.max(self.measured / 4) {
+            *self = Self::of(state);
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.measured
+    }
+
+    /// What counts against the node's limit: 0 for a small state.
+    pub(super) fn large_bytes(&self) -> usize {
+        match self.measured {
+            ..LARGE_STATE_BYTES => 0,
+            large => large,
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Keeps the encoded states of passivated aggregates, so that their actors start without the disk.
+//! The least recently passivated are evicted beyond a number of bytes per node.
+//!
+//! Invariants: each `ShardTerm` has its own [`Partition`], which ends with it. A partition holds a
+//! state only if it is committed and no actor has been started for its stream since it was passivated.
+//! Only that stream's actor changes an aggregate within a term, so an entry is never stale.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::RandomState;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use hashlink::LinkedHashMap;
+use parking_lot::{Mutex, RwLock};
+
+use super::admission::Occupancy;
+use super::metrics::MemoryMetrics;
+use crate::api::names::StreamName;
+
+/// Of an entry beside its name and state: list node, table slot, and the allocator's rounding.
+const ENTRY_OVERHEAD_BYTES: usize = 144;
+/// One over the largest share of the cache that one entry may take.
+const MAX_ENTRY_SHARE: usize = 4;
+/// Entries that a runtime worker may free at once.
+const MAX_INLINE_FREES: usize = 10_000;
+
+/// What an actor needs to go on where the previous one stopped.
+pub(crate) struct CachedState {
+    /// In the form of a snapshot.
+    pub(crate) snapshot: Box<[u8]>,
+    /// Sequence number of the newest snapshot in the journal.
+    pub(crate) saved_sequence: u64,
+    /// The journal knows the aggregate's keys and timers once it has indexed this position.
+    pub(crate) needs_indexed: u64,
+}
+
+fn weight(stream: &StreamName, state: &CachedState) -> usize {
+    ENTRY_OVERHEAD_BYTES + stream.as_str().len() + state.snapshot.len()
+}
+
+/// A node's budget, and the partitions that share it.
+#[derive(Debug, Default)]
+pub(crate) struct StateCache {
+    pub(crate) max_bytes: usize,
+    bytes: AtomicUsize,
+    partitions: RwLock<Vec<Arc<Partition>>>,
+    pub(crate) metrics: MemoryMetrics,
+}
+
+/// The entries of one shard and term.
+#[derive(Default)]
+pub(crate) struct Partition {
+    entries: Mutex<Entries>,
+    bytes: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Entries {
+    /// Oldest first.
+    states: LinkedHashMap<StreamName, CachedState, RandomState>,
+    /// The actors that were told to passivate and have not been succeeded, by their occupancy.
+    reserved: HashMap<StreamName, Arc<Occupancy>>,
+}
+
+impl fmt::Debug for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Partition")
+            .field("bytes", &self.bytes)
+            .finish_non_exhaustive()
+    }
+}
+
+impl StateCache {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a state of about this encoded size is worth offering.
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        bytes < self.max_bytes / MAX_ENTRY_SHARE
+    }
+
+    pub(crate) fn open(&self) -> Arc<Partition> {
+        let partition = Arc::<Partition>::default();
+        self.partitions.write().push(Arc::clone(&partition));
+        partition
+    }
+
+    /// Drops a partition's states and reservations.
+    pub(crate) fn close(&self, partition: &Arc<Partition>) {
+        let is_other = |open: &Arc<Partition>| !Arc::ptr_eq(open, partition);
+        self.partitions.write().retain(is_other);
+        let mut entries = partition.entries.lock();
+        let dropped = std::mem::take(&mut *entries);
+        let count = dropped.states.len();
+        self.removed(partition, count, partition.bytes.load(Ordering::Relaxed));
+        drop(entries);
+        if count > MAX_INLINE_FREES {
+            tokio::task::spawn_blocking(move || drop(dropped));
+        }
+    }
+
+    /// Lets this actor [fill](Self::fill) the stream's entry. Call it while the registry entry is locked.
+    pub(crate) fn reserve(partition: &Partition, stream: &StreamName, actor: &Arc<Occupancy>) {
+        let mut entries = partition.entries.lock();
+        entries.reserved.insert(stream.clone(), Arc::clone(actor));
+    }
+
+    /// Hands a stream's state to its new actor, and keeps the previous actor from leaving one later. Call it
+    /// while the registry entry is locked.
+    pub(crate) fn take(&self, partition: &Partition, stream: &StreamName) -> Option<CachedState> {
+        let mut entries = partition.entries.lock();
+        entries.reserved.remove(stream);
+        let state = entries.states.remove(stream)?;
+        self.removed(partition, 1, weight(stream, &state));
+        Some(state)
+    }
+
+    /// Ends an actor's reservation, and keeps its state if it still had one.
+    pub(crate) fn fill(
+        &self,
+        partition: &Partition,
+        stream: &StreamName,
+        actor: &Arc<Occupancy>,
+        state: Option<CachedState>,
+    ) {
+        let mut entries = partition.entries.lock();
+        let holder = entries.reserved.get(stream);
+        if !holder.is_some_and(|holder| Arc::ptr_eq(holder, actor)) {
+            return;
+        }
+        entries.reserved.remove(stream);
+        let Some(state) = state.filter(|state| self.admits(weight(stream, state))) else {
+            return;
+        };
+        let bytes = weight(stream, &state);
+        entries.states.insert(stream.clone(), state);
+        partition.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.metrics.cache_entries.increment(1);
+        self.metrics.cache_bytes.increment(bytes as f64);
+        drop(entries);
+        while self.bytes() > self.max_bytes && self.evict() {}
+    }
+
+    /// Evicts the oldest entry of the largest partition, so that a new leader gets its share.
+    fn evict(&self) -> bool {
+        let partitions = self.partitions.read();
+        let size = |partition: &&Arc<Partition>| partition.bytes.load(Ordering::Relaxed);
+        let Some(largest) = partitions.iter().max_by_key(size) else {
+            return false;
+        };
+        let mut entries = largest.entries.lock();
+        let Some((stream, state)) = entries.states.pop_front() else {
+            return false;
+        };
+        self.removed(largest, 1, weight(&stream, &state));
+        self.metrics.cache_evictions.increment(1);
+        true
+    }
+
+    /// Call it while the partition is locked.
+    fn removed(&self, partition: &Partition, count: usize, bytes: usize) {
+        partition.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.metrics.cache_entries.decrement(count as f64);
+        self.metrics.cache_bytes.decrement(bytes as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cache(max_bytes: usize) -> StateCache {
+        StateCache {
+            max_bytes,
+            ..StateCache::default()
+        }
+    }
+
+    fn stream(id: usize) -> StreamName {
+        StreamName::new("t", &format!("{id:03}")).unwrap()
+    }
+
+    fn state(saved_sequence: u64) -> Option<CachedState> {
+        Some(CachedState {
+            snapshot: Box::new([0; 51]),
+            saved_sequence,
+            needs_indexed: 0,
+        })
+    }
+
+    #[test]
+    fn an_actor_that_was_succeeded_leaves_no_state() {
+        let cache = cache(10_000);
+        let (partition, stream) = (cache.open(), stream(1));
+        let (first, second) = (Arc::default(), Arc::default());
+        StateCache::reserve(&partition, &stream, &first);
+        assert!(cache.take(&partition, &stream).is_none());
+        cache.fill(&partition, &stream, &first, state(1));
+        assert_eq!(cache.bytes(), 0);
+        StateCache::reserve(&partition, &stream, &second);
+        cache.fill(&partition, &stream, &first, state(1));
+        cache.fill(&partition, &stream, &second, state(2));
+        assert_eq!(cache.take(&partition, &stream).unwrap().saved_sequence, 2);
+        assert_eq!(cache.bytes(), 0);
+    }
+
+    #[test]
+    fn a_new_partition_gets_its_share_of_a_full_cache() {
+        let cache = cache(2_000);
+        let partitions = [cache.open(), cache.open()];
+        for partition in &partitions {
+            for stream in (0..30).map(stream) {
+                let actor = Arc::default();
+                StateCache::reserve(partition, &stream, &actor);
+                cache.fill(partition, &stream, &actor, state(1));
+                assert!(cache.bytes() <= 2_000);
+            }
+        }
+        for partition in &partitions {
+            assert_eq!(partition.bytes.load(Ordering::Relaxed), 1_000);
+            assert!(cache.take(partition, &stream(24)).is_none());
+            assert!(cache.take(partition, &stream(25)).is_some());
+        }
+        partitions.iter().for_each(|open| cache.close(open));
+        assert_eq!(cache.bytes(), 0);
+    }
+}
