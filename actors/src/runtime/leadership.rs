@@ -90,7 +90,8 @@ impl Leadership {
                 Some((stream, sequence)) => (stream.clone(), sequence + 1),
                 // Each term has a stream of its own, so a new leader has nothing to load.
                 None => {
-                    let id = format!("{}.{time_us}", self.term.sequencer().released_position());
+                    let released = self.term.sequencer().released_position();
+                    let id = format!("{}.{released}.{time_us}", self.shard());
                     let stream = StreamName::new(BOOKKEEPING_TYPE, &id);
                     (stream.map_err(|error| internal(error.to_string()))?, 1)
                 }
