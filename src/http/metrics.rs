@@ -30,6 +30,8 @@ const LATE_READS: &str = "phalanx_late_reads_total";
 const DENIALS: &str = "phalanx_auth_denials_total";
 /// Operator actions, by `outcome`.
 const AUDIT_ENTRIES: &str = "phalanx_audit_entries_total";
+/// 1 while `/readyz` answers 200.
+const READY: &str = "phalanx_ready";
 
 /// The statuses that this layer sends; a counter of each route for each.
 const STATUSES: [u16; 25] = [
@@ -117,6 +119,11 @@ fn requests_counter(route: Route, status: StatusCode) -> Counter {
 /// The counter of fresh reads for one reason.
 pub(crate) fn fresh_reads(aggregate_type: &'static str, justification: &'static str) -> Counter {
     counter!(FRESH_READS, "aggregate_type" => aggregate_type, "justification" => justification)
+}
+
+pub(crate) fn set_ready(is_ready: bool) {
+    describe_gauge!(READY, "Whether /readyz answers 200");
+    gauge!(READY).set(u8::from(is_ready));
 }
 
 pub(crate) fn late_reads(aggregate_type: &str) -> Counter {

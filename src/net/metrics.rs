@@ -18,6 +18,10 @@ pub const LEADER_CHANGES: &str = "phalanx_leader_changes_total";
 pub const ELECTIONS_WON: &str = "phalanx_elections_won_total";
 /// Shards that this node leads.
 pub const SHARDS_LED: &str = "phalanx_shards_led";
+/// Shards of the cluster.
+const SHARDS: &str = "phalanx_shards";
+/// 1 while this node's free disk space is below its reserve.
+const DISK_FULL: &str = "phalanx_disk_full";
 /// Log entries that the slowest shard's copy on a node lacks, by `peer`; of the shards that this
 /// node leads.
 pub const REPLICATION_LAG: &str = "phalanx_replication_lag_entries";
@@ -85,6 +89,18 @@ pub(crate) fn elections_won() -> Counter {
 pub(crate) fn set_shards_led(count: usize) {
     describe_gauge!(SHARDS_LED, "Shards that this node leads");
     gauge!(SHARDS_LED).set(count as f64);
+}
+
+/// Sets [`SHARDS`].
+pub(crate) fn set_shards(count: usize) {
+    describe_gauge!(SHARDS, "Shards of the cluster");
+    gauge!(SHARDS).set(count as f64);
+}
+
+/// Sets [`DISK_FULL`].
+pub(crate) fn set_disk_full(is_full: bool) {
+    describe_gauge!(DISK_FULL, "Whether free disk space is below the reserve");
+    gauge!(DISK_FULL).set(u8::from(is_full));
 }
 
 /// Sets [`REPLICATION_LAG`] of one peer.

@@ -105,6 +105,7 @@ impl NodeGroups {
         let mut debts = vec![Debt::default(); self.shards.len()];
         let mut standstills = vec![Standstill::default(); self.shards.len()];
         let told = LogThrottle::default();
+        metrics::set_shards(self.shards.len());
         loop {
             rounds.next().await;
             if self.journal.sync_lasts() >= SLOW_SYNC_THRESHOLD && told.is_news(HUNG) {
@@ -141,6 +142,7 @@ impl NodeGroups {
             }
             self.is_stalled.store(is_stalled, Ordering::Relaxed);
             metrics::set_shards_led(led);
+            metrics::set_disk_full(self.journal.is_full());
             for (peer, lag) in &lags.0 {
                 metrics::set_lag(*peer, *lag);
             }

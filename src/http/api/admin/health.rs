@@ -10,6 +10,7 @@ use http::{StatusCode, request};
 use serde_json::{Value, json};
 
 use crate::http::api::app::App;
+use crate::http::metrics::set_ready;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, json as json_reply, typed};
@@ -25,8 +26,7 @@ pub(crate) fn live(parts: &request::Parts) -> Answered {
 /// Whether the node can take requests.
 pub(crate) fn ready(app: &App, parts: &request::Parts) -> Answered {
     let verbose = verbose(parts);
-    let mut checks = checks(app);
-    checks.push(("copies".to_owned(), app.router.caught_up()));
+    let checks = readiness_checks(app);
     if checks.iter().all(|(_, result)| result.is_ok()) {
         app.started.store(true, Ordering::Relaxed);
         return Ok(passed("ready", verbose.then_some(checks)));
@@ -55,6 +55,8 @@ pub(crate) fn started(app: &App, parts: &request::Parts) -> Answered {
 
 /// All metrics in Prometheus' text format.
 pub(crate) fn metrics(app: &App) -> Reply {
+    let checks = readiness_checks(app);
+    set_ready(checks.iter().all(|(_, result)| result.is_ok()));
     if let Some(outbox) = &app.outbox {
         outbox.measure();
     }
@@ -66,6 +68,12 @@ pub(crate) fn metrics(app: &App) -> Reply {
 fn checks(app: &App) -> Checks {
     let mut checks = app.router.readiness();
     checks.push(("membership".to_owned(), app.manager.belongs()));
+    checks
+}
+
+fn readiness_checks(app: &App) -> Checks {
+    let mut checks = checks(app);
+    checks.push(("copies".to_owned(), app.router.caught_up()));
     checks
 }
 
