@@ -26,6 +26,12 @@ setup: ## Check for (and on Debian as root install) what RocksDB needs to compil
 build: setup ## Compile the node; for production: make build PROFILE=dist
 	$(CARGO) build --profile $(PROFILE)
 
+.PHONY: dist
+dist: PROFILE := dist
+dist: setup ## Pack a stripped node as a tarball and a .deb, in target/packages
+	$(CARGO) build --locked --profile $(PROFILE) --bin phalanx
+	.ci/dist $(TARGET)/$(PROFILE)/phalanx $(TARGET)/packages
+
 .PHONY: run
 run: build ## Start one node from config/node.toml
 	$(PHALANX) serve --config $(CONFIG)
@@ -79,6 +85,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/deny --or-skip licenses bans sources
 	.ci/console check
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
+	.ci/lint-scripts
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --workspace --document-private-items
 

@@ -1,4 +1,4 @@
 //! The commands in the documentation do what it says.
 
 pub(crate) mod history_page;
-mod readme_tour;
+pub(crate) mod readme_tour;

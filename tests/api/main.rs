@@ -15,6 +15,7 @@ mod backup;
 mod cases;
 mod cli;
 mod commands;
+mod deploy;
 mod description;
 mod docs;
 mod effects;

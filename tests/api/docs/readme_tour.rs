@@ -46,6 +46,20 @@ fn block<'a>(text: &'a str, language: &str) -> &'a str {
     rest.split("\n```").next().expect("its end")
 }
 
+/// Each command as a script for the node at this address, with a text that it must print.
+pub(crate) fn steps(address: &str) -> Vec<(String, &'static str)> {
+    let script = block(section("## A tour"), "sh").replace("127.0.0.1:8080", address);
+    let (base, commands) = script.split_once('\n').expect("a variable comes first");
+    let scripts: Vec<String> = commands
+        .lines()
+        .filter(|line| line.starts_with("curl "))
+        .map(|command| command.replace("curl -N", "curl --max-time 2 -N"))
+        .map(|command| format!("{base}\n{command}"))
+        .collect();
+    assert_eq!(scripts.len(), SHOWN.len());
+    scripts.into_iter().zip(SHOWN).collect()
+}
+
 /// What a command prints. A stream ends when its time is up.
 fn run(script: &str) -> String {
     let output = Command::new("bash")
@@ -69,31 +83,22 @@ fn the_tour_does_what_it_says() {
     // As many shards as `config/node.toml` says: positions are as the page shows them.
     let fixture = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 8));
     let address = fixture.setup.address.to_string();
-    let tour = section("## A tour");
-    let script = block(tour, "sh").replace("127.0.0.1:8080", &address);
-    let (base, commands) = script.split_once('\n').expect("a variable comes first");
-    let commands = commands.lines().filter(|line| line.starts_with("curl "));
-    let commands: Vec<&str> = commands.collect();
-    assert_eq!(commands.len(), SHOWN.len());
     let mut deposited = Value::Null;
-    for (command, expected) in commands.into_iter().zip(SHOWN) {
-        let script = format!(
-            "{base}\n{}",
-            command.replace("curl -N", "curl --max-time 2 -N")
-        );
+    for (script, expected) in steps(&address) {
         let mut shown = run(&script);
-        if command.contains("/v1/views/") || command.contains("curl -N") {
+        if script.contains("/v1/views/") || script.contains("--max-time") {
             // A view is a moment behind, and a stream is read for so long only.
             let deadline = Instant::now() + LAG;
             while !shown.contains(expected) && Instant::now() < deadline {
                 shown = run(&script);
             }
         }
-        assert!(shown.contains(expected), "{command}\n{shown}");
+        assert!(shown.contains(expected), "{script}\n{shown}");
         if expected == SHOWN[1] {
             deposited = serde_json::from_str(&shown).expect("JSON");
         }
     }
+    let tour = section("## A tour");
     let expected: Value = serde_json::from_str(block(tour, "json")).expect("JSON");
     assert_eq!(deposited, expected);
 }

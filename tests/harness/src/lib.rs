@@ -17,6 +17,7 @@ pub mod authority;
 pub mod backup;
 pub mod client;
 pub mod cluster;
+pub mod conda;
 pub mod fault;
 pub mod http;
 pub mod load;

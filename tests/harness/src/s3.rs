@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::http::{Client, Request};
 use crate::node::NodeSetup;
-use crate::{ports, temp_dir, wait};
+use crate::{conda, ports, temp_dir, wait};
 
 pub const BUCKET: &str = "backups";
 const KEY_ID: &str = "test-key";
@@ -31,7 +31,7 @@ impl S3 {
     /// # Errors
     /// When there is neither, which is a reason to skip a test.
     pub fn start(cache: &Path) -> io::Result<Self> {
-        let weed = find_or_install(cache)?;
+        let weed = conda::find_or_install(cache, "seaweedfs", "weed")?;
         let directory = temp_dir();
         let home = directory.path();
         let identity = json!({"identities": [{
@@ -116,37 +116,4 @@ impl Drop for S3 {
         drop(self.child.kill());
         drop(self.child.wait());
     }
-}
-
-fn find_or_install(cache: &Path) -> io::Result<PathBuf> {
-    if Command::new("weed").arg("version").output().is_ok() {
-        return Ok(PathBuf::from("weed"));
-    }
-    fs::create_dir_all(cache)?;
-    let lock = File::create(cache.join("seaweedfs.lock"))?;
-    lock.lock()?;
-    let home = cache.join("seaweedfs");
-    let weed = home.join("bin/weed");
-    if weed.exists() {
-        return Ok(weed);
-    }
-    let mut install = Command::new("micromamba");
-    install.args([
-        "create",
-        "--yes",
-        "--quiet",
-        "--channel",
-        "conda-forge",
-        "--prefix",
-    ]);
-    let installed = install.arg(&home).arg("seaweedfs").output();
-    let installed =
-        installed.map_err(|_| io::Error::other("neither weed nor micromamba is installed"))?;
-    if !installed.status.success() {
-        let said = String::from_utf8_lossy(&installed.stderr).replace('\n', " ");
-        return Err(io::Error::other(format!(
-            "failed to install SeaweedFS: {said}"
-        )));
-    }
-    Ok(weed)
 }

@@ -1,0 +1,183 @@
+# Three nodes with tokens, HTTPS and TLS between them, for Kubernetes 1.31 or newer. Set `image` below, then:
+#     config/make-secrets secrets
+#     kubectl create secret generic phalanx --from-file=secrets/nodes
+#     kubectl apply --filename config/kubernetes/phalanx.yaml
+# docs/deploy.md has the rest.
+
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: phalanx
+data:
+  node.toml: |
+    [http.tls]
+    certificate_file = "/etc/phalanx/secrets/https.crt"
+    private_key_file = "/etc/phalanx/secrets/https.key"
+
+    [auth]
+    policy_file = "/etc/phalanx/secrets/policy.toml"
+
+    [transport.tls]
+    ca_file = "/etc/phalanx/secrets/ca.crt"
+
+    [cluster]
+    listen = "0.0.0.0:7080"
+    # Set this to false before you add or replace a node.
+    bootstrap = true
+    peers = [
+      { id = 1, address = "phalanx-1.phalanx-members:7080" },
+      { id = 2, address = "phalanx-2.phalanx-members:7080" },
+      { id = 3, address = "phalanx-3.phalanx-members:7080" },
+    ]
+  # A pod's ordinal is its node id. A pod that lost its volume needs a new one, given like this:
+  # phalanx-2.id: "102"
+---
+# Names for the members. They must find each other before they can be ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: phalanx-members
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: phalanx
+  ports:
+    - { name: cluster, port: 7080, targetPort: cluster }
+---
+# For clients: only ready nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: phalanx
+spec:
+  selector:
+    app.kubernetes.io/name: phalanx
+  ports:
+    - { name: https, port: 8080, targetPort: https }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: phalanx
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: phalanx
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: phalanx
+spec:
+  serviceName: phalanx-members
+  replicas: 3
+  ordinals:
+    start: 1
+  # No node is ready without a quorum, so starting one after the other would wait for ever.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: phalanx
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: phalanx
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      # Longer than the preStop pause plus node.shutdown_grace_ms.
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: phalanx
+      containers:
+        - name: phalanx
+          # Built from config/docker/Dockerfile and pushed to your registry.
+          image: registry.example.com/phalanx:0.1.0
+          command:
+            - sh
+            - -ec
+            - |
+              id=${POD_NAME##*-}
+              if [ -e "/etc/phalanx/settings/$POD_NAME.id" ]; then
+                id=$(cat "/etc/phalanx/settings/$POD_NAME.id")
+              fi
+              export PHALANX__NODE__ID="$id"
+              export PHALANX__CLUSTER__ADVERTISE="$POD_NAME.phalanx-members:7080"
+              export PHALANX__TRANSPORT__TLS__CERTIFICATE_FILE="/etc/phalanx/secrets/node-$id.crt"
+              export PHALANX__TRANSPORT__TLS__PRIVATE_KEY_FILE="/etc/phalanx/secrets/node-$id.key"
+              exec phalanx serve --config /etc/phalanx/settings/node.toml
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            # For `kubectl exec phalanx-1 -- phalanx ...`.
+            - name: PHALANX_CA
+              value: /etc/phalanx/secrets/ca.crt
+          ports:
+            - { name: https, containerPort: 8080 }
+            - { name: cluster, containerPort: 7080 }
+          # Not /startupz, which would restart a node that only waits for a quorum or for its join.
+          startupProbe:
+            httpGet: { path: /livez, port: https, scheme: HTTPS }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /livez, port: https, scheme: HTTPS }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: https, scheme: HTTPS }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          lifecycle:
+            # Lets the Service stop sending new connections first.
+            preStop:
+              exec:
+                command: [sleep, "5"]
+          resources:
+            requests: { cpu: "1", memory: 2Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/phalanx }
+            - { name: settings, mountPath: /etc/phalanx/settings, readOnly: true }
+            - { name: secrets, mountPath: /etc/phalanx/secrets, readOnly: true }
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        - name: settings
+          configMap: { name: phalanx }
+        - name: secrets
+          secret: { secretName: phalanx, defaultMode: 288 } # 0440
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 20Gi }
