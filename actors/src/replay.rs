@@ -4,5 +4,8 @@ pub(crate) mod compare;
 pub mod fold;
 pub mod history;
 pub mod import;
+pub(crate) mod metrics;
 pub mod ports;
+pub mod refresh;
+mod snapshots;
 pub mod verify;

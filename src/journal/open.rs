@@ -31,6 +31,7 @@ use super::format::rows::{self, AppliedRow, StreamRow, VoteRow};
 use super::format::types::{Applied, AppliedRecord, JournalOptions, LogPayload, OpenError};
 use super::read::log::{ReadError, read_rows};
 use super::write::disk_monitor::Fullness;
+use super::write::due_snapshots::DueSnapshots;
 use super::write::expiry_clock::ExpiryClock;
 use super::write::index;
 use super::write::queue::Queue;
@@ -159,6 +160,7 @@ pub(crate) fn build(
         clock,
         shards,
         queue: Queue::default(),
+        due_snapshots: DueSnapshots::default(),
         fullness: Fullness::default(),
         reserve_bytes: options.reserve_free_bytes,
         fatal: options.fatal.clone(),

@@ -7,4 +7,5 @@ pub(super) mod log;
 pub(super) mod pool;
 mod port;
 pub(super) mod scrub;
+mod snapshots;
 mod stream;

@@ -12,4 +12,5 @@ mod feed;
 mod golden;
 pub(crate) mod kit;
 mod quarantine;
+mod snapshots;
 mod space;

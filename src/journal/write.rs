@@ -1,6 +1,7 @@
 //! The write path: queueing, group commit and indexing.
 
 pub(super) mod disk_monitor;
+pub(super) mod due_snapshots;
 mod effect_index;
 pub(super) mod expiry_clock;
 pub(super) mod index;

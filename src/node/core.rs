@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::care::copied;
+use super::care::snapshots::Snapshotter;
 use super::repair::Repair;
 use super::replicas::NodeReplicas;
 use super::routing::Routing;
@@ -209,6 +210,9 @@ impl Core {
             Arc::clone(&services),
             started.shards.clone(),
         )));
+        let interval = settings.actors.snapshot_every_events;
+        let snapshotter = Snapshotter::new(ground.journal.clone(), model.clone(), interval);
+        background.push(tokio::spawn(snapshotter.run()));
         background.push(tokio::spawn(watch_health(
             ground.journal,
             services,

@@ -14,6 +14,7 @@ mod read_models;
 mod refusals;
 mod slow_link;
 mod slow_reads;
+mod snapshots;
 mod spread;
 mod streams;
 mod tls;

@@ -205,29 +205,30 @@ pub(crate) async fn between<A: Aggregate>(
     }
     let before = view(shard, stream, &folded)?;
     let mut events = Vec::new();
-    if folded.sequence == from {
-        walk(
-            journal,
-            shard,
-            stream,
-            &mut folded,
-            to,
-            |sequence_number, recorded| {
-                if events.len() >= MAX_EVENTS_BETWEEN {
-                    return Ok(());
-                }
-                for event in recorded {
-                    let name = variant::variant_name(event);
-                    events.push(EventView {
-                        event_type: name.unwrap_or_default().into(),
-                        sequence_number,
-                        data: None,
-                    });
-                }
-                Ok(())
-            },
-        )
-        .await?;
+    let mut reached = from;
+    // Upcasters may drop events, so one stretch need not fill the list.
+    while folded.sequence == reached && reached < to && events.len() < MAX_EVENTS_BETWEEN {
+        reached = to.min(reached.saturating_add(MAX_EVENTS_BETWEEN as u64));
+        let name = |sequence_number, recorded: &[A::Event]| {
+            if events.len() < MAX_EVENTS_BETWEEN {
+                events.extend(recorded.iter().map(|event| EventView {
+                    event_type: variant::variant_name(event).unwrap_or_default().into(),
+                    sequence_number,
+                    data: None,
+                }));
+            }
+            Ok(())
+        };
+        walk(journal, shard, stream, &mut folded, reached, name).await?;
+    }
+    if folded.sequence == reached && reached < to {
+        // The remaining events are not named, so the later state can start from a snapshot.
+        let bound = Bound {
+            sequence: to,
+            ..Bound::NEWEST
+        };
+        let loaded = fold::load::<A>(journal, shard, stream, bound).await;
+        (folded, _) = loaded.map_err(|error| error.into_failure(stream))?;
     }
     let after = view(shard, stream, &folded)?;
     Ok(Some(Compared {

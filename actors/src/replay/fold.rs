@@ -8,7 +8,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::metrics::REPLAYED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
+use super::snapshots;
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::{self, Upcast};
 use crate::api::names::{ShardId, StreamName};
@@ -191,8 +193,8 @@ impl Bound {
     };
 }
 
-/// Loads a stream's state at a bound, from the newest snapshot if that one is not beyond it; also
-/// gives the sequence number of the snapshot it came from.
+/// Loads a stream's state at a bound, from the last snapshot that is not beyond it; also gives the
+/// sequence number of that snapshot.
 ///
 /// # Errors
 /// See [`LoadError`].
@@ -202,12 +204,7 @@ pub async fn load<A: Aggregate>(
     stream: &StreamName,
     bound: Bound,
 ) -> Result<(Folded<A>, u64), LoadError> {
-    let snapshot = journal.fetch_snapshot(shard, stream).await?;
-    let start = snapshot
-        .as_deref()
-        .and_then(Folded::<A>::from_snapshot)
-        // Times never run backwards within a stream.
-        .filter(|start| start.sequence <= bound.sequence && start.last_time_us <= bound.time_us);
+    let start = snapshots::nearest::<A>(journal, shard, stream, bound).await?;
     if let Some(start) = start {
         let at = start.sequence;
         // The record that the snapshot ends in must be there, or the snapshot is of another world.
@@ -235,11 +232,8 @@ async fn resume<A: Aggregate>(
 ) -> Result<Option<Folded<A>>, LoadError> {
     let at = start.sequence;
     let covering = journal.fetch_stream(shard, stream, at, 1).await?;
-    let fits = covering.first().is_some_and(|record| {
-        let last = record.first_sequence + u64::from(record.event_count) - 1;
-        last == at && record.first_position + (at - record.first_sequence) == start.position
-    });
-    if !fits {
+    let fits = |record| snapshots::ends_in(&start, record);
+    if !covering.first().is_some_and(fits) {
         tracing::warn!(%stream, "a snapshot does not match its stream; replaying from the start");
         return Ok(None);
     }
@@ -259,13 +253,19 @@ async fn fold_from_journal<A: Aggregate>(
         let records = journal
             .fetch_stream(shard, stream, folded.sequence + 1, CHUNK)
             .await?;
+        let before = folded.sequence;
+        let mut is_done = ports::reached_end(&records, CHUNK);
         for record in &records {
             if folded.sequence >= bound.sequence || record.time_us > bound.time_us {
-                return Ok(());
+                is_done = true;
+                break;
             }
             folded.fold(record, bound.sequence)?;
         }
-        if ports::reached_end(&records, CHUNK) {
+        if folded.sequence > before {
+            metrics::counter!(REPLAYED_EVENTS_TOTAL).increment(folded.sequence - before);
+        }
+        if is_done {
             return Ok(());
         }
         drop(records);

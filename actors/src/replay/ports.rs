@@ -156,6 +156,57 @@ pub trait Journal: Debug + Send + Sync + 'static {
     /// Saves a snapshot some time soon. It is a cache: losing it costs a replay.
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>);
 
+    /// The last past snapshot of a stream up to sequence number `until`, with its own sequence number. A
+    /// damaged one is empty. A journal need not keep any.
+    ///
+    /// # Errors
+    /// See [`JournalError`].
+    fn read_past_snapshot(
+        &self,
+        _shard: ShardId,
+        _stream: &StreamName,
+        _until: u64,
+    ) -> Result<Option<(u64, Vec<u8>)>, JournalError> {
+        Ok(None)
+    }
+
+    /// [`Journal::read_past_snapshot`] without blocking the thread.
+    fn fetch_past_snapshot<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        until: u64,
+    ) -> BoxFuture<'a, Result<Option<(u64, Vec<u8>)>, JournalError>> {
+        Box::pin(async move { self.read_past_snapshot(shard, stream, until) })
+    }
+
+    /// Saves a snapshot that later ones do not replace, some time soon.
+    fn save_past_snapshot(
+        &self,
+        _shard: ShardId,
+        _stream: &StreamName,
+        _sequence: u64,
+        _snapshot: Vec<u8>,
+    ) {
+    }
+
+    /// Removes a past snapshot some time soon, in order with the saves.
+    fn remove_past_snapshot(&self, _shard: ShardId, _stream: &StreamName, _sequence: u64) {}
+
+    /// [`Journal::read_stream`] for background work: damage is an error, but leaves the shard in service.
+    ///
+    /// # Errors
+    /// See [`JournalError`].
+    fn peek_stream(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        self.read_stream(shard, stream, from_sequence, limit)
+    }
+
     /// The position number up to which index rows are visible to the methods above.
     fn indexed_position(&self, shard: ShardId) -> u64;
 

@@ -261,13 +261,13 @@ impl<A: Aggregate> Checker<A> {
     }
 }
 
-fn recorded_hash(record: &Record) -> Option<StateHash> {
+pub(super) fn recorded_hash(record: &Record) -> Option<StateHash> {
     RecordView::open(&record.bytes).ok()?.state_hash()
 }
 
 /// Whether a state has the recorded hash; `None` when the hash is of another schema version, or when equal
 /// states have different hashes, as those with a `HashMap` do.
-fn has_hash<A: Aggregate>(folded: &Folded<A>, recorded: StateHash) -> Option<bool> {
+pub(super) fn has_hash<A: Aggregate>(folded: &Folded<A>, recorded: StateHash) -> Option<bool> {
     if recorded.state_version != A::STATE_SCHEMA_VERSION {
         return None;
     }

@@ -77,6 +77,7 @@ impl CommandModel {
         services: Arc<Services>,
         key_seed: u64,
     ) -> Self {
+        crate::replay::metrics::register();
         let types = Arc::new(types);
         services.types.get_or_init(|| Arc::clone(&types));
         Self(Arc::new(Inner {

@@ -22,6 +22,7 @@ use crate::format::variant;
 use crate::replay::history::RecordedEvent;
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{Journal, JournalError};
+use crate::replay::refresh::{SnapshotRefresh, Target};
 use crate::replay::verify::StreamCheck;
 
 /// A type's description, derived from its code.
@@ -176,6 +177,27 @@ impl TypeRegistry {
     ) -> Option<Result<StreamCheck, JournalError>> {
         let known = self.erased(stream.aggregate_type())?;
         Some(known.verify(journal, shard, stream))
+    }
+
+    /// The steps that bring the snapshots of a stream with `sequence` events up to date, for a snapshot every
+    /// `interval` events. `None` when its type is not registered, or is hidden: those streams are short, or
+    /// never loaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refresh_snapshots(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        sequence: u64,
+        interval: u64,
+    ) -> Option<Box<dyn SnapshotRefresh>> {
+        let (_, known) = self.types.get(stream.aggregate_type())?;
+        Some(known.refresh_snapshots(Target {
+            shard,
+            stream: stream.clone(),
+            sequence,
+            interval,
+        }))
     }
 
     /// An aggregate without events, to import its history into; `None` when its type is not registered, or

@@ -15,6 +15,7 @@ mod idempotency;
 mod model;
 mod origin;
 mod quarantine;
+mod refresh;
 mod release;
 mod residency;
 mod serde_types;

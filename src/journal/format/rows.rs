@@ -11,6 +11,7 @@
 //! index     shard u32 BE, type 0 id 0, 1, sequence u64 BE     Stream: where the run lies
 //! index     shard u32 BE, type 0 id 0, 2, key hash u128 BE    Dedup: where the record lies, expiry
 //! snapshot  shard u32 BE, type 0 id                           Snapshot: opaque
+//! snapshot  shard u32 BE, type 0 id 0, sequence u64 BE        Snapshot: opaque, a past one
 //! meta      "vote", shard u32 BE                              Vote: its number, opaque
 //! meta      "purg", shard u32 BE                              Entry: opaque
 //! meta      "note", shard u32 BE                              Entry: opaque
@@ -125,7 +126,7 @@ pub(crate) fn stream_key(out: &mut Vec<u8>, shard: ShardId, stream: &StreamName,
     out.extend_from_slice(&sequence.to_be_bytes());
 }
 
-/// The sequence number in a stream row's key.
+/// The sequence number in the key of a stream row or a past snapshot.
 pub(crate) fn parse_stream_sequence(key: &[u8]) -> Option<u64> {
     key.last_chunk::<8>().map(|tail| u64::from_be_bytes(*tail))
 }
@@ -139,6 +140,11 @@ pub(crate) fn dedup_key(out: &mut Vec<u8>, shard: ShardId, stream: &StreamName, 
 /// Whether a key of the index table belongs to an idempotency key.
 pub(crate) fn is_dedup_key(key: &[u8]) -> bool {
     stream_prefix_len(key).and_then(|end| key.get(end)) == Some(&KIND_DEDUP)
+}
+
+/// Whether a key of the index table is that of a stream row.
+pub(crate) fn is_stream_key(key: &[u8]) -> bool {
+    stream_prefix_len(key).and_then(|end| key.get(end)) == Some(&KIND_STREAM)
 }
 
 /// Whether a key of the index table belongs to a stream.
@@ -169,6 +175,19 @@ pub(crate) fn snapshot_key(out: &mut Vec<u8>, shard: ShardId, stream: &StreamNam
     out.clear();
     out.extend_from_slice(&shard.to_be_bytes());
     out.extend_from_slice(stream.as_str().as_bytes());
+}
+
+/// Key of a past snapshot. Release 0.1.0 never sees it: it reads snapshots by their exact keys, and no id
+/// holds a NUL.
+pub(crate) fn past_snapshot_key(
+    out: &mut Vec<u8>,
+    shard: ShardId,
+    stream: &StreamName,
+    sequence: u64,
+) {
+    snapshot_key(out, shard, stream);
+    out.push(0);
+    out.extend_from_slice(&sequence.to_be_bytes());
 }
 
 /// Key of a shard's vote.

@@ -56,7 +56,7 @@ impl Journal {
         Ok(found)
     }
 
-    fn last_indexed_sequence(
+    pub(super) fn last_indexed_sequence(
         &self,
         shard: &Shard,
         stream: &StreamName,

@@ -8,10 +8,25 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{self, BoxFuture, DiskSpace, JournalError};
 
 use crate::journal::Journal;
-use crate::journal::write::queue::IndexWork;
+use crate::journal::write::queue::{IndexWork, Life};
 
 /// Bytes of a shard's log that may wait for the disk, or for their index rows, beside the cache.
 const BEHIND_BYTES: usize = 32 << 20;
+
+impl Journal {
+    fn queue_snapshot(&self, shard: ShardId, work: impl FnOnce(Life) -> IndexWork) {
+        let shared = &self.0.shared;
+        let Some(state) = shared.shard(shard) else {
+            return;
+        };
+        if self.is_full() {
+            // What is left of the space belongs to the log.
+            return;
+        }
+        shared.queue.push_index(work(state.life()));
+        shared.drain_inline();
+    }
+}
 
 impl ports::Journal for Journal {
     fn read_snapshot(
@@ -102,17 +117,58 @@ impl ports::Journal for Journal {
     }
 
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>) {
-        let shared = &self.0.shared;
-        let Some(state) = shared.shard(shard) else {
-            return;
-        };
-        if self.is_full() {
-            // What is left of the space belongs to the log.
-            return;
-        }
-        let work = IndexWork::Snapshot(state.life(), stream.clone(), snapshot);
-        shared.queue.push_index(work);
-        shared.drain_inline();
+        self.queue_snapshot(shard, |life| {
+            IndexWork::Snapshot(life, stream.clone(), snapshot)
+        });
+    }
+
+    fn read_past_snapshot(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        until: u64,
+    ) -> Result<Option<(u64, Vec<u8>)>, JournalError> {
+        self.0.shared.read_past_snapshot(shard, stream, until)
+    }
+
+    fn fetch_past_snapshot<'a>(
+        &'a self,
+        shard: ShardId,
+        stream: &'a StreamName,
+        until: u64,
+    ) -> BoxFuture<'a, Result<Option<(u64, Vec<u8>)>, JournalError>> {
+        let stream = stream.clone();
+        Box::pin(self.read(move |journal| journal.read_past_snapshot(shard, &stream, until)))
+    }
+
+    fn save_past_snapshot(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        sequence: u64,
+        snapshot: Vec<u8>,
+    ) {
+        self.queue_snapshot(shard, |life| {
+            IndexWork::PastSnapshot(life, stream.clone(), sequence, Some(snapshot))
+        });
+    }
+
+    fn remove_past_snapshot(&self, shard: ShardId, stream: &StreamName, sequence: u64) {
+        self.queue_snapshot(shard, |life| {
+            IndexWork::PastSnapshot(life, stream.clone(), sequence, None)
+        });
+    }
+
+    fn peek_stream(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        self.0
+            .shared
+            .peek_stream(shard, stream, from_sequence, limit)
     }
 
     fn indexed_position(&self, shard: ShardId) -> u64 {

@@ -71,7 +71,17 @@ impl Shared {
         from_sequence: u64,
         limit: usize,
     ) -> Result<Vec<Record>, JournalError> {
-        let shard = self.readable(shard)?;
+        self.read_records(self.readable(shard)?, stream, from_sequence, limit)
+    }
+
+    /// Damage refuses the `shard` that is passed.
+    pub(super) fn read_records(
+        &self,
+        shard: &Shard,
+        stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+    ) -> Result<Vec<Record>, JournalError> {
         let located = self.locate(shard, stream, from_sequence.max(1), limit)?;
         let mut rest = &located[..];
         let mut records: Vec<Record> = Vec::new();

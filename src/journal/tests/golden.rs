@@ -42,6 +42,11 @@ fn keys() {
     assert!(!rows::is_of_stream(&rows::applied_key(7)));
     rows::snapshot_key(&mut key, 1, &stream("a-1"));
     assert_eq!(hex(&key), "000000016163636f756e7400612d31");
+    rows::past_snapshot_key(&mut key, 1, &stream("a-1"), 258);
+    assert_eq!(
+        hex(&key),
+        "000000016163636f756e7400612d31000000000000000102"
+    );
     assert_eq!(hex(&rows::vote_key(5)), "766f746500000005");
     assert_eq!(hex(&rows::purged_key(5)), "7075726700000005");
     assert_eq!(hex(&rows::note_key(5)), "6e6f746500000005");

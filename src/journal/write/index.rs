@@ -63,6 +63,13 @@ pub(crate) fn fill(
                 rows::snapshot_key(&mut key, *shard, stream);
                 batch.put(Table::Snapshot, &key, [&rows::seal_snapshot(snapshot)?[..]]);
             }
+            IndexWork::PastSnapshot(_, stream, sequence, snapshot) => {
+                rows::past_snapshot_key(&mut key, *shard, stream, *sequence);
+                match snapshot.as_deref().map(rows::seal_snapshot).transpose()? {
+                    Some(row) => batch.put(Table::Snapshot, &key, [&row[..]]),
+                    None => batch.delete(Table::Snapshot, &key),
+                }
+            }
         }
     }
     for index in effects.into_values() {

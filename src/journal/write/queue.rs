@@ -63,19 +63,23 @@ pub(crate) enum IndexWork {
     Apply(Life, Vec<AppliedRecord>, Applied),
     /// A snapshot of an aggregate.
     Snapshot(Life, StreamName, Vec<u8>),
+    /// A past snapshot at a sequence number; `None` removes it.
+    PastSnapshot(Life, StreamName, u64, Option<Vec<u8>>),
 }
 
 impl IndexWork {
     pub(crate) fn life(&self) -> Life {
         match self {
-            Self::Apply(life, ..) | Self::Snapshot(life, ..) => *life,
+            Self::Apply(life, ..) | Self::Snapshot(life, ..) | Self::PastSnapshot(life, ..) => {
+                *life
+            }
         }
     }
 
     fn records(&self) -> usize {
         match self {
             Self::Apply(_, records, _) => records.len(),
-            Self::Snapshot(..) => 1,
+            Self::Snapshot(..) | Self::PastSnapshot(..) => 1,
         }
     }
 }

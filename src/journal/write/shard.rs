@@ -44,6 +44,8 @@ pub(crate) struct Shard {
     pub(crate) is_replaceable: AtomicBool,
     /// Whether its Raft group may go on using the log and the vote after the shard is refused.
     pub(crate) keeps_voting: AtomicBool,
+    /// See [`Shard::detached`].
+    is_detached: bool,
 }
 
 impl Shard {
@@ -60,11 +62,23 @@ impl Shard {
             is_short: AtomicBool::new(false),
             is_replaceable: AtomicBool::new(false),
             keeps_voting: AtomicBool::new(false),
+            is_detached: false,
+        }
+    }
+
+    /// A stand-in for reads whose damage must not refuse the real shard.
+    pub(crate) fn detached(id: ShardId) -> Self {
+        Self {
+            is_detached: true,
+            ..Self::new(id, LogState::default(), 0)
         }
     }
 
     /// Refuses the shard from now on, and hands the reason back. The first reason stays.
     pub(crate) fn refuse(&self, reason: JournalError) -> JournalError {
+        if self.is_detached {
+            return reason;
+        }
         let mut refused = self.refused.write();
         let first = refused.is_none();
         if first {

@@ -10,6 +10,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 
 use super::disk_monitor::Fullness;
+use super::due_snapshots::DueSnapshots;
 use super::expiry_clock::ExpiryClock;
 use super::queue::{Queue, Taken};
 use super::shard::Shard;
@@ -25,6 +26,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<ExpiryClock>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) queue: Queue,
+    pub(crate) due_snapshots: DueSnapshots,
     pub(crate) fullness: Fullness,
     /// What commands leave free on the disk.
     pub(crate) reserve_bytes: u64,

@@ -537,6 +537,7 @@ impl Writer {
             shard.log.lock().evict(shared.log_cache_bytes);
             shard.indexed.send_replace(position);
         }
+        shared.due_snapshots.note(&taken.index);
         taken.index.clear();
     }
 

@@ -19,6 +19,7 @@ use crate::replay::fold::{self, Bound, LoadError};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
 use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
+use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Key};
 use crate::runtime::metrics::CommandMetrics;
@@ -67,6 +68,9 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
         shard: ShardId,
         stream: &StreamName,
     ) -> Result<StreamCheck, JournalError>;
+
+    /// The steps that bring a stream's snapshots up to date.
+    fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh>;
 
     /// An aggregate without events, to import its history into.
     fn import(&self) -> Box<dyn StreamImport>;
@@ -188,6 +192,10 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         stream: &StreamName,
     ) -> Result<StreamCheck, JournalError> {
         verify::check::<A>(journal, shard, stream)
+    }
+
+    fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh> {
+        Box::new(Refresh::<A>::new(target))
     }
 
     fn import(&self) -> Box<dyn StreamImport> {

@@ -1,6 +1,6 @@
 //! The journal, the replicator and the clock that tests hold in their hands.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
@@ -21,6 +21,7 @@ struct Rows {
     log: Vec<Record>,
     indexed: usize,
     snapshots: HashMap<StreamName, Vec<u8>>,
+    past_snapshots: BTreeMap<(StreamName, u64), Vec<u8>>,
 }
 
 /// One shard's committed records, with an index that the test may hold back.
@@ -34,6 +35,8 @@ pub struct MemoryJournal {
     pub short: AtomicBool,
     damaged: AtomicBool,
     pub reads: AtomicUsize,
+    pub records_read: AtomicUsize,
+    pub past_snapshot_reads: AtomicUsize,
     pub snapshots_saved: AtomicUsize,
     meanwhile: Meanwhile,
 }
@@ -59,6 +62,8 @@ impl Default for MemoryJournal {
             short: AtomicBool::new(false),
             damaged: AtomicBool::new(false),
             reads: AtomicUsize::new(0),
+            records_read: AtomicUsize::new(0),
+            past_snapshot_reads: AtomicUsize::new(0),
             snapshots_saved: AtomicUsize::new(0),
             meanwhile: Meanwhile::default(),
         }
@@ -144,6 +149,14 @@ impl MemoryJournal {
         self.rows.lock().snapshots.get(stream).cloned()
     }
 
+    /// The past snapshots of all streams, each with its sequence number.
+    pub fn past_snapshots(&self) -> Vec<(u64, Vec<u8>)> {
+        let past = self.rows.lock().past_snapshots.clone();
+        past.into_iter()
+            .map(|((_, at), bytes)| (at, bytes))
+            .collect()
+    }
+
     fn visible<T>(&self, read: impl FnOnce(&[Record]) -> T) -> T {
         let rows = self.rows.lock();
         read(&rows.log[..rows.indexed])
@@ -174,6 +187,7 @@ impl Journal for MemoryJournal {
                 .filter(|r| r.stream == *stream)
                 .filter(|r| r.first_sequence + u64::from(r.event_count) > from_sequence)
                 .take(limit)
+                .inspect(|_| _ = self.records_read.fetch_add(1, Ordering::Relaxed))
                 .cloned()
                 .collect()
         }))
@@ -199,6 +213,29 @@ impl Journal for MemoryJournal {
     fn save_snapshot(&self, _shard: ShardId, stream: &StreamName, snapshot: Vec<u8>) {
         self.snapshots_saved.fetch_add(1, Ordering::Relaxed);
         self.put_snapshot(stream, snapshot);
+    }
+
+    fn read_past_snapshot(
+        &self,
+        _shard: ShardId,
+        stream: &StreamName,
+        until: u64,
+    ) -> Result<Option<(u64, Vec<u8>)>, JournalError> {
+        self.past_snapshot_reads.fetch_add(1, Ordering::Relaxed);
+        let rows = self.rows.lock();
+        let range = (stream.clone(), 0)..=(stream.clone(), until);
+        let last = rows.past_snapshots.range(range).next_back();
+        Ok(last.map(|((_, at), bytes)| (*at, bytes.clone())))
+    }
+
+    fn save_past_snapshot(&self, _shard: ShardId, stream: &StreamName, at: u64, bytes: Vec<u8>) {
+        let past = &mut self.rows.lock().past_snapshots;
+        past.insert((stream.clone(), at), bytes);
+    }
+
+    fn remove_past_snapshot(&self, _shard: ShardId, stream: &StreamName, at: u64) {
+        let past = &mut self.rows.lock().past_snapshots;
+        past.remove(&(stream.clone(), at));
     }
 
     fn indexed_position(&self, _shard: ShardId) -> u64 {

@@ -1,0 +1,22 @@
+//! The counters of folded events.
+
+use metrics::{counter, describe_counter};
+
+/// Events folded to load an aggregate or a past state.
+pub(super) const REPLAYED_EVENTS_TOTAL: &str = "phalanx_replayed_events_total";
+/// Events folded in the background to refresh snapshots.
+pub(super) const REFRESHED_EVENTS_TOTAL: &str = "phalanx_snapshot_refresh_events_total";
+
+/// Describes the counters, and shows them at 0.
+pub(crate) fn register() {
+    describe_counter!(
+        REPLAYED_EVENTS_TOTAL,
+        "Events folded to load an aggregate or a past state"
+    );
+    describe_counter!(
+        REFRESHED_EVENTS_TOTAL,
+        "Events folded in the background to refresh snapshots"
+    );
+    counter!(REPLAYED_EVENTS_TOTAL).increment(0);
+    counter!(REFRESHED_EVENTS_TOTAL).increment(0);
+}

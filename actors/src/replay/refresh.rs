@@ -1,0 +1,238 @@
+//! Brings a stream's snapshots up to date from the journal, in small steps and without an actor. Every
+//! replica does this for itself, so a new leader has snapshots.
+//!
+//! Invariants: past snapshots are added in order, so the last usable one shows how far they go; and
+//! nothing is saved after a state that differs from the hash which the leader recorded.
+
+use std::fmt::Debug;
+
+use super::fold::{CHUNK, Folded, LoadError, guarded};
+use super::metrics::REFRESHED_EVENTS_TOTAL;
+use super::ports::{self, Journal, JournalError};
+use super::snapshots::ends_in;
+use super::verify::{has_hash, recorded_hash};
+use crate::api::aggregate::Aggregate;
+use crate::api::names::{ShardId, StreamName};
+use crate::format::record::Record;
+
+/// Snapshot intervals between two past snapshots of a small state.
+const PAST_INTERVALS: u64 = 4;
+/// The most bytes of past snapshots for each event. Those of large states are further apart.
+const PAST_BYTES_PER_EVENT: u64 = 32;
+
+/// Why a stream's snapshots stay as they are.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RefreshError {
+    /// The journal cannot be read, or an event cannot be folded.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// This build folds the events differently from the one that stored them.
+    #[error(
+        "the state after event {sequence} is not the recorded one; run `phalanx verify`, and raise \
+         STATE_SCHEMA_VERSION if the change is intended"
+    )]
+    Diverged {
+        /// The first event after which a difference was seen.
+        sequence: u64,
+    },
+    /// The state would not be read back as it is.
+    #[error("the state after event {sequence} cannot be stored: {reason}")]
+    Unstorable {
+        /// The last event in the state.
+        sequence: u64,
+        /// What the encoder or the domain's code said.
+        reason: String,
+    },
+}
+
+impl From<JournalError> for RefreshError {
+    fn from(error: JournalError) -> Self {
+        Self::Load(error.into())
+    }
+}
+
+/// The work on one stream.
+pub trait SnapshotRefresh: Debug + Send {
+    /// Does a bounded amount of work, which may wait for the disk. Returns whether more remains.
+    ///
+    /// # Errors
+    /// See [`RefreshError`]. No further step may follow.
+    fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError>;
+}
+
+/// What is to be refreshed.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(crate) shard: ShardId,
+    pub(crate) stream: StreamName,
+    /// The sequence number that the stream is known to have reached.
+    pub(crate) sequence: u64,
+    /// Events between two snapshots.
+    pub(crate) interval: u64,
+}
+
+impl Target {
+    /// Events from a past snapshot of this size to the next.
+    fn spacing(&self, bytes: usize) -> u64 {
+        let by_size = bytes as u64 / PAST_BYTES_PER_EVENT;
+        by_size.max(self.interval.saturating_mul(PAST_INTERVALS))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Refresh<A: Aggregate> {
+    target: Target,
+    /// While the last usable past snapshot is searched: it is not behind this sequence number.
+    search: Option<u64>,
+    folded: Folded<A>,
+    /// Sequence number of the newest snapshot; 0 without a usable one.
+    newest: u64,
+    /// Sequence number from which the next past snapshot is due.
+    next_past: u64,
+    /// Off once equal states are seen to have different hashes.
+    compares_hashes: bool,
+}
+
+impl<A: Aggregate> SnapshotRefresh for Refresh<A> {
+    fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
+        if let Some(until) = self.search.take() {
+            self.search_past(journal, until)?;
+        }
+        if self.search.is_some() || self.fold_chunk(journal)? {
+            return Ok(true);
+        }
+        if self.folded.sequence > self.newest {
+            self.save_newest(journal, self.encode()?);
+        }
+        Ok(false)
+    }
+}
+
+impl<A: Aggregate> Refresh<A> {
+    pub(crate) fn new(target: Target) -> Self {
+        Self {
+            search: Some(u64::MAX),
+            folded: Folded::default(),
+            newest: 0,
+            next_past: target.spacing(0),
+            compares_hashes: true,
+            target,
+        }
+    }
+
+    /// Looks at one past snapshot. One that is damaged or of another state version is removed, and the
+    /// search goes on before it.
+    fn search_past(&mut self, journal: &dyn Journal, until: u64) -> Result<(), RefreshError> {
+        let Target { shard, stream, .. } = &self.target;
+        if let Some((sequence, bytes)) = journal.read_past_snapshot(*shard, stream, until)? {
+            let Some(past) = self.usable(journal, &bytes)? else {
+                journal.remove_past_snapshot(*shard, stream, sequence);
+                self.search = sequence.checked_sub(1);
+                return Ok(());
+            };
+            self.next_past = past
+                .sequence
+                .saturating_add(self.target.spacing(bytes.len()));
+            self.folded = past;
+        }
+        self.skip_to_newest(journal)
+    }
+
+    /// Starts from the newest snapshot, unless that would leave a hole among the past ones. On a leader,
+    /// whose actors keep it fresh, this usually leaves nothing to fold.
+    fn skip_to_newest(&mut self, journal: &dyn Journal) -> Result<(), RefreshError> {
+        let Some(bytes) = journal.read_snapshot(self.target.shard, &self.target.stream)? else {
+            return Ok(());
+        };
+        let Some(newest) = self.usable(journal, &bytes)? else {
+            return Ok(());
+        };
+        self.newest = newest.sequence;
+        let near = self.folded.sequence..self.next_past.saturating_add(self.target.spacing(0));
+        if near.contains(&self.newest) {
+            self.folded = newest;
+            if self.target.sequence < self.newest.saturating_add(self.target.interval) {
+                self.target.sequence = self.newest;
+            }
+            self.save_past_if_due(journal)?;
+        }
+        Ok(())
+    }
+
+    fn usable(
+        &self,
+        journal: &dyn Journal,
+        snapshot: &[u8],
+    ) -> Result<Option<Folded<A>>, JournalError> {
+        let Some(folded) = Folded::<A>::from_snapshot(snapshot) else {
+            return Ok(None);
+        };
+        let Target { shard, stream, .. } = &self.target;
+        let covering = journal.peek_stream(*shard, stream, folded.sequence, 1)?;
+        let fits = covering.first().is_some_and(|last| ends_in(&folded, last));
+        Ok(fits.then_some(folded))
+    }
+
+    /// Returns whether more may follow.
+    fn fold_chunk(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
+        let before = self.folded.sequence;
+        let missing = self.target.sequence.saturating_sub(before);
+        if missing == 0 {
+            return Ok(false);
+        }
+        let limit = usize::try_from(missing).map_or(CHUNK, |missing| missing.min(CHUNK));
+        let Target { shard, stream, .. } = &self.target;
+        let records = journal.peek_stream(*shard, stream, before + 1, limit)?;
+        for record in &records {
+            self.folded.fold(record, u64::MAX)?;
+            self.check_hash(record)?;
+            self.save_past_if_due(journal)?;
+        }
+        metrics::counter!(REFRESHED_EVENTS_TOTAL).increment(self.folded.sequence - before);
+        Ok(self.folded.sequence < self.target.sequence && !ports::reached_end(&records, limit))
+    }
+
+    /// Keeps a faulty build on a follower from leaving wrong snapshots behind for its successor.
+    fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
+        let is_comparable = |version| self.compares_hashes && version == A::STATE_SCHEMA_VERSION;
+        let recorded = recorded_hash(record).filter(|hash| is_comparable(hash.state_version));
+        let Some(recorded) = recorded else {
+            return Ok(());
+        };
+        let sequence = self.folded.sequence;
+        match guarded(|| Ok(has_hash(&self.folded, recorded))) {
+            Ok(Some(true)) => {}
+            Ok(None) => self.compares_hashes = false,
+            Ok(Some(false)) => return Err(RefreshError::Diverged { sequence }),
+            Err(reason) => return Err(RefreshError::Unstorable { sequence, reason }),
+        }
+        Ok(())
+    }
+
+    fn save_past_if_due(&mut self, journal: &dyn Journal) -> Result<(), RefreshError> {
+        let sequence = self.folded.sequence;
+        if sequence < self.next_past {
+            return Ok(());
+        }
+        let bytes = self.encode()?;
+        self.next_past = sequence.saturating_add(self.target.spacing(bytes.len()));
+        if sequence > self.newest {
+            // A failover in the middle of a long fold then finds what is done so far.
+            self.save_newest(journal, bytes.clone());
+        }
+        journal.save_past_snapshot(self.target.shard, &self.target.stream, sequence, bytes);
+        Ok(())
+    }
+
+    fn save_newest(&mut self, journal: &dyn Journal, bytes: Vec<u8>) {
+        self.newest = self.folded.sequence;
+        journal.save_snapshot(self.target.shard, &self.target.stream, bytes);
+    }
+
+    fn encode(&self) -> Result<Vec<u8>, RefreshError> {
+        let sequence = self.folded.sequence;
+        guarded(|| self.folded.to_snapshot().map_err(|error| error.to_string()))
+            .map_err(|reason| RefreshError::Unstorable { sequence, reason })
+    }
+}

@@ -1,0 +1,82 @@
+//! The streams that have passed a multiple of the snapshot interval, as the indexer notices them.
+//!
+//! Invariant: a stream is listed only after its index rows are visible.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use phalanx_actors::names::{ShardId, StreamName};
+use tokio::sync::Notify;
+
+use super::queue::IndexWork;
+use crate::journal::format::types::AppliedRecord;
+
+/// Streams that are listed at most.
+const MAX_STREAMS: usize = 16_384;
+
+/// Streams whose snapshots may be out of date.
+#[derive(Debug, Default)]
+pub(crate) struct DueStreams {
+    /// Each with a sequence number that it has reached.
+    pub(crate) streams: BTreeMap<(ShardId, StreamName), u64>,
+    /// There were more than could be listed.
+    pub(crate) has_overflowed: bool,
+}
+
+/// Collects [`DueStreams`] for one consumer.
+#[derive(Debug, Default)]
+pub(crate) struct DueSnapshots {
+    /// In events; 0 until there is a consumer.
+    interval: AtomicU64,
+    due: Mutex<DueStreams>,
+    changed: Notify,
+}
+
+impl DueSnapshots {
+    /// Lists streams from now on.
+    pub(crate) fn set_interval(&self, events: u64) {
+        self.interval.store(events, Ordering::SeqCst);
+    }
+
+    /// Looks through work that was just written.
+    pub(super) fn note(&self, work: &[IndexWork]) {
+        let interval = self.interval.load(Ordering::SeqCst);
+        if interval == 0 {
+            return;
+        }
+        for work in work {
+            let IndexWork::Apply(life, records, _) = work else {
+                continue;
+            };
+            for AppliedRecord { record, .. } in records {
+                let before = record.first_sequence.saturating_sub(1);
+                let last = before.saturating_add(u64::from(record.event_count));
+                if last >= interval && last / interval > before / interval {
+                    self.add((life.shard, record.stream.clone()), last);
+                }
+            }
+        }
+    }
+
+    fn add(&self, stream: (ShardId, StreamName), sequence: u64) {
+        let mut due = self.due.lock();
+        if due.streams.len() < MAX_STREAMS || due.streams.contains_key(&stream) {
+            due.streams.insert(stream, sequence);
+        } else {
+            due.has_overflowed = true;
+        }
+        drop(due);
+        self.changed.notify_one();
+    }
+
+    /// Takes what is listed.
+    pub(crate) fn take(&self) -> DueStreams {
+        std::mem::take(&mut *self.due.lock())
+    }
+
+    /// Waits until a stream was listed since the last call.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+}
