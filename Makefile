@@ -86,6 +86,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/console check
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	.ci/lint-scripts
+	.ci/pekko
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --workspace --document-private-items
 
@@ -117,11 +118,13 @@ microbench: setup ## The criterion benches of the parts
 
 # The references beside Phalanx: each is started, measured and stopped, in turns.
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
+# Pekko needs PostgreSQL too, and: apt-get install maven default-jdk-headless
 .PHONY: compare
-compare: ## Measure one and three nodes beside PostgreSQL, etcd, Redis and others
+compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others
 	@.ci/setup peers
+	@.ci/pekko
 	$(CARGO) build --profile $(PROFILE) --package phalanx
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \
-		--phalanx $(PHALANX) \
+		--phalanx $(PHALANX) --pekko $(TARGET)/pekko \
 		--json $(TARGET)/compare.json $(COMPARE_ARGS)

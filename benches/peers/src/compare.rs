@@ -7,10 +7,15 @@
 mod contestant;
 mod idle;
 mod measure;
+mod plot;
 mod process;
 mod running;
 mod start;
 mod table;
+mod usage;
+mod usl;
+mod variant;
+mod variants;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +24,8 @@ use std::process::ExitCode;
 use thiserror::Error;
 
 use contestant::Contestant;
-use measure::Sample;
+use measure::{Load, Sample};
+use variant::Variant;
 
 /// Settings of a comparison.
 #[derive(Debug, Clone, clap::Args)]
@@ -39,11 +45,17 @@ pub(crate) struct Args {
     /// Seconds of warm-up before each measurement.
     #[arg(long, default_value_t = 2)]
     warmup_seconds: u32,
+    /// Seconds of load that Pekko's JIT compiler gets after each start.
+    #[arg(long, default_value_t = 120)]
+    jit_seconds: u32,
+    /// Where `.ci/pekko` has built the Pekko contestant.
+    #[arg(long, default_value = "target/pekko")]
+    pekko: PathBuf,
     /// Accounts.
     #[arg(long, default_value_t = 10_000)]
     aggregates: u64,
     /// Measure only these, such as `phalanx,rocksdb-floor` or `phalanx-3,postgres-3,etcd-3`.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', conflicts_with = "variants")]
     only: Vec<Contestant>,
     /// Where data directories are made. It must be on a real disk and open to other users.
     #[arg(long, default_value = "/var/tmp")]
@@ -51,6 +63,8 @@ pub(crate) struct Args {
     /// Where every sample goes as JSON.
     #[arg(long, default_value = "target/compare.json")]
     json: PathBuf,
+    #[command(flatten)]
+    variants: variants::Options,
 }
 
 /// Why a contestant could not be measured.
@@ -102,29 +116,33 @@ pub(crate) fn run(args: &Args) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let (contestants, skipped) = installed(args);
-    let mut samples = Samples::new();
     // One wait for a signal over the whole run: dropping the rounds stops and removes everything.
-    let rounds = runtime.block_on(async {
+    let ended = runtime.block_on(async {
         tokio::select! {
             biased;
             () = interrupted() => None,
-            ended = everything(args, &contestants, &mut samples) => Some(ended),
+            ended = Box::pin(compare(args)) => Some(ended),
         }
     });
-    let Some((idle, failures)) = rounds else {
-        eprintln!("compare: interrupted, everything is stopped and removed");
-        return ExitCode::FAILURE;
-    };
-    if let Err(error) = table::print(args, &samples, &idle, &skipped, &failures) {
-        eprintln!("compare: {error}");
-        return ExitCode::FAILURE;
+    match ended {
+        Some(Ok(failures)) if failures.is_empty() => return ExitCode::SUCCESS,
+        Some(Ok(_)) => {}
+        Some(Err(error)) => eprintln!("compare: {error}"),
+        None => eprintln!("compare: interrupted, everything is stopped and removed"),
     }
-    if failures.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+    ExitCode::FAILURE
+}
+
+/// Measures and prints; returns what failed on the way.
+async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
+    if !args.variants.variants.is_empty() {
+        return variants::compare(args).await;
     }
+    let (contestants, skipped) = installed(args);
+    let mut samples = Samples::new();
+    let (idle, failures) = everything(args, &contestants, &mut samples).await;
+    table::print(args, &samples, &idle, &skipped, &failures)?;
+    Ok(failures)
 }
 
 /// Who takes part, and who is missing and why.
@@ -186,10 +204,12 @@ async fn one_turn(
     contestant: Contestant,
     samples: &mut Samples,
 ) -> Result<(), CompareError> {
-    let mut running = contestant.start(args, None).await?;
+    let mut running = Variant::stock(contestant).start(args).await?;
     running.ready().await?;
-    for (number, workload) in measure::workloads(contestant).iter().enumerate() {
-        let sample = measure::measure(args, &running, workload, number == 0).await?;
+    measure::prepare(args, &running, Load::of(args, &measure::WRITES)).await?;
+    for workload in measure::workloads(contestant) {
+        let load = Load::of(args, &workload);
+        let sample = measure::measure(args, &running, load).await?.sample;
         running.still_whole().await?;
         eprintln!("compare:   {:<36} {}", workload.name, sample.describe());
         let of_contestant = samples.entry(contestant.name()).or_default();

@@ -4,7 +4,7 @@
 
 use super::Args;
 use super::process::find_program;
-use super::start::{ETCD, postgres_program};
+use super::start::{ETCD, pekko_is_built, postgres_program};
 
 /// What to install, for those who miss something.
 const INSTALL: &str = "install it with `apt-get install postgresql redis-server etcd-server`";
@@ -17,12 +17,15 @@ pub(super) enum Contestant {
     RocksdbFloor,
     Wal,
     Postgres,
+    Pekko,
     Redis,
     Map,
     #[value(name = "phalanx-3")]
     Phalanx3,
     #[value(name = "postgres-3")]
     Postgres3,
+    #[value(name = "pekko-3")]
+    Pekko3,
     #[value(name = "etcd-3")]
     Etcd3,
 }
@@ -57,28 +60,31 @@ impl Group {
 }
 
 impl Contestant {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Phalanx,
         Self::PhalanxAccount,
         Self::RocksdbFloor,
         Self::Wal,
         Self::Postgres,
+        Self::Pekko,
         Self::Redis,
         Self::Map,
         Self::Phalanx3,
         Self::Postgres3,
+        Self::Pekko3,
         Self::Etcd3,
     ];
 
     /// With whom it is compared.
     pub(super) fn group(self) -> Group {
         match self {
-            Self::Phalanx3 | Self::Postgres3 | Self::Etcd3 => Group::Three,
+            Self::Phalanx3 | Self::Postgres3 | Self::Pekko3 | Self::Etcd3 => Group::Three,
             Self::Phalanx
             | Self::PhalanxAccount
             | Self::RocksdbFloor
             | Self::Wal
             | Self::Postgres
+            | Self::Pekko
             | Self::Redis
             | Self::Map => Group::One,
         }
@@ -92,10 +98,12 @@ impl Contestant {
             Self::RocksdbFloor => "rocksdb-floor",
             Self::Wal => "wal",
             Self::Postgres => "postgres",
+            Self::Pekko => "pekko",
             Self::Redis => "redis",
             Self::Map => "map",
             Self::Phalanx3 => "phalanx-3",
             Self::Postgres3 => "postgres-3",
+            Self::Pekko3 => "pekko-3",
             Self::Etcd3 => "etcd-3",
         }
     }
@@ -108,10 +116,12 @@ impl Contestant {
             Self::RocksdbFloor => "axum + RocksDB, one writer, group commit, nothing else",
             Self::Wal => "axum + one log file, group commit",
             Self::Postgres => "axum + PostgreSQL, one transaction a command",
+            Self::Pekko => "Apache Pekko HTTP, sharding and persistence (JDBC) over PostgreSQL",
             Self::Redis => "Redis, appendfsync always, rule in Lua, driven without HTTP",
             Self::Map => "axum answering from a map, nothing stored",
             Self::Phalanx3 => "three nodes of this; orders with 100-byte events",
             Self::Postgres3 => "axum + PostgreSQL, two synchronous standbys, ANY 1",
+            Self::Pekko3 => "three Pekko nodes over PostgreSQL, two synchronous standbys, ANY 1",
             Self::Etcd3 => "etcd, three members, rule by compare-and-put, driven by gRPC",
         }
     }
@@ -136,6 +146,11 @@ impl Contestant {
                 let all = programs.iter().all(|name| postgres_program(name).is_some());
                 unless(all, "PostgreSQL")
             }
+            Self::Pekko | Self::Pekko3 if !pekko_is_built(&args.pekko) => Some(format!(
+                "Pekko is not built in {}: install Maven and a JDK, and run `.ci/pekko`",
+                args.pekko.display()
+            )),
+            Self::Pekko | Self::Pekko3 => Self::Postgres.missing(args),
             Self::Redis => unless(find_program("redis-server", &[]).is_some(), "Redis"),
             Self::Etcd3 => unless(find_program(ETCD, &[]).is_some(), "etcd"),
         }

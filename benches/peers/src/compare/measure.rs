@@ -20,10 +20,10 @@ pub(super) struct Workload {
     route: &'static str,
 }
 
-/// What everyone is asked. The first one prepares the accounts for the others.
+/// What everyone is asked.
 pub(super) const WORKLOADS: [Workload; 3] = [WRITES, ONE_CLIENT, READS];
 
-const WRITES: Workload = Workload {
+pub(super) const WRITES: Workload = Workload {
     name: "64 clients, writes",
     clients: 64,
     reads: false,
@@ -88,6 +88,46 @@ pub(super) fn workloads(contestant: Contestant) -> Vec<Workload> {
     all
 }
 
+/// One run of the generator.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Load<'a> {
+    pub(super) clients: usize,
+    /// The share of requests that are reads.
+    pub(super) reads: f64,
+    pub(super) route: &'a str,
+    pub(super) aggregates: u64,
+    pub(super) seconds: f64,
+    pub(super) warmup_seconds: u32,
+    /// Deposits for everyone, instead of withdrawals too and orders for Phalanx.
+    pub(super) only_deposits: bool,
+    /// Whether the aggregates are created first.
+    prepare: bool,
+}
+
+impl Load<'_> {
+    /// The workload at the length and size of this comparison.
+    pub(super) fn of(args: &Args, workload: &Workload) -> Self {
+        Self {
+            clients: workload.clients,
+            reads: if workload.reads { 1.0 } else { 0.0 },
+            route: workload.route,
+            aggregates: args.aggregates,
+            seconds: args.seconds.into(),
+            warmup_seconds: args.warmup_seconds,
+            only_deposits: false,
+            prepare: false,
+        }
+    }
+}
+
+/// What a run of the generator gave.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Measured {
+    pub(super) sample: Sample,
+    /// Those of the warm-up included; 0 from the drivers of Redis and etcd.
+    pub(super) requests: u64,
+}
+
 /// One measurement's outcome.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Sample {
@@ -101,7 +141,15 @@ pub(crate) struct Sample {
 struct Report {
     commands: Part,
     reads: Part,
+    #[serde(default)]
+    requests: Requests,
     unexpected: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct Requests {
+    sent: u64,
+    sent_in_warmup: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -126,21 +174,52 @@ impl Sample {
     }
 }
 
+/// Creates the aggregates of `load`, and warms up a contestant that has a JIT compiler.
+pub(super) async fn prepare(
+    args: &Args,
+    running: &Running,
+    load: Load<'_>,
+) -> Result<(), CompareError> {
+    let mut load = Load {
+        clients: 256,
+        reads: 0.0,
+        route: "any",
+        seconds: 0.2,
+        warmup_seconds: 0,
+        prepare: true,
+        ..load
+    };
+    measure(args, running, load).await?;
+    if !matches!(running.contestant, Contestant::Pekko | Contestant::Pekko3) {
+        return Ok(());
+    }
+    // Both paths are compiled. The rate of each step is shown, so that one sees it level off.
+    (load.clients, load.reads, load.prepare) = (64, 0.2, false);
+    for done in (0..args.jit_seconds).step_by(JIT_STEP_SECONDS.into()) {
+        load.seconds = (args.jit_seconds - done)
+            .min(JIT_STEP_SECONDS.into())
+            .into();
+        let sample = measure(args, running, load).await?.sample;
+        let name = format!("JIT warm-up from {done} s");
+        eprintln!("compare:   {name:<36} {}", sample.describe());
+    }
+    Ok(())
+}
+
 /// Runs the generator once.
 pub(super) async fn measure(
     args: &Args,
     running: &Running,
-    workload: &Workload,
-    prepare: bool,
-) -> Result<Sample, CompareError> {
-    let mut command = generator(args, running, workload)?;
+    load: Load<'_>,
+) -> Result<Measured, CompareError> {
+    let mut command = generator(args, running, load)?;
     command
-        .args(["--clients", &workload.clients.to_string()])
-        .args(["--duration", &args.seconds.to_string()])
-        .args(["--warmup", &args.warmup_seconds.to_string()])
-        .args(["--aggregates", &args.aggregates.to_string()])
-        .args(["--reads", if workload.reads { "1" } else { "0" }]);
-    if !prepare {
+        .args(["--clients", &load.clients.to_string()])
+        .args(["--duration", &load.seconds.to_string()])
+        .args(["--warmup", &load.warmup_seconds.to_string()])
+        .args(["--aggregates", &load.aggregates.to_string()])
+        .args(["--reads", &load.reads.to_string()]);
+    if !load.prepare {
         command.arg("--skip-setup");
     }
     let output = command
@@ -160,20 +239,22 @@ pub(super) async fn measure(
             report.unexpected.join("; ")
         )));
     }
-    let part = if workload.reads {
+    let part = if load.reads > 0.5 {
         report.reads
     } else {
         report.commands
     };
-    Ok(Sample {
+    let sample = Sample {
         per_second: part.per_second,
         p50_us: part.latency.p50_us,
         p99_us: part.latency.p99_us,
-    })
+    };
+    let requests = report.requests.sent + report.requests.sent_in_warmup;
+    Ok(Measured { sample, requests })
 }
 
 /// Redis and etcd do not speak this HTTP, so they have drivers of their own with the same options.
-fn generator(args: &Args, running: &Running, workload: &Workload) -> Result<Command, CompareError> {
+fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, CompareError> {
     let driver = |name: &str, option: &str| {
         let program = std::env::current_exe().map_err(CompareError::system("find this program"))?;
         let addresses: Vec<String> = running.addresses.iter().map(|a| a.to_string()).collect();
@@ -192,14 +273,33 @@ fn generator(args: &Args, running: &Running, workload: &Workload) -> Result<Comm
         command.arg(format!("http://{address}"));
     }
     command.args(["--json", "--quiet"]);
+    if running.contestant == Contestant::Phalanx3 {
+        command.args(["--route", load.route]);
+    }
+    if load.prepare {
+        // A JVM takes seconds over its first requests.
+        command.args(["--timeout", "60s"]);
+    }
     // The peers know accounts alone and store 100 bytes for each event, whatever it is.
     match running.contestant {
-        Contestant::Phalanx3 => command.args(ORDERS).args(["--route", workload.route]),
-        Contestant::Phalanx => command.args(ORDERS),
+        _ if load.only_deposits => command.args(DEPOSITS),
+        Contestant::Phalanx | Contestant::Phalanx3 => command.args(ORDERS),
         _ => &mut command,
     };
     Ok(command)
 }
+
+const JIT_STEP_SECONDS: u8 = 10;
+
+/// Without withdrawals an account needs no first deposit, which halves the preparation.
+const DEPOSITS: [&str; 6] = [
+    "--withdrawals",
+    "0",
+    "--setup-command",
+    "OpenAccount",
+    "--setup-body",
+    r#"{"owner":"{pad}","currency":"EUR"}"#,
+];
 
 /// Events as long as the references' records.
 const ORDERS: [&str; 4] = ["--type", "order", "--event-bytes", "100"];

@@ -48,7 +48,7 @@ impl Running {
                 return Ok(());
             };
             if Instant::now() >= give_up {
-                return Err(match self.processes.first() {
+                return Err(match self.processes.last() {
                     Some(process) => process.error(format!("after {START_WITHIN:?} {reason}")),
                     None => CompareError::Measure(reason),
                 });

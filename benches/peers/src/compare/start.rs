@@ -5,6 +5,7 @@
 //! here can be dropped at any await: what was started until then ends.
 
 mod etcd;
+mod pekko;
 mod phalanx;
 mod postgres;
 
@@ -19,21 +20,19 @@ use rustix::process::Signal;
 use super::contestant::Contestant;
 use super::process::{Process, free_addresses};
 use super::running::Running;
+use super::variant::Variant;
 use super::{Args, CompareError};
 
 pub(super) use etcd::PROGRAM as ETCD;
+pub(super) use pekko::is_built as pekko_is_built;
 pub(super) use postgres::{program as postgres_program, streaming_standbys};
 
 /// How long a contestant may take until it is ready.
 pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
 
-impl Contestant {
-    /// Starts it on an empty directory. `shards` are for three nodes of Phalanx, instead of their default.
-    pub(super) async fn start(
-        self,
-        args: &Args,
-        shards: Option<u32>,
-    ) -> Result<Running, CompareError> {
+impl Variant {
+    /// Starts it on an empty directory.
+    pub(super) async fn start(&self, args: &Args) -> Result<Running, CompareError> {
         let directory = tempfile::Builder::new()
             .prefix("phalanx-compare-")
             .permissions(std::fs::Permissions::from_mode(0o755))
@@ -41,31 +40,33 @@ impl Contestant {
             .map_err(CompareError::system("make a directory"))?;
         let path = directory.path().to_owned();
         let mut running = Running {
-            contestant: self,
+            contestant: self.contestant,
             addresses: Vec::new(),
             primary: None,
             processes: Vec::new(),
             _directory: directory,
         };
-        match self {
-            Self::Phalanx3 => phalanx::start_three(args, shards, &path, &mut running)?,
-            Self::Etcd3 => etcd::start_three(&path, &mut running)?,
-            Self::Postgres => postgres::start(&path, 0, &mut running).await?,
-            Self::Postgres3 => postgres::start(&path, 2, &mut running).await?,
-            Self::Phalanx
-            | Self::PhalanxAccount
-            | Self::RocksdbFloor
-            | Self::Wal
-            | Self::Redis
-            | Self::Map => {
+        match self.contestant {
+            Contestant::Phalanx3 => phalanx::start_three(args, self, &path, &mut running)?,
+            Contestant::Etcd3 => etcd::start_three(&path, &mut running)?,
+            Contestant::Postgres => postgres::start(&path, 0, &mut running).await?,
+            Contestant::Postgres3 => postgres::start(&path, 2, &mut running).await?,
+            Contestant::Pekko => pekko::start(args, self, &path, 1, &mut running).await?,
+            Contestant::Pekko3 => pekko::start(args, self, &path, 3, &mut running).await?,
+            Contestant::Phalanx
+            | Contestant::PhalanxAccount
+            | Contestant::RocksdbFloor
+            | Contestant::Wal
+            | Contestant::Redis
+            | Contestant::Map => {
                 let [address] = free_addresses()?;
                 running.addresses.push(address);
-                let process = match self {
-                    Self::Phalanx | Self::PhalanxAccount => {
-                        phalanx::start_one(args, &path, address)?
+                let process = match self.contestant {
+                    Contestant::Phalanx | Contestant::PhalanxAccount => {
+                        phalanx::start_one(args, self, &path, address)?
                     }
-                    Self::Redis => start_redis(&path, address)?,
-                    _ => start_peer(self, &path, address)?,
+                    Contestant::Redis => start_redis(&path, address)?,
+                    _ => start_peer(self.contestant, &path, address)?,
                 };
                 running.processes.push(process);
             }

@@ -67,9 +67,6 @@ pub(super) fn print(
     for line in failures {
         text += &format!("FAILED {line}\n");
     }
-    let mut out = std::io::stdout().lock();
-    out.write_all(text.as_bytes())
-        .map_err(CompareError::system("print the table"))?;
     let (rounds, seconds, aggregates) = (args.rounds, args.seconds, args.aggregates);
     let file = File {
         rounds,
@@ -82,7 +79,15 @@ pub(super) fn print(
         skipped,
         failures,
     };
-    let json = serde_json::to_string_pretty(&file)
+    publish(args, &text, &file)
+}
+
+/// Prints `text` and writes `file` as JSON.
+pub(super) fn publish(args: &Args, text: &str, file: &impl Serialize) -> Result<(), CompareError> {
+    let mut out = std::io::stdout().lock();
+    out.write_all(text.as_bytes())
+        .map_err(CompareError::system("print the table"))?;
+    let json = serde_json::to_string_pretty(file)
         .map_err(|error| CompareError::Measure(error.to_string()))?;
     let write = || {
         if let Some(directory) = args.json.parent() {
@@ -142,20 +147,20 @@ fn detours(samples: &Samples) -> Vec<Detour> {
 
 /// The median of each figure by itself.
 fn median(samples: &[Sample]) -> Option<Sample> {
-    let of = |figure: fn(&Sample) -> f64| {
-        let mut values: Vec<f64> = samples.iter().map(figure).collect();
-        values.sort_by(f64::total_cmp);
-        let (low, high) = (
-            values.get((values.len().max(1) - 1) / 2)?,
-            values.get(values.len() / 2)?,
-        );
-        Some(f64::midpoint(*low, *high))
-    };
+    let of = |figure: fn(&Sample) -> f64| median_of(samples.iter().map(figure));
     Some(Sample {
         per_second: of(|sample| sample.per_second)?,
         p50_us: of(|sample| sample.p50_us)?,
         p99_us: of(|sample| sample.p99_us)?,
     })
+}
+
+/// `None` without values.
+pub(super) fn median_of(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    let low = values.get(values.len().checked_sub(1)? / 2)?;
+    Some(f64::midpoint(*low, *values.get(values.len() / 2)?))
 }
 
 fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {

@@ -8,20 +8,19 @@ use rustix::process::Signal;
 
 use crate::compare::process::{Process, free_addresses};
 use crate::compare::running::Running;
+use crate::compare::variant::Variant;
 use crate::compare::{Args, CompareError};
 
 /// Starts one node with the shipped settings.
 pub(super) fn start_one(
     args: &Args,
+    variant: &Variant,
     path: &Path,
     address: SocketAddr,
 ) -> Result<Process, CompareError> {
     let [cluster] = free_addresses()?;
-    let mut command = Command::new(&args.phalanx);
+    let mut command = serve(args, variant, 1, &args.config);
     command
-        .arg("serve")
-        .arg("--config")
-        .arg(&args.config)
         .env("PHALANX__NODE__DATA_DIR", path.join("data"))
         .env("PHALANX__HTTP__LISTEN", address.to_string())
         .env("PHALANX__CLUSTER__LISTEN", cluster.to_string());
@@ -31,7 +30,7 @@ pub(super) fn start_one(
 /// Starts three nodes. Their settings differ from the defaults in what must differ.
 pub(super) fn start_three(
     args: &Args,
-    shards: Option<u32>,
+    variant: &Variant,
     path: &Path,
     running: &mut Running,
 ) -> Result<(), CompareError> {
@@ -42,14 +41,19 @@ pub(super) fn start_three(
         let file = path.join(format!("{name}.toml"));
         let settings = settings(at, path, *client, &members);
         std::fs::write(&file, settings).map_err(CompareError::system("write settings"))?;
-        let mut command = Command::new(&args.phalanx);
-        command.arg("serve").arg("--config").arg(&file);
-        command.envs(shards.map(|shards| ("PHALANX__CLUSTER__SHARDS", shards.to_string())));
+        let mut command = serve(args, variant, at + 1, &file);
         let process = Process::start(&name, &mut command, path, Signal::TERM)?;
         running.processes.push(process);
     }
     running.addresses.extend(clients);
     Ok(())
+}
+
+fn serve(args: &Args, variant: &Variant, node: usize, config: &Path) -> Command {
+    let mut command = Command::new(variant.binary.as_ref().unwrap_or(&args.phalanx));
+    command.arg("serve").arg("--config").arg(config);
+    command.envs(variant.environment(node));
+    command
 }
 
 /// The settings of one node; the defaults stand for the rest.

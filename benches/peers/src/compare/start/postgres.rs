@@ -40,7 +40,7 @@ struct Place<'a> {
     home: PathBuf,
     /// PostgreSQL refuses to run as root, so root runs it as the packages' user.
     account: Option<(u32, u32)>,
-    /// Where the primary listens for standbys; its port is part of its socket's name.
+    /// Where the primary listens for standbys and JDBC; its port is part of its socket's name.
     primary: SocketAddr,
 }
 
@@ -50,7 +50,29 @@ pub(super) async fn start(
     standbys: usize,
     running: &mut Running,
 ) -> Result<(), CompareError> {
-    let [address, primary] = free_addresses()?;
+    let place = start_servers(path, standbys, running).await?;
+    let [address] = free_addresses()?;
+    let process = start_peer(&place, address)?;
+    running.processes.push(process);
+    running.addresses.push(address);
+    Ok(())
+}
+
+/// Starts the database and its standbys for another contestant; returns the primary's port.
+pub(super) async fn start_database(
+    path: &Path,
+    standbys: usize,
+    running: &mut Running,
+) -> Result<u16, CompareError> {
+    Ok(start_servers(path, standbys, running).await?.primary.port())
+}
+
+async fn start_servers<'a>(
+    path: &'a Path,
+    standbys: usize,
+    running: &mut Running,
+) -> Result<Place<'a>, CompareError> {
+    let [primary] = free_addresses()?;
     let place = Place {
         path,
         home: path.join("pg"),
@@ -72,10 +94,7 @@ pub(super) async fn start(
         running.primary = Some((place.socket("primary"), primary.port()));
         wait_for_standbys(running, standbys).await?;
     }
-    let process = start_peer(&place, address)?;
-    running.processes.push(process);
-    running.addresses.push(address);
-    Ok(())
+    Ok(place)
 }
 
 impl Place<'_> {
@@ -132,13 +151,10 @@ async fn initialize(place: &Place<'_>) -> Result<(), CompareError> {
 
 fn start_primary(place: &Place<'_>, standbys: &[String]) -> Result<Process, CompareError> {
     let mut command = place.server("primary")?;
-    if standbys.is_empty() {
-        command.args(["-c", "listen_addresses="]);
-    } else {
+    command.args(["-c", "listen_addresses=127.0.0.1"]);
+    if !standbys.is_empty() {
         let names = format!("synchronous_standby_names=ANY 1 ({})", standbys.join(", "));
-        command
-            .args(["-c", "listen_addresses=127.0.0.1"])
-            .args(["-c", &names]);
+        command.args(["-c", &names]);
     }
     // SIGINT is PostgreSQL's fast shutdown: it does not wait for clients.
     Process::start("postgres", &mut command, place.path, Signal::INT)

@@ -1,24 +1,16 @@
 //! The comparison is interrupted while its servers start and while they are measured: no process,
 //! no port and no file may be left.
-//!
-//! The real program starts the real servers. A contestant that is not installed is skipped loudly,
-//! as is everything when `phalanx` is not built beside it.
-
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and says aloud what it skips"
-)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::{comparison, open_directory, skipped};
 
 /// For a start on a busy machine, and for the end of everything after a signal.
 const SOON: Duration = Duration::from_secs(90);
@@ -48,6 +40,11 @@ fn nothing_is_left_of_postgresql_and_its_standbys() {
 }
 
 #[test]
+fn nothing_is_left_of_pekko() {
+    interrupt("pekko", Moment::Measuring, Signal::INT);
+}
+
+#[test]
 fn nothing_is_left_of_etcd() {
     interrupt("etcd-3", Moment::Processes(3), Signal::TERM);
     interrupt("etcd-3", Moment::Measuring, Signal::HUP);
@@ -55,28 +52,12 @@ fn nothing_is_left_of_etcd() {
 
 /// Starts a comparison, ends it at the moment by the signal, and looks for what is left.
 fn interrupt(contestant: &str, moment: Moment, signal: Signal) {
-    let program = Path::new(env!("CARGO_BIN_EXE_phalanx-peers"));
-    let phalanx = program.with_file_name("phalanx");
-    if !phalanx.is_file() {
-        return skipped(contestant, "phalanx is not built");
-    }
     let scratch = open_directory();
-    let mut comparison = Command::new(program)
-        .args(["compare", "--only", contestant])
-        .args([
-            "--rounds",
-            "1000",
-            "--seconds",
-            "1",
-            "--warmup-seconds",
-            "0",
-        ])
-        .args(["--aggregates", "100", "--phalanx"])
-        .arg(&phalanx)
-        .arg("--scratch-dir")
-        .arg(scratch.path())
-        .arg("--json")
-        .arg(scratch.path().join("samples.json"))
+    let Some(mut command) = comparison(scratch.path()) else {
+        return skipped(contestant, "phalanx is not built");
+    };
+    let mut comparison = command
+        .args(["--only", contestant, "--rounds", "1000"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -142,20 +123,6 @@ fn reached(comparison: &Child, lines: &[String], moment: Moment) -> bool {
         Moment::Processes(count) => descendants(comparison.id()).len() >= count,
         Moment::Measuring => lines.iter().any(|line| line.contains("64 clients, writes")),
     }
-}
-
-/// A directory that PostgreSQL's user may enter, too.
-fn open_directory() -> tempfile::TempDir {
-    use std::os::unix::fs::PermissionsExt as _;
-    tempfile::Builder::new()
-        .prefix("phalanx-interrupted-")
-        .permissions(std::fs::Permissions::from_mode(0o755))
-        .tempdir_in("/var/tmp")
-        .unwrap()
-}
-
-fn skipped(contestant: &str, why: &str) {
-    println!("SKIPPED: interrupted: {contestant}: {why}");
 }
 
 /// What a program writes to standard error, as it comes.

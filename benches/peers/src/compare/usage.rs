@@ -1,0 +1,70 @@
+//! The processor time and memory of servers and their children, from Linux's `/proc`.
+
+use std::time::Duration;
+
+use super::CompareError;
+use super::process::Process;
+
+/// What is read of `proc_pid_stat(5)`.
+#[derive(Debug, PartialEq, Eq)]
+struct Stat {
+    id: u32,
+    parent: u32,
+    /// In user and kernel mode, with the children that have ended, in steps of 10 ms.
+    time: Duration,
+}
+
+/// The processor time since they started.
+pub(super) fn processor_time(servers: &[Process]) -> Result<Duration, CompareError> {
+    Ok(with_children(servers)?.iter().map(|stat| stat.time).sum())
+}
+
+/// Resident memory. A shared page, as of PostgreSQL's buffers, counts once.
+pub(super) fn resident_bytes(servers: &[Process]) -> Result<u64, CompareError> {
+    let of = |stat: &Stat| {
+        let text = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", stat.id)).ok()?;
+        let size = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+        size.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    Ok(1024 * with_children(servers)?.iter().filter_map(of).sum::<u64>())
+}
+
+/// By parent, because PostgreSQL's children leave its process group.
+fn with_children(servers: &[Process]) -> Result<Vec<Stat>, CompareError> {
+    let ids: Vec<u32> = servers.iter().map(Process::id).collect();
+    let entries = std::fs::read_dir("/proc").map_err(CompareError::system("read /proc"))?;
+    Ok(entries
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
+        .filter_map(|id| parse(&std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?))
+        .filter(|stat| ids.contains(&stat.id) || ids.contains(&stat.parent))
+        .collect())
+}
+
+fn parse(stat: &str) -> Option<Stat> {
+    // The program's name may hold anything.
+    let (head, fields) = stat.rsplit_once(')')?;
+    let fields: Vec<&str> = fields.split_whitespace().collect();
+    let ticks = fields.get(11..15)?.iter().map(|f| f.parse::<u64>().ok());
+    Some(Stat {
+        id: head.split(' ').next()?.parse().ok()?,
+        parent: fields.get(1)?.parse().ok()?,
+        time: Duration::from_millis(10 * ticks.sum::<Option<u64>>()?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_includes_the_kernel_and_ended_children() {
+        let stat = "7 (a) b) S 3 7 7 0 -1 4194304 90 0 0 0 120 35 4 1 20 0 12 0";
+        let expected = Stat {
+            id: 7,
+            parent: 3,
+            time: Duration::from_millis(1_600),
+        };
+        assert_eq!(parse(stat), Some(expected));
+        assert_eq!(parse("7 (a) S 1"), None);
+    }
+}

@@ -1,0 +1,48 @@
+//! The real program with the real servers. A contestant that is not installed is skipped loudly, as
+//! is everything when `phalanx` is not built beside the program.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "a test fails by panicking, and says aloud what it skips"
+)]
+
+mod interrupted;
+mod variants;
+
+use std::path::Path;
+use std::process::Command;
+
+/// A tiny comparison that keeps its files in `scratch`; `None` without `phalanx`.
+fn comparison(scratch: &Path) -> Option<Command> {
+    let program = Path::new(env!("CARGO_BIN_EXE_phalanx-peers"));
+    let phalanx = Some(program.with_file_name("phalanx")).filter(|file| file.is_file())?;
+    let mut command = Command::new(program);
+    command
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+        .args(["compare", "--seconds", "1", "--warmup-seconds", "0"])
+        .args(["--jit-seconds", "1", "--aggregates", "100", "--phalanx"])
+        .arg(phalanx)
+        .arg("--pekko")
+        .arg(program.parent()?.with_file_name("pekko"))
+        .arg("--scratch-dir")
+        .arg(scratch)
+        .arg("--json")
+        .arg(scratch.join("samples.json"));
+    Some(command)
+}
+
+/// A directory that PostgreSQL's user may enter, too.
+fn open_directory() -> tempfile::TempDir {
+    use std::os::unix::fs::PermissionsExt as _;
+    tempfile::Builder::new()
+        .prefix("phalanx-interrupted-")
+        .permissions(std::fs::Permissions::from_mode(0o755))
+        .tempdir_in("/var/tmp")
+        .unwrap()
+}
+
+fn skipped(what: &str, why: &str) {
+    println!("SKIPPED: {what}: {why}");
+}

@@ -1,0 +1,42 @@
+//! Variants are started with their changes, measured, fitted and drawn.
+
+use serde_json::Value;
+
+use crate::{comparison, open_directory, skipped};
+
+#[test]
+fn a_sweep_gives_every_figure_a_fit_and_a_plot() {
+    let scratch = open_directory();
+    let Some(mut command) = comparison(scratch.path()) else {
+        return skipped("a sweep", "phalanx is not built");
+    };
+    let plot = scratch.path().join("plot.svg");
+    command.args(["--rounds", "1", "--clients", "1,2,4,8", "map", "--plot"]);
+    let output = command.arg(&plot).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let json = std::fs::read(scratch.path().join("samples.json")).unwrap();
+    let json: Value = serde_json::from_slice(&json).unwrap();
+    let turns = json["variants"][0]["turns"].as_array().unwrap();
+    assert_eq!(turns.len(), 4);
+    for figure in ["per_second", "processor_us", "resident_bytes"] {
+        let is_measured = |turn: &Value| turn[figure].as_f64().unwrap() > 0.0;
+        assert!(turns.iter().all(is_measured), "{figure}: {json}");
+    }
+    let svg = std::fs::read_to_string(plot).unwrap();
+    assert_eq!(svg.matches("<circle").count(), 4);
+    assert!(svg.contains("<polyline"), "{svg}");
+}
+
+#[test]
+fn a_setting_reaches_the_node_and_its_refusal_is_shown() {
+    let scratch = open_directory();
+    let Some(mut command) = comparison(scratch.path()) else {
+        return skipped("a setting", "phalanx is not built");
+    };
+    let output = command.arg("phalanx+cluster.shards=0").output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("PHALANX__CLUSTER__SHARDS"), "{said}");
+    assert_eq!(std::fs::read_dir(scratch.path()).unwrap().count(), 0);
+}
