@@ -548,6 +548,19 @@ impl Replicator for Group {
             false
         })
     }
+
+    fn holds_lease(&self, term: u64) -> bool {
+        let leads = || {
+            let metrics = self.raft.server_metrics();
+            let now = metrics.borrow_watched();
+            now.state == ServerState::Leader && now.vote.leader_id.term == term
+        };
+        // Revocation is checked last, so that it covers the checks before it.
+        self.options.reads == ReadMode::Lease
+            && leads()
+            && self.is_promised(term, Instant::now())
+            && !self.leader_lease.is_revoked(term)
+    }
 }
 
 fn text(error: impl fmt::Display) -> String {

@@ -301,6 +301,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         req: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        let term = req.from_leader().leader_id.term;
+        self.way.leader_lease.revoke_before(term + 1);
         let request = wire::take_over_to_bytes(self.way.shard, &req);
         let answer = self
             .way

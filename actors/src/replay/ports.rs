@@ -385,6 +385,12 @@ pub trait Replicator: Debug + Send + Sync + 'static {
     /// Whether this node may answer reads in `term` now: one check serves every read that was
     /// waiting when it began.
     fn confirm_leadership(&self, term: u64) -> BoxFuture<'_, bool>;
+
+    /// Whether a lease proves, without waiting, that this node may answer reads in `term` now.
+    /// `false` proves nothing; [`Replicator::confirm_leadership`] decides then.
+    fn holds_lease(&self, _term: u64) -> bool {
+        false
+    }
 }
 
 /// Time, so that a simulation can stand in for it.

@@ -223,7 +223,9 @@ impl<A: Aggregate> AggregateState<A> {
                     stored,
                 )
             }
-            AggregateMessage::Read(reply) => live.read(&self.stream, &self.incarnation, reply),
+            AggregateMessage::Read(reply) => {
+                live.read(&self.stream, &self.incarnation, &self.occupancy, reply)
+            }
             AggregateMessage::Passivate | AggregateMessage::Assign(_) => Ok(()),
         };
         if let Err(reason) = result {

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use crate::api::names::StreamName;
+use crate::api::request::StateView;
 
 /// States up to this size are bounded well enough by the number of requests.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
@@ -238,6 +239,8 @@ pub struct Occupancy {
     decisions: AtomicU64,
     /// The encoded size of its state if that is large, else 0. Only its actor writes it.
     pub(crate) large_bytes: AtomicUsize,
+    /// The answer to the last read, if that state is committed and no command has come since.
+    rendered: Mutex<Option<Box<StateView>>>,
 }
 
 /// A command is being decided until this is dropped.
@@ -277,7 +280,19 @@ impl Occupancy {
     /// Notes that a command is about to be decided.
     pub(crate) fn decide(&self) -> Deciding<'_> {
         self.decisions.fetch_add(1, Ordering::SeqCst);
+        *self.rendered.lock() = None;
         Deciding(self)
+    }
+
+    /// Keeps a committed state for later reads, until the next command is decided.
+    pub(crate) fn keep_rendered(&self, view: &StateView) {
+        *self.rendered.lock() = Some(Box::new(view.clone()));
+    }
+
+    /// The kept state, unless a request is in flight, which a read must not overtake.
+    pub(crate) fn rendered(&self) -> Option<StateView> {
+        let rendered = self.is_idle().then(|| self.rendered.lock())?;
+        rendered.as_deref().cloned()
     }
 
     /// Waits until the command that is being decided, if one is, stands in line with its events.

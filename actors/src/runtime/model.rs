@@ -253,6 +253,11 @@ impl CommandModel {
 
     /// Reads an aggregate's state from memory.
     pub async fn read(&self, stream: StreamName) -> Answer {
+        if let Ok((_, term)) = self.serving(&stream)
+            && let Some(view) = term.read_unchanged(&stream)
+        {
+            return Answer::State(view);
+        }
         let admitted = match self.admit(&stream, None, 256).await {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),

@@ -454,6 +454,15 @@ impl Sequencer {
         }
     }
 
+    /// Whether one answer from committed state may go out at once, under the lease.
+    pub(crate) fn passes_gate_now(&self) -> bool {
+        let passes = self.replicator.holds_lease(self.term) && !self.is_closed();
+        if passes {
+            self.metrics.gate_answers.record(1.0);
+        }
+        passes
+    }
+
     fn pass_gate(&self, reads: Vec<(Reply, Answer)>) {
         let mut gate = self.gate.lock();
         let wake = gate.is_empty();

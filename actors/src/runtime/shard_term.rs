@@ -24,7 +24,7 @@ use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use crate::api::aggregate::Aggregate;
 use crate::api::names::{ShardId, StreamName};
-use crate::api::request::{Failure, FailureKind};
+use crate::api::request::{Failure, FailureKind, StateView};
 use crate::replay::ports::{Clock, Journal};
 
 /// Bounds on what lives in memory.
@@ -262,6 +262,15 @@ impl ShardTerm {
     /// Whether the stream's actor is in memory.
     pub(crate) fn is_resident(&self, stream: &StreamName) -> bool {
         self.registry.contains_key(stream)
+    }
+
+    /// The state of an idle aggregate that has not changed since its last read, if the lease holds.
+    pub(crate) fn read_unchanged(&self, stream: &StreamName) -> Option<StateView> {
+        let resident = self.registry.get(stream)?;
+        let view = resident.occupancy.rendered()?;
+        resident.occupancy.touch(self.services.clock.monotonic_ns());
+        drop(resident);
+        self.sequencer.passes_gate_now().then_some(view)
     }
 
     /// Waits until the command of a stream that is being decided, if one is, stands in line with its events.

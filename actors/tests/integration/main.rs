@@ -23,3 +23,4 @@ mod snapshots;
 mod state_cache;
 mod support;
 mod testkit;
+mod unchanged_reads;

@@ -10,6 +10,7 @@
 //! Invariant: a recorded time precedes the moment at which the follower granted the lease.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,13 +35,28 @@ struct LeaseState {
 
 /// The lease grants that followers have given this leader in one term.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderLease(Mutex<LeaseState>);
+pub(crate) struct LeaderLease {
+    state: Mutex<LeaseState>,
+    /// Grants of terms before this one no longer prove leadership by themselves.
+    revoked_before: AtomicU64,
+}
 
 impl LeaderLease {
+    /// Call this before the node may help to elect a leader of `term`: before it votes, and before
+    /// it releases its followers from their grants in a transfer.
+    pub(crate) fn revoke_before(&self, term: u64) {
+        self.revoked_before.fetch_max(term, Ordering::SeqCst);
+    }
+
+    /// Whether another leader may have been elected in spite of the grants of `term`.
+    pub(crate) fn is_revoked(&self, term: u64) -> bool {
+        term < self.revoked_before.load(Ordering::SeqCst)
+    }
+
     /// Notes that `follower` answered, as a follower of this node in `term`, a request that was sent
     /// at the promise's moment or later.
     pub(crate) fn note(&self, term: u64, follower: NodeId, promise: LeaseGrant) {
-        let mut kept = self.0.lock();
+        let mut kept = self.state.lock();
         if term < kept.term {
             return;
         }
@@ -65,7 +81,7 @@ impl LeaderLease {
         voters: &[BTreeSet<NodeId>],
         holds: impl Fn(&LeaseGrant) -> bool,
     ) -> bool {
-        let kept = self.0.lock();
+        let kept = self.state.lock();
         let promised = |node: &&NodeId| {
             **node == me || (kept.term == term && kept.by.get(node).is_some_and(&holds))
         };
@@ -82,6 +98,15 @@ mod tests {
     fn promise(sent: Instant) -> LeaseGrant {
         let lease = Duration::from_millis(600);
         LeaseGrant { sent, lease }
+    }
+
+    #[test]
+    fn a_revocation_covers_earlier_terms_and_is_never_taken_back() {
+        let lease = LeaderLease::default();
+        assert!(!lease.is_revoked(3));
+        lease.revoke_before(4);
+        lease.revoke_before(2);
+        assert!(lease.is_revoked(3) && !lease.is_revoked(4));
     }
 
     #[test]

@@ -42,4 +42,9 @@ impl Replicator for GroupHandle {
         };
         Box::pin(async move { group.confirm_leadership(term).await })
     }
+
+    fn holds_lease(&self, term: u64) -> bool {
+        let group = self.groups.get(self.shard);
+        group.is_some_and(|group| group.holds_lease(term))
+    }
 }

@@ -25,6 +25,7 @@ impl Group {
         if !request.leadership_transfer {
             self.keep_promises()?;
         }
+        self.leader_lease.revoke_before(request.vote.leader_id.term);
         let mut voted = pin!(self.raft.vote(request));
         let lease = Duration::from_millis(self.options.election_timeout_max_ms);
         let answer = match tokio::time::timeout(lease, &mut voted).await {

@@ -31,6 +31,7 @@ use crate::format::record::{CommandMetadata, EncodedEvents};
 use crate::format::state_hash::Hasher;
 use crate::format::variant;
 use crate::replay::fold::{self, Folded};
+use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::{NewRecord, Reply};
 use crate::runtime::shard_term::{ShardTerm, overloaded};
@@ -67,6 +68,7 @@ impl<A: Aggregate> Live<A> {
         &mut self,
         stream: &StreamName,
         incarnation: &ShardTerm,
+        occupancy: &Occupancy,
         reply: Reply,
     ) -> Result<(), String> {
         let answer = if self.folded.sequence == 0 {
@@ -89,14 +91,19 @@ impl<A: Aggregate> Live<A> {
                     return Ok(());
                 }
             };
-            Answer::State(StateView {
+            let view = StateView {
                 stream: stream.clone(),
                 sequence_number: self.folded.sequence,
                 position: self.position(incarnation),
                 state,
                 term: incarnation.term(),
                 charge,
-            })
+            };
+            // Only large states are charged; keeping those would double their memory.
+            if view.charge.is_none() && incarnation.sequencer().has_committed(self.ticket) {
+                occupancy.keep_rendered(&view);
+            }
+            Answer::State(view)
         };
         incarnation
             .sequencer()

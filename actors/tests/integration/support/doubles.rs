@@ -285,6 +285,7 @@ pub struct ScriptedReplicator {
     journal: Arc<MemoryJournal>,
     script: Mutex<Script>,
     pub gate_checks: AtomicUsize,
+    pub has_lease: std::sync::atomic::AtomicBool,
 }
 
 impl std::fmt::Debug for ScriptedReplicator {
@@ -299,6 +300,7 @@ impl ScriptedReplicator {
             journal,
             script: Mutex::default(),
             gate_checks: AtomicUsize::new(0),
+            has_lease: false.into(),
         }
     }
 
@@ -386,6 +388,10 @@ impl Replicator for ScriptedReplicator {
         let script = self.script.lock();
         let leads = script.term == term && !script.gate_closed;
         Box::pin(std::future::ready(leads))
+    }
+
+    fn holds_lease(&self, term: u64) -> bool {
+        self.has_lease.load(Ordering::Relaxed) && self.term() == term
     }
 }
 
