@@ -14,7 +14,7 @@ const DISCARDED: &str = "discarded a replica that moved";
 /// The blob files of the first three nodes, with their sizes.
 fn blob_files(cluster: &Cluster) -> Vec<(std::path::PathBuf, u64)> {
     let directories = cluster.setups[..3].iter().map(|s| s.data_dir.join("db"));
-    let files = directories.flat_map(|db| fs::read_dir(db).unwrap().flatten());
+    let files = directories.flat_map(|db| fs::read_dir(db).expect("a database").flatten());
     let blobs = files.filter(|file| file.path().extension().is_some_and(|end| end == "blob"));
     let sized = blobs.filter_map(|file| Some((file.path(), file.metadata().ok()?.len())));
     sized.collect()

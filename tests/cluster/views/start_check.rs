@@ -43,12 +43,21 @@ fn fill_and_kill(setup: &NodeSetup) -> String {
 /// Damages the file as SQLite cannot notice.
 fn change(setup: &NodeSetup, statement: String) {
     let url = format!("sqlite:{}", setup.data_dir.join("views.sqlite").display());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let mut file = sqlx::SqliteConnection::connect(&url).await.unwrap();
+        let mut file = sqlx::SqliteConnection::connect(&url)
+            .await
+            .expect("the file opens");
         let query = sqlx::query(sqlx::AssertSqlSafe(statement));
-        assert_eq!(query.execute(&mut file).await.unwrap().rows_affected(), 1);
-        file.close().await.unwrap();
+        assert_eq!(
+            query
+                .execute(&mut file)
+                .await
+                .expect("the statement runs")
+                .rows_affected(),
+            1
+        );
+        file.close().await.expect("the file closes");
     });
 }
 
@@ -113,17 +122,17 @@ fn a_missing_row_is_restored_when_the_check_ends_and_a_long_wait_hides_it() {
 fn import_accounts(setup: &NodeSetup, accounts: u64) {
     let mut command = setup.subcommand(&["import", "-"]);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut child = command.spawn().unwrap();
-    let mut input = BufWriter::with_capacity(1 << 20, child.stdin.take().unwrap());
+    let mut child = command.spawn().expect("the import starts");
+    let mut input = BufWriter::with_capacity(1 << 20, child.stdin.take().expect("a pipe"));
     for n in 0..accounts {
         writeln!(
             input,
             r#"{{"specversion":"1.0","source":"account/a-{n}","command":"OpenAccount","causationid":"{n:032}","type":"AccountOpened","data":{{"owner":"owner {n}","currency":"EUR"}}}}"#
         )
-        .unwrap();
+        .expect("the import reads");
     }
     drop(input);
-    assert!(child.wait().unwrap().success());
+    assert!(child.wait().expect("the import ends").success());
 }
 
 #[test]
