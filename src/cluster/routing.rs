@@ -23,6 +23,7 @@ mod readiness;
 mod receive;
 mod spans;
 mod state_limit;
+mod versions;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -196,10 +197,10 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return self.commit(SpanKind::Internal, None, stream, request).await;
         };
-        if let Some(reason) = forwarding::id_too_new(cluster, stream, || cluster.peers.peers()) {
+        if let Some(reason) = versions::id_too_new(cluster, stream, || cluster.peers.peers()) {
             return Answer::Failed(Failure::new(FailureKind::NotReady, reason));
         }
-        if forwarding::type_too_new(cluster, stream) {
+        if versions::type_too_new(cluster, stream) {
             return Answer::Failed(Failure::format_gate());
         }
         let span = Span::from_now(within);

@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_actors::Aggregate as _;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::admission::Permit;
@@ -16,11 +15,10 @@ use phalanx_actors::runtime::model::shutting_down;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::versions::{id_too_new, too_old};
 use super::{Cluster, Router, no_majority, removed};
-use crate::cluster::membership::members::Members;
 use crate::cluster::protocol::{self, RequestHeader, RequestRef, Response};
 use crate::net::NodeId;
-use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_WIDE_IDS};
 use crate::net::leader_cache::{LeaderHint, LeaderInfo};
 use crate::net::rpc::transport::CallError;
 use crate::util::Backoff;
@@ -583,44 +581,6 @@ pub(crate) async fn until(
         // The board is gone, and with it the node.
         std::future::pending::<()>().await;
     }
-}
-
-/// Why a node cannot be asked this, if its release is older than the question.
-pub(crate) fn too_old(cluster: &Cluster, to: NodeId, question: RequestRef<'_>) -> Option<String> {
-    let spoken = cluster.peers.protocol(to);
-    let needed = question.known_since();
-    (spoken < needed).then(|| {
-        format!(
-            "node {to} must serve this request but speaks version {spoken} of the protocol \
-             between nodes; the request needs version {needed}. Upgrade that node"
-        )
-    })
-}
-
-/// Why one of `nodes` cannot handle the stream's id. An older node takes a record with such an id for damage,
-/// so none is stored while one is known to be a member.
-pub(crate) fn id_too_new(
-    cluster: &Cluster,
-    stream: &StreamName,
-    nodes: impl FnOnce() -> Vec<NodeId>,
-) -> Option<String> {
-    if !stream.id().contains(['+', '|', '=']) {
-        return None;
-    }
-    let is_older = |node: &NodeId| cluster.peers.protocol(*node) < PROTOCOL_WITH_WIDE_IDS;
-    let node = nodes().into_iter().find(is_older)?;
-    Some(format!(
-        "node {node} runs a release that does not accept `+`, `|` or `=` in an id. Upgrade that node"
-    ))
-}
-
-/// Whether the stream is of a hidden type that an older member, which may be its leader, does not have.
-pub(crate) fn type_too_new(cluster: &Cluster, stream: &StreamName) -> bool {
-    let kind = stream.aggregate_type();
-    let is_older = |node: NodeId| cluster.peers.protocol(node) < PROTOCOL_WITH_FORMAT_2;
-    kind.starts_with('_')
-        && kind != Members::TYPE
-        && cluster.peers.peers().into_iter().any(is_older)
 }
 
 fn no_leader(shard: ShardId) -> String {

@@ -13,7 +13,8 @@ use phalanx_actors::request::{Answer, EventView, FailureKind};
 use phalanx_actors::runtime::admission::Charge;
 use tokio::time::Instant;
 
-use super::forwarding::{TERM_START_TIMEOUT, superseded, too_old};
+use super::forwarding::{TERM_START_TIMEOUT, superseded};
+use super::versions::too_old;
 use super::{Cluster, Router};
 use crate::cluster::protocol::{self, Request, RequestHeader, Response};
 use crate::net::NodeId;

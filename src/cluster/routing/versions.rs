@@ -1,0 +1,48 @@
+//! Finds the requests that a member on an older release cannot serve.
+
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::names::StreamName;
+
+use super::Cluster;
+use crate::cluster::membership::members::Members;
+use crate::cluster::protocol::RequestRef;
+use crate::net::NodeId;
+use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_WIDE_IDS};
+
+/// Why a node cannot be asked this, if its release is older than the question.
+pub(crate) fn too_old(cluster: &Cluster, to: NodeId, question: RequestRef<'_>) -> Option<String> {
+    let spoken = cluster.peers.protocol(to);
+    let needed = question.known_since();
+    (spoken < needed).then(|| {
+        format!(
+            "node {to} must serve this request but speaks version {spoken} of the protocol \
+             between nodes; the request needs version {needed}. Upgrade that node"
+        )
+    })
+}
+
+/// Why one of `nodes` cannot handle the stream's id. An older node takes a record with such an id for damage,
+/// so none is stored while one is known to be a member.
+pub(crate) fn id_too_new(
+    cluster: &Cluster,
+    stream: &StreamName,
+    nodes: impl FnOnce() -> Vec<NodeId>,
+) -> Option<String> {
+    if !stream.id().contains(['+', '|', '=']) {
+        return None;
+    }
+    let is_older = |node: &NodeId| cluster.peers.protocol(*node) < PROTOCOL_WITH_WIDE_IDS;
+    let node = nodes().into_iter().find(is_older)?;
+    Some(format!(
+        "node {node} runs a release that does not accept `+`, `|` or `=` in an id. Upgrade that node"
+    ))
+}
+
+/// Whether the stream is of a hidden type that an older member, which may be its leader, does not have.
+pub(crate) fn type_too_new(cluster: &Cluster, stream: &StreamName) -> bool {
+    let kind = stream.aggregate_type();
+    let is_older = |node: NodeId| cluster.peers.protocol(node) < PROTOCOL_WITH_FORMAT_2;
+    kind.starts_with('_')
+        && kind != Members::TYPE
+        && cluster.peers.peers().into_iter().any(is_older)
+}
