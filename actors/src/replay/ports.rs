@@ -17,6 +17,9 @@ use crate::format::record::Record;
 /// A boxed future, for ports that are used behind `dyn`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The sequence number of a past snapshot, and its bytes.
+pub type PastSnapshot = (u64, Vec<u8>);
+
 /// Why the journal could not answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum JournalError {
@@ -166,7 +169,7 @@ pub trait Journal: Debug + Send + Sync + 'static {
         _shard: ShardId,
         _stream: &StreamName,
         _until: u64,
-    ) -> Result<Option<(u64, Vec<u8>)>, JournalError> {
+    ) -> Result<Option<PastSnapshot>, JournalError> {
         Ok(None)
     }
 
@@ -176,7 +179,7 @@ pub trait Journal: Debug + Send + Sync + 'static {
         shard: ShardId,
         stream: &'a StreamName,
         until: u64,
-    ) -> BoxFuture<'a, Result<Option<(u64, Vec<u8>)>, JournalError>> {
+    ) -> BoxFuture<'a, Result<Option<PastSnapshot>, JournalError>> {
         Box::pin(async move { self.read_past_snapshot(shard, stream, until) })
     }
 
