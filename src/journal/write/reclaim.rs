@@ -22,7 +22,7 @@ impl Journal {
     }
 
     /// Throws everything of a damaged shard away but for this; when `done` says so, the shard is
-    /// blank and may be written again. Whoever asks for it knows that nothing in it is counted on any
+    /// blank and may be written again. The caller must know that no membership counts on it any
     /// more. A crash meanwhile leaves the shard damaged.
     ///
     /// `done` fails, and the shard stays refused, when it is not damaged, or when its damage keeps the
