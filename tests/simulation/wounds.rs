@@ -19,10 +19,14 @@ use crate::chance::Trace;
 
 /// How often each copy is looked at. A refusal lasts for longer.
 const LOOK: Duration = Duration::from_millis(10);
+/// Part of the reason for refusing a replica that is discarded after a move.
+const MOVED: &str = "it moved to another node";
 
 /// Where a damaged copy stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    /// Intact, but refused while it is discarded after a move.
+    Moved,
     /// Nobody has read what is damaged.
     Hidden,
     /// The node refuses the shard.
@@ -114,6 +118,11 @@ impl Wounds {
         let stage = copies.get(&(node, shard)).copied();
         let next = match (stage, refused) {
             (None, Ok(())) => None,
+            (None, Err(reason)) if !votes && reason.to_string().contains(MOVED) => {
+                Some(Stage::Moved)
+            }
+            (Some(Stage::Moved), Err(_)) => Some(Stage::Moved),
+            (Some(Stage::Moved), Ok(())) => None,
             (None, Err(reason)) => {
                 self.trace.violated(format!(
                     "node {node} refuses shard {shard}, which nobody damaged: {reason}"
