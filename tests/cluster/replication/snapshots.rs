@@ -19,6 +19,8 @@ const REFRESHED: &str = "phalanx_snapshot_refresh_events_total";
 const INTERVAL: u64 = 8;
 /// The widest gap between two past snapshots.
 const MAX_GAP: u64 = 8 * INTERVAL;
+/// Several rounds of the background refresh.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 fn one_shard(setup: NodeSetup) -> NodeSetup {
     setup
@@ -31,10 +33,16 @@ fn count(node: &Node, metric: &str) -> u64 {
     node.metric(metric).unwrap_or_default() as u64
 }
 
-/// Waits until a node has folded all of a stream but the tail that it may leave.
+/// Waits until a node has folded all of a stream but the tail that it may leave, and has saved the
+/// snapshots. They are queued when the counter moves, so it must have stood still for a while.
 fn wait_warm(node: &Node, events: u64) {
+    let mut last_change = (0, Instant::now());
     wait::until("the snapshots are refreshed", SOON, || {
-        (count(node, REFRESHED) + 2 * INTERVAL >= events).then_some(())
+        let folded = count(node, REFRESHED);
+        if folded != last_change.0 {
+            last_change = (folded, Instant::now());
+        }
+        (folded + 2 * INTERVAL >= events && last_change.1.elapsed() > QUIET_PERIOD).then_some(())
     });
 }
 
@@ -67,12 +75,14 @@ fn a_new_leader_replays_only_the_tail_also_if_it_had_to_catch_up() {
     let leader = cluster.served_by(&mut http, id, position).node;
     let late = leader % 3 + 1;
     cluster.kill(late);
-    for n in 1..EVENTS {
+    for n in 2..EVENTS {
         client::store(&mut http, &client::deposit(id, 1).key(&n.to_string()));
     }
     cluster.start(late);
     cluster.wait_ready(late);
-    wait_warm(cluster.node(late), EVENTS);
+    wait_warm(cluster.node(late), EVENTS - 1);
+    // A new leader waits until this event is indexed, which happens behind the queued snapshots.
+    client::store(&mut http, &client::deposit(id, 1).key("last"));
     let before = count(cluster.node(late), REPLAYED);
     let state = wait::until("the node that came late answers", SOON, || {
         cluster.transfer(0, late);
