@@ -17,21 +17,22 @@
 //! RocksDB syncs its closed write-ahead logs before any flush.
 
 mod discard;
+mod mark;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Clock as _;
 
+use self::mark::{MARK_SYNC_INTERVAL, MarkWriter};
 use super::disk_monitor::DiskMonitor;
 use super::index;
 use super::queue::{LogWork, LogWorkKind, Patience, Taken};
 use super::shared::Shared;
 use crate::journal::format::disk::{Batch, DiskError, Durability, Scan, Table};
 use crate::journal::format::entries;
-use crate::journal::format::mark::{self, Marks, ShardMark};
+use crate::journal::format::mark::Marks;
 use crate::journal::format::rows::{self, VoteRow};
 use crate::journal::format::types::{Done, StorageFailure};
 use crate::util::failpoints::crash_point;
@@ -40,8 +41,6 @@ use crate::util::failpoints::crash_point;
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to try again while there is no space for tables.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the mark may lag on disk behind what was written of it.
-const MARK_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A sync that takes longer does not keep others from writing.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(10);
@@ -85,12 +84,6 @@ struct Written {
     ended: bool,
 }
 
-/// The mark and when it was last put on disk.
-struct Mark {
-    marks: Marks,
-    synced_ns: u64,
-}
-
 /// Writes and syncs queued work in order, and advances the high-water mark.
 pub(crate) struct Writer {
     writing: Mutex<Writing>,
@@ -99,9 +92,7 @@ pub(crate) struct Writer {
     idle: Condvar,
     /// For the second thread: somebody began to sync while it was asleep, or all is over.
     watched: Condvar,
-    mark: Mutex<Mark>,
-    /// Whether the mark changed since it was last put on disk.
-    mark_dirty: AtomicBool,
+    mark: MarkWriter,
     failed: AtomicBool,
 }
 
@@ -118,11 +109,7 @@ impl Writer {
             written: Mutex::default(),
             idle: Condvar::new(),
             watched: Condvar::new(),
-            mark: Mutex::new(Mark {
-                marks,
-                synced_ns: 0,
-            }),
-            mark_dirty: AtomicBool::new(false),
+            mark: MarkWriter::new(marks),
             failed: AtomicBool::new(false),
         }
     }
@@ -219,7 +206,7 @@ impl Writer {
 
     fn patience(&self, shared: &Shared, writing: &Writing) -> Patience {
         let poll = (shared.reserve_bytes > 0).then_some(SPACE_POLL_INTERVAL);
-        let dirty = self.mark_dirty.load(Ordering::Relaxed);
+        let dirty = self.mark.is_dirty();
         Patience {
             nap: writing.wrote_log,
             at_most: poll.or(dirty.then_some(MARK_SYNC_INTERVAL)),
@@ -308,7 +295,7 @@ impl Writer {
         if self.has_failed() {
             return Ok(());
         }
-        self.set_mark(shared, shard, |mark| {
+        self.mark.set(shared, shard, |mark| {
             mark.end = mark.end.min(from);
             if mark.end < mark.first {
                 mark.first = 0;
@@ -342,26 +329,6 @@ impl Writer {
         while written.syncing.is_some() {
             self.idle.wait(&mut written);
         }
-    }
-
-    /// Changes the mark of a shard in both slots, one after the other, and syncs each.
-    fn set_mark(
-        &self,
-        shared: &Shared,
-        shard: ShardId,
-        change: impl FnOnce(&mut ShardMark),
-    ) -> Result<(), DiskError> {
-        let mut mark = self.mark.lock();
-        let at = usize::try_from(shard).unwrap_or(usize::MAX);
-        if let Some(mark) = mark.marks.shards.get_mut(at) {
-            change(mark);
-        }
-        for _ in 0..mark::SLOTS {
-            self.write_mark(shared, &mut mark.marks)?;
-            shared.disk.sync_mark()?;
-            mark.marks.synced();
-        }
-        Ok(())
     }
 
     /// Writes the batch and hands it to whoever syncs; `true` when that is the caller.
@@ -427,11 +394,7 @@ impl Writer {
                 log.evict(shared.log_cache_bytes);
             }
         }
-        let mut mark = self.mark.lock();
-        pending.iter().for_each(|pending| mark.marks.note(pending));
-        let marked = self.write_mark(shared, &mut mark.marks);
-        drop(mark);
-        if let Err(error) = marked {
+        if let Err(error) = self.mark.advance(shared, pending) {
             return self.fail(shared, "the high-water mark", error, pending);
         }
         for pending in pending.drain(..) {
@@ -476,33 +439,10 @@ impl Writer {
         }
     }
 
-    fn write_mark(&self, shared: &Shared, marks: &mut Marks) -> Result<(), DiskError> {
-        marks.generation += 1;
-        let bytes = marks.seal().map_err(DiskError::io)?;
-        shared.disk.write_mark(marks.slot, &bytes)?;
-        self.mark_dirty.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
     fn sync_mark_when_due(&self, shared: &Shared) {
-        if self.has_failed() || !self.mark_dirty.load(Ordering::Relaxed) {
-            return;
-        }
-        // Whoever has the mark at hand looks after it as well.
-        let Some(mut mark) = self.mark.try_lock() else {
-            return;
-        };
-        let now = shared.clock.monotonic_ns();
-        let age = Duration::from_nanos(now.saturating_sub(mark.synced_ns));
-        if age < MARK_SYNC_INTERVAL {
-            return;
-        }
-        mark.synced_ns = now;
-        self.mark_dirty.store(false, Ordering::Relaxed);
-        let synced = shared.disk.sync_mark();
-        mark.marks.synced();
-        drop(mark);
-        if let Err(error) = synced {
+        if !self.has_failed()
+            && let Err(error) = self.mark.sync_when_due(shared)
+        {
             self.fail(shared, "the high-water mark", error, &mut Vec::new());
         }
     }
@@ -579,26 +519,5 @@ impl Writer {
 fn answer(pending: &mut Vec<Pending>, failure: &StorageFailure) {
     for pending in pending.drain(..) {
         (pending.done)(Err(failure.clone()));
-    }
-}
-
-impl Marks {
-    /// Takes note of finished work.
-    fn note(&mut self, pending: &Pending) {
-        let Some(mark) = self.shards.get_mut(pending.shard) else {
-            return;
-        };
-        if let Some(first) = pending.first
-            && mark.first == 0
-        {
-            mark.first = first + 1;
-        }
-        if let Some(end) = pending.end {
-            mark.end = end;
-            if end == 0 {
-                mark.first = 0;
-            }
-        }
-        mark.votes = pending.vote.unwrap_or(mark.votes);
     }
 }

@@ -71,7 +71,7 @@ impl Writer {
             .shard(shard)
             .map_or(0, |state| state.log.lock().votes);
         let mut votes = 0;
-        self.set_mark(shared, shard, |mark| {
+        self.mark.set(shared, shard, |mark| {
             mark.give_up();
             votes = mark.votes.max(known) + 1;
         })?;
@@ -102,7 +102,7 @@ impl Writer {
                 return Ok(Err(format!("{}: {}", left.what, left.reason)));
             }
         };
-        self.set_mark(shared, shard, |mark| {
+        self.mark.set(shared, shard, |mark| {
             *mark = ShardMark {
                 votes,
                 ..ShardMark::default()

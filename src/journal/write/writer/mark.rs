@@ -1,0 +1,120 @@
+//! Writes the high-water mark, which records how far each shard's log has been synced.
+//!
+//! An advance is synced lazily, since a mark that lags is safe. Any other change is synced at once.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::Clock as _;
+
+use super::Pending;
+use crate::journal::format::disk::DiskError;
+use crate::journal::format::mark::{Marks, SLOTS, ShardMark};
+use crate::journal::write::shared::Shared;
+
+/// How long the mark may lag on disk behind what was written of it.
+pub(super) const MARK_SYNC_INTERVAL: Duration = Duration::from_secs(2);
+
+struct State {
+    marks: Marks,
+    synced_ns: u64,
+}
+
+/// The marks of all shards, shared by the writer's threads.
+pub(super) struct MarkWriter {
+    state: Mutex<State>,
+    /// Whether the mark changed since its last lazy sync.
+    dirty: AtomicBool,
+}
+
+impl MarkWriter {
+    pub(super) fn new(marks: Marks) -> Self {
+        Self {
+            state: Mutex::new(State {
+                marks,
+                synced_ns: 0,
+            }),
+            dirty: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.dirty.load(Ordering::Relaxed)
+    }
+
+    /// Moves the marks past work that has been synced.
+    pub(super) fn advance(&self, shared: &Shared, synced: &[Pending]) -> Result<(), DiskError> {
+        let mut state = self.state.lock();
+        for pending in synced {
+            if let Some(mark) = state.marks.shards.get_mut(pending.shard) {
+                note(mark, pending);
+            }
+        }
+        self.write(shared, &mut state.marks)
+    }
+
+    /// Changes the mark of a shard in both slots, one after the other, and syncs each.
+    pub(super) fn set(
+        &self,
+        shared: &Shared,
+        shard: ShardId,
+        change: impl FnOnce(&mut ShardMark),
+    ) -> Result<(), DiskError> {
+        let mut state = self.state.lock();
+        let at = usize::try_from(shard).unwrap_or(usize::MAX);
+        if let Some(mark) = state.marks.shards.get_mut(at) {
+            change(mark);
+        }
+        for _ in 0..SLOTS {
+            self.write(shared, &mut state.marks)?;
+            shared.disk.sync_mark()?;
+            state.marks.synced();
+        }
+        Ok(())
+    }
+
+    /// Syncs a changed mark, at most once in [`MARK_SYNC_INTERVAL`].
+    pub(super) fn sync_when_due(&self, shared: &Shared) -> Result<(), DiskError> {
+        if !self.is_dirty() {
+            return Ok(());
+        }
+        // The thread that holds the lock calls this next.
+        let Some(mut state) = self.state.try_lock() else {
+            return Ok(());
+        };
+        let now = shared.clock.monotonic_ns();
+        if Duration::from_nanos(now.saturating_sub(state.synced_ns)) < MARK_SYNC_INTERVAL {
+            return Ok(());
+        }
+        state.synced_ns = now;
+        self.dirty.store(false, Ordering::Relaxed);
+        let synced = shared.disk.sync_mark();
+        state.marks.synced();
+        synced
+    }
+
+    fn write(&self, shared: &Shared, marks: &mut Marks) -> Result<(), DiskError> {
+        marks.generation += 1;
+        let bytes = marks.seal().map_err(DiskError::io)?;
+        shared.disk.write_mark(marks.slot, &bytes)?;
+        self.dirty.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+fn note(mark: &mut ShardMark, pending: &Pending) {
+    if let Some(first) = pending.first
+        && mark.first == 0
+    {
+        mark.first = first + 1;
+    }
+    if let Some(end) = pending.end {
+        mark.end = end;
+        if end == 0 {
+            mark.first = 0;
+        }
+    }
+    mark.votes = pending.vote.unwrap_or(mark.votes);
+}
