@@ -48,6 +48,7 @@ pub use self::format::types::{
 #[doc(hidden)]
 pub use crate::compat::journal::Kept;
 
+pub(crate) use self::disk::blocking::mark_runtime_thread;
 pub(crate) use self::format::disk::ReclaimStep;
 pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queued_at_us};
 pub(crate) use self::open::maintenance::{

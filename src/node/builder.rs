@@ -155,6 +155,7 @@ impl NodeBuilder {
         restart::allow();
         let outcome = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
+            .on_thread_start(crate::journal::mark_runtime_thread)
             .build()
             .map_err(NodeError::Runtime)
             .and_then(|runtime| {

@@ -22,6 +22,7 @@ enum Mode {
 
 thread_local! {
     static MODE: Cell<Mode> = const { Cell::new(Mode::Unspecified) };
+    static CAN_BLOCK_IN_PLACE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Restores the previous mode, also after a panic.
@@ -44,6 +45,20 @@ pub(crate) fn from_memory<T>(read: impl FnOnce() -> T) -> Option<T> {
 pub(crate) fn allow<T>(read: impl FnOnce() -> T) -> T {
     let _restore = Restore(MODE.replace(Mode::Blocking));
     read()
+}
+
+/// Marks a thread of the node's own multi-threaded runtime. Elsewhere `block_in_place` may panic.
+pub(crate) fn mark_runtime_thread() {
+    CAN_BLOCK_IN_PLACE.set(true);
+}
+
+/// Runs `read` for a caller that cannot await: from memory, or else again after the worker has moved
+/// to another thread. It must have no side effects.
+pub(crate) fn in_place<T>(read: impl Fn() -> T) -> T {
+    if MODE.get() != Mode::Unspecified || !CAN_BLOCK_IN_PLACE.get() {
+        return read();
+    }
+    from_memory(&read).unwrap_or_else(|| tokio::task::block_in_place(|| allow(read)))
 }
 
 pub(super) fn is_memory_only() -> bool {

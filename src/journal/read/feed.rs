@@ -11,6 +11,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 
 use crate::journal::Journal;
+use crate::journal::disk::blocking;
 use crate::journal::format::disk::Table;
 use crate::journal::format::rows;
 use crate::journal::format::types::{AppliedRecord, LogPayload};
@@ -43,7 +44,12 @@ impl Feed for Journal {
         cursor: &mut FeedCursor,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
-        self.0.shared.read_committed(cursor, max_bytes)
+        let (records, moved) = blocking::in_place(|| {
+            let mut moved = cursor.clone();
+            (self.0.shared.read_committed(&mut moved, max_bytes), moved)
+        });
+        *cursor = moved;
+        records
     }
 
     fn fetch_committed<'a>(
@@ -54,7 +60,8 @@ impl Feed for Journal {
         let start = cursor.clone();
         let read = self.read(move |journal| {
             let mut moved = start.clone();
-            (journal.read_committed(&mut moved, max_bytes), moved)
+            let records = journal.0.shared.read_committed(&mut moved, max_bytes);
+            (records, moved)
         });
         Box::pin(async move {
             let (records, moved) = read.await;

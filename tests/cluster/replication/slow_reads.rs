@@ -1,9 +1,9 @@
 //! A cold cache on a slow disk delays only the requests that need the disk.
 
-use harness::cluster::{Cluster, SOON};
+use harness::cluster::Cluster;
 use harness::http::{Client, Request};
 use harness::sse::Stream;
-use harness::{client, temp_dir, wait};
+use harness::{client, temp_dir};
 
 /// Loaded at once. On the runtime's workers their reads would take several election timeouts.
 const ACCOUNTS: usize = 120;
@@ -43,20 +43,8 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
     cluster.set_up(|setup| setup.variable("FAILPOINTS", "journal::disk_read=sleep(60)"));
     cluster.start_ready();
     client::store(&mut cluster.anywhere(), &client::open("first"));
-    // Until a projector has made its first read, the lag of its view is read on the spot.
-    for node in 1..=3 {
-        wait::until("the views catch up", SOON, || {
-            let listed = cluster.ask(node, &Request::get("/v1/projections")).json();
-            let mut projections = listed["projections"].as_array()?.iter();
-            projections.all(|it| it["lag"]["events"] == 0).then_some(())
-        });
-    }
 
-    let steady = [
-        "phalanx_elections_won_total",
-        "phalanx_journal_worker_reads_total",
-    ];
-    let before = steady.map(|metric| total(&cluster, metric));
+    let elections = total(&cluster, "phalanx_elections_won_total");
     let pooled = total(&cluster, "phalanx_journal_pool_reads_total");
     std::thread::scope(|scope| {
         for (id, _) in &accounts {
@@ -72,7 +60,8 @@ fn loading_many_aggregates_from_a_slow_disk_causes_no_election() {
         assert_eq!(answer.status, 200, "{target}: {}", answer.text());
     }
 
-    assert_eq!(steady.map(|metric| total(&cluster, metric)), before);
+    assert_eq!(total(&cluster, "phalanx_elections_won_total"), elections);
+    assert_eq!(total(&cluster, "phalanx_journal_worker_reads_total"), 0.0);
     let pooled = total(&cluster, "phalanx_journal_pool_reads_total") - pooled;
     assert!(pooled >= ACCOUNTS as f64, "only {pooled} reads were cold");
 }
