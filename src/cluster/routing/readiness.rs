@@ -7,7 +7,7 @@
 //! Shards without a local replica do not count, or losing one would take every node out of service
 //! for the other shards too. All shards count for a node with no replica at all, and for one in a
 //! minority of the members. For the same reason a shard that has lost its quorum stops counting while
-//! another shard works.
+//! another shard works, and for a `lapse` after the quorum returns, in which it elects a leader.
 //!
 //! After a start, a node is not ready until its replicas have nearly caught up. A rolling restart
 //! waits for that, because these replicas must stand in for the next node's.
@@ -95,13 +95,20 @@ impl Router {
     }
 }
 
-/// When each shard was good for the last time.
+/// When each shard was good, and when lost, for the last time.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     lapse: Duration,
-    good: Mutex<Vec<Option<Instant>>>,
+    seen: Mutex<Vec<LastSeen>>,
     /// The first of the looks in a row at which most voters of some shard were out of reach.
     isolated_since: Mutex<Option<Instant>>,
+}
+
+/// The last looks that found a shard in each state.
+#[derive(Debug, Clone, Copy, Default)]
+struct LastSeen {
+    good: Option<Instant>,
+    lost: Option<Instant>,
 }
 
 /// What is wrong with a shard.
@@ -118,7 +125,7 @@ impl Readiness {
         let shards = usize::try_from(shards).unwrap_or_default();
         Self {
             lapse,
-            good: Mutex::new(vec![None; shards]),
+            seen: Mutex::new(vec![LastSeen::default(); shards]),
             isolated_since: Mutex::default(),
         }
     }
@@ -127,18 +134,19 @@ impl Readiness {
     fn look(&self, model: &CommandModel, cluster: &Cluster) -> Vec<(ShardId, Result<(), String>)> {
         let sight = Sight::now(model, cluster);
         let now = Instant::now();
-        let mut all = self.good.lock();
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now - at <= self.lapse);
+        let mut all = self.seen.lock();
         let is_isolated = (0..model.shards()).any(|shard| sight.is_isolated(shard));
         let mut since = self.isolated_since.lock();
         *since = is_isolated.then(|| since.unwrap_or(now));
         let shards = (0..).zip(all.iter_mut());
-        let judged = shards.map(|(shard, good)| {
+        let judged = shards.map(|(shard, seen)| {
             let judged = match sight.state(shard) {
                 Ok(()) => {
-                    *good = Some(now);
+                    seen.good = Some(now);
                     Ok(())
                 }
-                Err(Fault::Passing(_)) if good.is_some_and(|at| now - at <= self.lapse) => Ok(()),
+                Err(Fault::Passing(_)) if is_recent(seen.good) => Ok(()),
                 Err(Fault::Passing(reason) | Fault::Lasting(reason)) => Err(reason),
             };
             (shard, judged)
@@ -151,12 +159,17 @@ impl Readiness {
             return judged;
         }
         let any_works = judged.iter().any(|(_, state)| state.is_ok());
-        let has_worked = |shard: ShardId| {
-            let good = usize::try_from(shard).ok().and_then(|at| all.get(at));
-            good.is_some_and(Option::is_some)
-        };
-        judged.retain(|(shard, _)| {
-            let is_excused = any_works && has_worked(*shard) && sight.is_lost(*shard);
+        judged.retain(|(shard, state)| {
+            let Some(seen) = usize::try_from(*shard).ok().and_then(|at| all.get_mut(at)) else {
+                return true;
+            };
+            let is_lost = sight.is_lost(*shard);
+            if is_lost {
+                seen.lost = Some(now);
+            }
+            let is_electing =
+                state.is_err() && is_recent(seen.lost) && model.refusal(*shard).is_none();
+            let is_excused = any_works && seen.good.is_some() && (is_lost || is_electing);
             (!votes || sight.is_own(*shard)) && !is_excused
         });
         judged
@@ -171,7 +184,7 @@ impl Readiness {
 
     /// Whether the copies here have what was stored while this node was away; otherwise which have not.
     fn caught_up(&self, leaders: &LeaderCache) -> Result<(), String> {
-        let count = self.good.lock().len();
+        let count = self.seen.lock().len();
         let shards = (0..).take(count);
         let behind = shards.filter(|shard: &ShardId| leaders.is_behind(*shard));
         let behind: Vec<String> = behind.map(|shard| shard.to_string()).collect();

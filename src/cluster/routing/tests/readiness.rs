@@ -119,3 +119,41 @@ async fn an_election_makes_no_node_unready_and_a_lasting_lack_of_a_leader_does()
     pass(&cell, LONG).await;
     assert_eq!(fault(&cell, 2).as_deref(), Some("no leader known yet"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_election_in_a_shard_whose_quorum_returns_makes_no_node_unready() {
+    let cell = Cell::new().await;
+    let world = &cell.worlds[1];
+    // This node leads neither shard, so one handle stands for both.
+    let shards = vec![world.shard.clone(); 2];
+    let types = phalanx_actors::model::TypeRegistry::default();
+    let model = CommandModel::new(2, types, shards, Arc::clone(&world.services), 2);
+    let leaders = Arc::new(LeaderCache::new(2, vec![vec![1, 2, 3], vec![2, 3]]));
+    let router = Router::new(
+        model,
+        Arc::clone(cell.net(2)) as _,
+        Arc::clone(&leaders),
+        LIMITS,
+    );
+    let report = |shard, term, leader| leaders.report(shard, LeaderInfo { term, leader });
+    let is_ready_after = async |time| {
+        tokio::time::advance(time).await;
+        router.readiness().iter().all(|(_, state)| state.is_ok())
+    };
+    report(0, 1, Some(1));
+    report(1, 1, Some(3));
+    assert!(is_ready_after(MOMENT).await);
+
+    cell.net(2).cut.lock().push(3);
+    report(1, 2, None);
+    assert!(is_ready_after(LONG * 4).await, "shard 0 works");
+    cell.net(2).cut.lock().clear();
+    assert!(is_ready_after(MOMENT).await, "shard 1 holds an election");
+    assert!(!is_ready_after(LONG).await, "it has found no leader");
+
+    cell.net(2).cut.lock().push(3);
+    assert!(is_ready_after(MOMENT).await);
+    report(0, 2, None);
+    assert!(is_ready_after(MOMENT).await);
+    assert!(!is_ready_after(MOMENT).await, "no shard works");
+}
