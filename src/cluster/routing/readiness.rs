@@ -7,7 +7,7 @@
 //! Shards without a local replica do not count, or losing one would take every node out of service
 //! for the other shards too. All shards count for a node with no replica at all, and for one in a
 //! minority of the members. For the same reason a shard that has lost its quorum stops counting while
-//! another shard works, and for a `lapse` after the quorum returns, in which it elects a leader.
+//! another shard works, and for a `lapse` after the quorum returns, so that it can elect a leader.
 //!
 //! After a start, a node is not ready until its replicas have nearly caught up. A rolling restart
 //! waits for that, because these replicas must stand in for the next node's.
@@ -95,7 +95,7 @@ impl Router {
     }
 }
 
-/// When each shard was good, and when lost, for the last time.
+/// The recent history of each shard, by which short faults are tolerated.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     lapse: Duration,
@@ -104,7 +104,7 @@ pub(crate) struct Readiness {
     isolated_since: Mutex<Option<Instant>>,
 }
 
-/// The last looks that found a shard in each state.
+/// When a shard was last healthy, and when it last lacked a quorum.
 #[derive(Debug, Clone, Copy, Default)]
 struct LastSeen {
     good: Option<Instant>,
