@@ -109,7 +109,7 @@ spec:
       containers:
         - name: phalanx
           # Built from config/docker/Dockerfile and pushed to your registry.
-          image: registry.example.com/phalanx:0.1.0
+          image: registry.example.com/phalanx:0.3.0
           command:
             - sh
             - -ec
