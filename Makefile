@@ -7,10 +7,15 @@ CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # PROFILE=dist makes build, run, cluster, bench and compare use a faster node that takes longer to compile.
 PROFILE := release
-PHALANX := $(TARGET)/$(PROFILE)/phalanx
+PHALANX = $(TARGET)/$(PROFILE)/phalanx
 CONFIG ?= config/node.toml
 COMPARE_ARGS ?=
 BENCH_ARGS ?= http://127.0.0.1:8080
+
+# A production build must run on other machines, so it carries its own RocksDB.
+ifeq ($(PROFILE),dist)
+export ROCKSDB_COMPILE := 1
+endif
 
 .DEFAULT_GOAL := help
 
@@ -28,9 +33,12 @@ build: setup ## Compile the node; for production: make build PROFILE=dist
 
 .PHONY: dist
 dist: PROFILE := dist
+dist: export ROCKSDB_COMPILE := 1
 dist: setup ## Pack a stripped node as a tarball and a .deb, in target/packages
 	$(CARGO) build --locked --profile $(PROFILE) --bin phalanx
-	.ci/dist $(TARGET)/$(PROFILE)/phalanx $(TARGET)/packages
+	@needs=$$(readelf --dynamic $(PHALANX)) && case "$$needs" in *librocksdb*) \
+		echo "$(PHALANX) needs a shared librocksdb, so it would not run on other machines" >&2; exit 1 ;; esac
+	.ci/dist $(PHALANX) $(TARGET)/packages
 
 .PHONY: run
 run: build ## Start one node from config/node.toml
