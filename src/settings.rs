@@ -44,26 +44,25 @@ pub use self::sections::tracing::TracingSettings;
 pub use self::sections::transport::{TlsSettings, TransportSettings};
 pub use self::values::public_url::PublicUrl;
 
-/// Everything that can be set on one node, one field per section of the file.
+/// All settings of one node, with one field per section of the file.
 ///
-/// `Settings::default()` is the embedded set of defaults; `config/node.toml` says the same with an
-/// explanation per key.
+/// `Settings::default()` holds the built-in defaults; `config/node.toml` lists and explains them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// `[node]`: who this node is and where its data lies.
+    /// `[node]`: this node's identity, roles and data directory.
     pub node: NodeSettings,
-    /// `[http]`: the interface for clients and its limits.
+    /// `[http]`: the client interface and its limits.
     pub http: HttpSettings,
-    /// `[auth]`: who may call the node.
+    /// `[auth]`: authentication and authorisation.
     pub auth: AuthSettings,
-    /// `[cluster]`: the other members and how the data is divided.
+    /// `[cluster]`: membership, sharding and replication.
     pub cluster: ClusterSettings,
     /// `[transport]`: the connections between members.
     pub transport: TransportSettings,
-    /// `[raft]`: the timing and the batching of replication.
+    /// `[raft]`: election timing and batching.
     pub raft: RaftSettings,
-    /// `[journal]`: the files on disk and the memory they use.
+    /// `[journal]`: the journal's disk and memory use.
     pub journal: JournalSettings,
     /// `[actors]`: aggregates in memory and the admission of commands.
     pub actors: ActorSettings,
@@ -75,7 +74,7 @@ pub struct Settings {
     pub sinks: BTreeMap<String, SinkSettings>,
     /// `[backup]`: the continuous backup.
     pub backup: BackupSettings,
-    /// `[log]`: what is logged and in which form.
+    /// `[log]`: log level and format.
     pub log: LogSettings,
     /// `[tracing]`: the export of traces.
     pub tracing: TracingSettings,

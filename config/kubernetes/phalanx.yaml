@@ -32,7 +32,7 @@ data:
   # A pod's ordinal is its node id. A pod that lost its volume needs a new one, given like this:
   # phalanx-2.id: "102"
 ---
-# Names for the members. They must find each other before they can be ready.
+# DNS names for the members, which must find each other before they can be ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -11,10 +11,10 @@ use thiserror::Error;
 
 use super::origin::Origin;
 
-/// Why no settings could be made; the process exits with code 2.
+/// Why the settings could not be loaded; the process exits with code 2.
 #[derive(Debug, Error)]
 pub enum SettingsError {
-    /// The file that was named is not there.
+    /// The file does not exist.
     #[error(
         "{path}: there is no such file; \
          name an existing one, or start without a file to use the embedded defaults",
@@ -24,12 +24,12 @@ pub enum SettingsError {
         /// The file as it was named.
         path: PathBuf,
     },
-    /// The file is there but cannot be read as text.
+    /// The file cannot be read as text.
     #[error("{path}: the file cannot be read: {source}", path = .path.display())]
     Unreadable {
         /// The file as it was named.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         source: io::Error,
     },
     /// The file is not TOML.
@@ -50,16 +50,16 @@ pub enum SettingsError {
         /// What the parser expected.
         message: String,
     },
-    /// Keys are unknown or values are not allowed; all of them, not the first alone.
+    /// Every unknown key and invalid value.
     #[error("{}", list(.0))]
     Invalid(Vec<Problem>),
-    /// The embedded defaults do not fit their own types: a defect of this program.
+    /// The built-in defaults do not match their types, which is a bug.
     #[error("the embedded defaults are broken, please report this defect: {0}")]
     BrokenDefaults(#[source] Box<figment::Error>),
 }
 
 impl SettingsError {
-    /// The single problems, or none when the file could not be read at all.
+    /// The individual problems; empty if the file could not be read.
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
         match self {
@@ -88,17 +88,17 @@ pub struct Problem {
 pub enum ProblemKind {
     /// No such key.
     UnknownKey {
-        /// The known key that is written most like it.
+        /// The most similar known key.
         nearest: String,
     },
     /// No such variable.
     UnknownVariable {
-        /// The known variable that is written most like it.
+        /// The most similar known variable.
         nearest: String,
     },
     /// A section was expected and a value found, or the other way round.
     WrongShape {
-        /// What belongs here.
+        /// What was expected.
         expected: &'static str,
     },
     /// A block lacks a key that has no default.
@@ -107,7 +107,7 @@ pub enum ProblemKind {
     BadValue {
         /// The value as it was given.
         found: String,
-        /// Why it does not fit.
+        /// Why it is invalid.
         reason: String,
         /// The default as an example of the right form, if there is one.
         default: Option<String>,

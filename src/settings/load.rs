@@ -19,10 +19,10 @@ use super::schema::{self, SECRET, Schema};
 use super::values::store_address::StoreAddress;
 use super::{Settings, environment, file, paths, tree};
 
-/// Valid settings and where each of them came from.
+/// Validated settings, with the origin of each value.
 #[derive(Debug, Clone)]
 pub struct LoadedSettings {
-    /// The settings; they keep every rule.
+    /// The validated settings.
     pub settings: Settings,
     origins: BTreeMap<String, Origin>,
     values: Dict,
@@ -41,7 +41,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The value as the file would write it.
+    /// The value in TOML syntax.
     #[must_use]
     pub fn toml(&self) -> String {
         tree::to_toml(&self.value).to_string()
@@ -55,18 +55,18 @@ impl LoadedSettings {
         self.origins.get(key).cloned().unwrap_or(Origin::Default)
     }
 
-    /// What is probably a mistake, but does not keep a node from starting: a variable that is almost an
-    /// override, a path with quotes or `~`. Each is one line for the log.
+    /// Probable mistakes that do not prevent a start, such as a misspelt override variable or a path with
+    /// quotes or `~`. Each is one log line.
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// Refuses the settings for what only shows outside of them, such as a file that is named and not
-    /// there: each key with what is wrong with it.
+    /// Reports problems that were found outside the settings, such as a missing file. Each is a key and a
+    /// message.
     ///
     /// # Errors
-    /// [`SettingsError::Invalid`] with every one of them; none is no error.
+    /// [`SettingsError::Invalid`] with all of them, unless there are none.
     pub fn refuse_for(
         &self,
         found: impl IntoIterator<Item = (&'static str, String)>,
@@ -104,8 +104,8 @@ impl LoadedSettings {
 }
 
 impl Settings {
-    /// Reads the file, if one is given, and the environment of this process over the embedded
-    /// defaults.
+    /// Loads the defaults, then the file if one is given, then this process's environment; later sources
+    /// override earlier ones.
     ///
     /// # Errors
     /// The file is missing, unreadable or not TOML; or [`SettingsError::Invalid`] with every
@@ -114,7 +114,7 @@ impl Settings {
         Self::load_with(path, std::env::vars_os())
     }
 
-    /// The same as [`Settings::load`] with the given variables in place of those of the process.
+    /// Like [`Settings::load`], with these variables instead of the process's environment.
     ///
     /// # Errors
     /// The same as [`Settings::load`].
@@ -138,7 +138,7 @@ impl Settings {
         )
     }
 
-    /// Checks the rules on settings that a program built itself; loaded settings have passed it.
+    /// Validates settings that were built in code. Loaded settings are already valid.
     ///
     /// # Errors
     /// [`SettingsError::Invalid`] with every broken rule.

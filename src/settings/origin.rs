@@ -20,7 +20,7 @@ pub enum Origin {
         /// Its full name, such as `PHALANX__HTTP__LISTEN`.
         variable: String,
     },
-    /// A program that built the settings itself.
+    /// Set in code.
     Program,
 }
 

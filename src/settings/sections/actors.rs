@@ -9,62 +9,62 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ActorSettings {
-    /// Aggregates that have an actor, at about 8 KB each plus the state; beyond it the least recently
-    /// used idle one is passivated.
+    /// Maximum number of aggregates with an actor, at about 8 KB each plus the state. Beyond it, the least
+    /// recently used idle one is passivated.
     ///
     /// Default 50000, range 1 to 100000000. Larger saves activations; smaller saves memory.
     pub max_resident: usize,
-    /// Encoded bytes of the resident states of 4 KiB or more; beyond it the least recently used idle
-    /// ones are passivated. A state in memory may take several times its encoding.
+    /// Maximum total encoded size of the resident states of 4 KiB or more, in bytes. Beyond it, the least
+    /// recently used idle ones are passivated. A state in memory may take several times its encoded size.
     ///
     /// Default 268435456 (256 MiB), range 4096 to 1099511627776. Larger saves activations of large
     /// aggregates; smaller saves memory.
     pub max_resident_bytes: usize,
-    /// Bytes of the cache of passivated aggregates' states, from which they start without the disk.
+    /// Cache for the states of passivated aggregates, in bytes; 0 turns it off. A cached aggregate activates
+    /// without a disk read, and a small one takes about 250 bytes.
     ///
-    /// Default 268435456 (256 MiB), range 0 (no cache) to 1099511627776. A small aggregate takes about
-    /// 250 bytes.
+    /// Default 268435456 (256 MiB), range 0 to 1099511627776.
     pub state_cache_bytes: usize,
-    /// Time without a message after which an aggregate is passivated, in seconds; at most an
-    /// eighth of it later.
+    /// Idle time after which an aggregate is passivated, in seconds; passivation may come up to an eighth
+    /// later.
     ///
     /// Default 120, range 1 to 86400. Larger saves activations; smaller frees memory sooner.
     pub idle_timeout_s: u64,
-    /// Events between two snapshots of an aggregate.
+    /// Number of events between snapshots of an aggregate, on every replica. About every fourth snapshot is
+    /// kept for reads of past states.
     ///
-    /// Default 256, range 1 to 1000000. Larger writes less; smaller makes activation replay fewer
-    /// events.
+    /// Default 256, range 1 to 1000000. Larger writes less; smaller replays fewer events on activation.
     pub snapshot_every_events: u64,
-    /// Events since the last snapshot from which an aggregate that is passivated writes another.
+    /// Minimum number of events since the last snapshot for passivation to write a new one. Below about ten
+    /// events, a replay is as fast as a snapshot.
     ///
-    /// Default 16, range 1 to 1000000. Larger writes less; smaller makes the next activation replay
-    /// fewer events. Below some ten events a replay is as quick as a snapshot.
+    /// Default 16, range 1 to 1000000. Larger writes less; smaller replays fewer events on the next
+    /// activation.
     pub snapshot_on_passivation_events: u64,
-    /// Aggregates that may be loaded from disk at the same time.
+    /// Maximum number of aggregates loaded from disk at once; at most `max_resident`.
     ///
-    /// Default 64, range 1 to 65536, at most `max_resident`. Larger fills the memory faster after a
-    /// start; smaller leaves the disk to commands.
+    /// Default 64, range 1 to 65536. Larger warms up faster after a start; smaller leaves more disk bandwidth
+    /// for commands.
     pub max_concurrent_activations: usize,
-    /// Commands and reads that the node has admitted and not yet answered; further ones get 503.
+    /// Maximum number of commands and reads in flight on the node; further ones get 503.
     ///
-    /// Default 8192, range 1 to 10000000. Larger absorbs higher peaks; smaller keeps the waiting
-    /// time short.
+    /// Default 8192, range 1 to 10000000. Larger absorbs higher peaks; smaller keeps queueing delay short.
     pub max_in_flight: usize,
-    /// Bytes of the bodies of admitted requests, and as many again of large states on their way to
-    /// readers; further ones get 503.
+    /// Maximum total size of the request bodies in flight, and separately of the large states being sent to
+    /// readers, in bytes; further requests get 503. It must be at least `http.max_body_bytes`.
     ///
-    /// Default 134217728 (128 MiB), range 1024 to 1099511627776, at least `http.max_body_bytes`.
-    /// Larger absorbs higher peaks; smaller bounds the memory of a crowd.
+    /// Default 134217728 (128 MiB), range 1024 to 1099511627776. Larger absorbs higher peaks; smaller limits
+    /// memory use under load.
     pub max_in_flight_bytes: usize,
-    /// The same as `max_in_flight`, for one shard.
+    /// Maximum number of commands and reads in flight per shard; at most `max_in_flight`.
     ///
-    /// Default 4096, range 1 to 10000000, at most `max_in_flight`. Larger lets one busy shard use
-    /// more of the node; smaller protects the other shards from it.
+    /// Default 4096, range 1 to 10000000. Larger lets one busy shard use more of the node; smaller protects
+    /// the other shards.
     pub max_in_flight_per_shard: usize,
-    /// The same as `max_in_flight`, for one aggregate.
+    /// Maximum number of commands and reads in flight per aggregate; at most `max_in_flight_per_shard`.
     ///
-    /// Default 1024, range 1 to 10000000, at most `max_in_flight_per_shard`. Larger lets one hot
-    /// aggregate use more of its shard; smaller protects its neighbours.
+    /// Default 1024, range 1 to 10000000. Larger lets one hot aggregate use more of its shard; smaller
+    /// protects the other aggregates.
     pub max_in_flight_per_aggregate: usize,
 }
 

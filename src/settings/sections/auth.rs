@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Who may call the node. Without a policy file, everybody may do everything.
+/// Authentication and authorisation. Without a policy file, every request is allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -36,11 +36,11 @@ pub struct IssuerSettings {
     pub url: String,
     /// What the `aud` claim must contain. Required.
     pub audience: String,
-    /// The claim that lists the caller's roles; dots lead into nested objects.
+    /// The claim that lists the caller's roles; dots select nested objects.
     ///
     /// Default `roles`.
     pub roles_claim: String,
-    /// Put before the `sub` claim to form the principal, to keep the subjects of issuers apart.
+    /// Prefix for the `sub` claim in the principal, which keeps the subjects of different issuers apart.
     ///
     /// Default "".
     pub principal_prefix: String,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct BackupSettings {
     /// The store: `file:///directory` or `s3://bucket/prefix`. Empty by default, for no backup.
     pub url: String,
-    /// Seconds between two copies of a shard's new events. Default 10, range 1 to 86400.
+    /// Interval between uploads of a shard's new events, in seconds. Default 10, range 1 to 86400.
     pub interval_s: u64,
     /// The S3 keys, in the format of `~/.aws/credentials`. Required for S3, and read for each request.
     pub credentials_file: PathBuf,

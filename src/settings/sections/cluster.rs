@@ -7,66 +7,64 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// The other members and how the data is divided.
+/// Membership, sharding and replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterSettings {
-    /// Name that all members share; it keeps the members of two clusters from talking to each
-    /// other.
+    /// Cluster name, the same on all members. It keeps nodes of different clusters from connecting.
     ///
-    /// Default `phalanx`, 1 to 64 characters of `a-z 0-9 -`. Written into the data directory when
-    /// it is formatted.
+    /// Default `"phalanx"`, 1 to 64 characters of `a-z 0-9 -`. It is written into the data directory at the
+    /// first start.
     pub name: String,
-    /// Address and port for the other members.
+    /// Listen address for other members, as `ip:port`; the port must differ from that of `http.listen`.
     ///
-    /// Default `127.0.0.1:7080`; any `ip:port`, not the one of `http.listen`. Only members should
-    /// reach it.
+    /// Default `"127.0.0.1:7080"`. Only members should be able to reach it.
     pub listen: SocketAddr,
-    /// Address as `host:port` at which the other members reach this node.
+    /// Address at which other members reach this node, as `host:port`. Required if `cluster.listen` is a
+    /// wildcard or behind NAT.
     ///
-    /// Default empty: the same as `cluster.listen`. Needed when that one is a wildcard or hidden
-    /// behind a translation.
+    /// Default "": the same as `cluster.listen`.
     pub advertise: String,
-    /// Whether an empty node founds the cluster together with the peers of this file.
+    /// Whether an empty node bootstraps a new cluster with its peers.
     ///
-    /// Default true. False makes an empty node wait until the running cluster adds it.
+    /// Default true. With false, an empty node waits for `phalanx cluster join`; its peers are then members
+    /// of the running cluster, through which it finds the others.
     pub bootstrap: bool,
-    /// Number of shards, each with its own leader and log.
+    /// Number of shards, each with its own leader and log. It is fixed at the first start.
     ///
-    /// Default 8, range 1 to 4096; fixed when the data directory is formatted. More shards spread
-    /// the work over more cores and members; each costs memory, timers and heartbeats.
+    /// Default 8, range 1 to 4096. More shards spread the work over more cores and members; each costs
+    /// memory, timers and heartbeats.
     pub shards: u32,
-    /// Copies of each shard; the smaller of this and the number of members is used. Set the same on
-    /// every member: what most of them say holds.
+    /// Number of replicas per shard, at most the number of members. Use the same value on every member; if
+    /// they differ, the majority's value applies.
     ///
-    /// Default 3, range 1 to 9. More copies survive more failures and make each commit wait for
-    /// more disks; odd numbers are best, as a majority must agree.
+    /// Default 3, range 1 to 9. More replicas survive more failures, and each commit waits for more disks.
+    /// Odd numbers are best, because a quorum is a majority.
     pub replication_factor: u32,
-    /// How a leader proves before a fresh read that it still leads.
+    /// How a leader confirms its leadership before a fresh read. `lease` needs no messages, but assumes that
+    /// clocks run at similar rates; `read_index` needs no clock, and costs one round trip to a quorum.
     ///
-    /// Default `lease`, or `read_index`. A lease needs no message but trusts that clocks run at a
-    /// similar rate; `read_index` trusts no clock and costs one round to a majority.
+    /// Default `"lease"`.
     pub reads: ReadMode,
-    /// Time that a request waits for its shard to have a leader that can be asked, in milliseconds;
-    /// afterwards it is answered 503 `no-leader`. Never longer than `http.request_timeout_ms`.
+    /// How long a request waits for a reachable leader before it gets 503 `no-leader`, in milliseconds;
+    /// capped by `http.request_timeout_ms`.
     ///
-    /// Default 3000, range 0 to 600000. Larger hides elections from clients; smaller tells them
-    /// sooner.
+    /// Default 3000, range 0 to 600000. Larger hides elections from clients; smaller fails faster.
     pub leader_wait_ms: u64,
-    /// How often a node looks whether it leads more shards than others and hands some over, in
-    /// milliseconds.
+    /// Interval at which a node checks whether it leads more shards than others and transfers some, in
+    /// milliseconds; 0 turns leader balancing off.
     ///
-    /// Default 2000, range 0 to 3600000; 0 never moves a leader. Larger leaves a node that came
-    /// back in peace for longer; smaller evens the load out sooner.
+    /// Default 2000, range 0 to 3600000. Larger gives a restarted node more time before it leads; smaller
+    /// balances the load sooner.
     pub balance_interval_ms: u64,
-    /// Time that a request waits for a leader while this node is connected to no majority of the
-    /// shard's voters, in milliseconds; afterwards it is answered 503 `no-leader`.
+    /// How long a request waits for a leader while this node has no connection to a quorum of the shard's
+    /// voters, in milliseconds; it then gets 503 `no-leader`.
     ///
-    /// Default 500, range 0 to 600000. Larger hides short losses of connections; smaller sends
-    /// clients to the other side of a split network sooner.
+    /// Default 500, range 0 to 600000. Larger hides brief disconnections; smaller sends clients to the other
+    /// side of a partition sooner.
     pub isolated_wait_ms: u64,
-    /// The other members, as `[[cluster.peers]]` blocks. This node may be among them, so that one list
-    /// serves all files; loading leaves it out.
+    /// The other members, as `[[cluster.peers]]` blocks. The list may include this node, so that all nodes
+    /// can share it; loading removes that entry.
     ///
     /// Default none: a cluster of one.
     pub peers: Vec<Peer>,
@@ -106,19 +104,19 @@ impl Default for ClusterSettings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
-    /// Its `node.id`: from 1, and not that of another peer.
+    /// Its `node.id`: at least 1, and unique among the peers.
     pub id: u64,
-    /// Where it listens for members, as `host:port`: a name, an IPv4 address or an IPv6 address in
+    /// Its cluster address as `host:port`. The host is a name, an IPv4 address or an IPv6 address in
     /// brackets.
     pub address: String,
 }
 
-/// How a leader proves before a fresh read that it still leads.
+/// How a leader confirms its leadership before a fresh read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadMode {
-    /// By the time that followers promised not to elect another one.
+    /// By a lease: the time for which followers have promised not to elect another leader.
     Lease,
-    /// By asking a majority at each read.
+    /// By a round trip to a quorum for each read.
     ReadIndex,
 }

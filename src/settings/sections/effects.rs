@@ -1,4 +1,4 @@
-//! Section `[effects]`: limits on the commands, timers and claims that aggregates set off.
+//! Section `[effects]`: limits on the commands, timers and claims that aggregates issue.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct EffectSettings {
-    /// Effects that the leader of a shard delivers at the same time, and as many timers.
+    /// Maximum number of effects that a shard's leader delivers at once; timers have a separate limit of the
+    /// same size.
     ///
-    /// Default 256, range 1 to 65536. Larger works off a backlog sooner; smaller leaves more of
-    /// `actors.max_in_flight` to clients.
+    /// Default 256, range 1 to 65536. Larger clears a backlog sooner; smaller leaves more of
+    /// `actors.max_in_flight` for clients.
     pub max_in_flight: usize,
-    /// Effects that one command may have; a command with more is refused.
+    /// Maximum number of effects per command; a command with more is refused.
     ///
-    /// Default 1000, range 1 to 100000. Larger allows a wider fan-out; smaller catches a mistake
-    /// sooner.
+    /// Default 1000, range 1 to 100000. Larger allows a wider fan-out; smaller catches a mistake sooner.
     pub max_per_command: usize,
-    /// Effects in a row, each set off by the one before, after which the next is parked.
+    /// Maximum length of a chain of effects, each caused by the previous one; the next effect is parked.
     ///
-    /// Default 100, range 1 to 1000000. Larger allows longer sagas; smaller ends a loop sooner.
+    /// Default 100, range 1 to 1000000. Larger allows longer sagas; smaller stops a loop sooner.
     pub max_depth: u32,
 }
 

@@ -8,118 +8,121 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Where clients connect and what one of them may use.
+/// The client interface and its limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HttpSettings {
-    /// Address and port for clients.
+    /// Listen address for clients: `ip:port` or `[ipv6]:port`; port 0 picks a free one.
     ///
-    /// Default `127.0.0.1:8080`; any `ip:port`, `[ipv6]:port` or port 0 for a free one. An address
-    /// other than loopback opens the node to the network.
+    /// Default `"127.0.0.1:8080"`. Any address but loopback exposes the node to the network.
     pub listen: SocketAddr,
-    /// Connections that may be open at the same time; further ones are answered 503 and
-    /// closed.
+    /// Maximum number of open connections; further ones get 503 and are closed.
     ///
-    /// Default 10000, range 1 to 1000000. Larger needs more memory and file handles; smaller
-    /// refuses crowds earlier.
+    /// Default 10000, range 1 to 1000000. Larger needs more memory and file descriptors; smaller sheds load
+    /// earlier.
     pub max_connections: usize,
-    /// Time for the complete header of a request, in milliseconds.
+    /// Timeout for receiving a request's headers, in milliseconds.
     ///
-    /// Default 5000, range 10 to 600000. Larger tolerates slow networks; smaller frees connections
-    /// that send nothing.
+    /// Default 5000, range 10 to 600000. Larger tolerates slow networks; smaller closes silent connections
+    /// sooner.
     pub header_timeout_ms: u64,
-    /// Time for the complete body of a request after its header, in milliseconds.
+    /// Timeout for receiving a request's body after its headers, in milliseconds.
     ///
-    /// Default 10000, range 10 to 600000. Larger tolerates slow uploads; smaller frees the memory
-    /// they hold sooner.
+    /// Default 10000, range 10 to 600000. Larger tolerates slow uploads; smaller frees their memory sooner.
     pub body_timeout_ms: u64,
-    /// Time that a connection may stay open between two requests, in milliseconds.
+    /// How long a connection may stay idle between requests, in milliseconds.
     ///
-    /// Default 75000, range 10 to 3600000. Larger saves clients new connections; smaller frees idle
-    /// ones sooner.
+    /// Default 75000, range 10 to 3600000. Larger saves reconnects; smaller closes idle connections sooner.
     pub idle_timeout_ms: u64,
-    /// Time from the complete request to its reply, in milliseconds; afterwards the outcome is
-    /// reported as unknown.
+    /// Timeout from a complete request to its reply, in milliseconds; after it, the outcome is reported as
+    /// unknown.
     ///
-    /// Default 10000, range 10 to 600000. Larger waits longer for a slow disk or a new leader;
-    /// smaller makes clients retry sooner.
+    /// Default 10000, range 10 to 600000. Larger waits longer for a slow disk or a new leader; smaller makes
+    /// clients retry sooner.
     pub request_timeout_ms: u64,
-    /// Time for which a node that stops still answers one more request of each open connection, in
-    /// milliseconds.
+    /// How long a stopping node still answers one more request on each open connection, in milliseconds.
     ///
-    /// Default 250, range 0 to 60000. Larger lets slow clients hear that the connection ends, so
-    /// that they need not guess what became of a request; smaller stops sooner when connections are
-    /// idle.
+    /// Default 250, range 0 to 60000. Larger lets slow clients learn that the connection is closing, so that
+    /// no request has an unclear outcome; smaller stops sooner when connections are idle.
     pub shutdown_linger_ms: u64,
-    /// Largest body of a request, in bytes; a larger one is refused with 413.
+    /// Maximum size of a request body, in bytes; a larger one gets 413.
     ///
-    /// Default 1048576 (1 MiB), range 1024 to 67108864. Larger admits larger commands and needs
-    /// more memory per request.
+    /// Default 1048576 (1 MiB), range 1024 to 67108864. Larger allows larger commands, and needs more memory
+    /// per request.
     pub max_body_bytes: usize,
-    /// Stored size of the events in one page of a history, in bytes; a page that reaches it ends
-    /// there and links to the next.
+    /// Maximum stored size of the events in one page of a history, in bytes; a full page links to the next.
     ///
-    /// Default 4194304 (4 MiB), range 1024 to 67108864. Larger needs fewer requests for long
-    /// histories and more memory for each.
+    /// Default 4194304 (4 MiB), range 1024 to 67108864. Larger needs fewer requests for long histories, and
+    /// more memory for each.
     pub max_history_bytes: usize,
-    /// Memory for bodies that arrive in pieces and for large answers that are being sent, of all
-    /// clients together, in bytes; what does not fit is answered 503.
+    /// Total memory for partly received bodies and for large responses being sent, in bytes; a request that
+    /// does not fit gets 503.
     ///
-    /// Default 268435456 (256 MiB), range 1048576 to 1099511627776. Larger serves more slow clients
-    /// with large requests at the same time; smaller bounds the memory that they can occupy.
+    /// Default 268435456 (256 MiB), range 1048576 to 1099511627776. Larger serves more slow clients with
+    /// large requests at once; smaller limits the memory that they can hold.
     pub max_buffered_bytes: usize,
-    /// Largest header of a request with all its fields, in bytes; a larger one is refused with 431.
+    /// Maximum total size of a request's headers, in bytes; larger ones get 431. An event stream's
+    /// `Last-Event-ID` takes up to 23 bytes per shard, so raise this for more than 1200 shards.
     ///
-    /// Default 32768, range 8192 to 1048576. Larger admits long cookies and tokens; smaller saves
-    /// memory per connection. The id by which an event stream goes on takes up to 16 bytes for each shard.
+    /// Default 32768, range 8192 to 1048576. Larger allows long cookies and tokens; smaller saves memory per
+    /// connection.
     pub max_header_bytes: usize,
-    /// Event streams that may be open at the same time; further ones get 503.
+    /// Maximum number of open event streams (events, aggregate watches and view changes); further ones get
+    /// 503, and 0 allows none.
     ///
-    /// Default 2000, range 0 to 1000000. Larger admits more readers, each of which is sent what
-    /// it follows; smaller leaves more of the processors to commands. 0 allows none.
+    /// Default 2000, range 0 to 1000000. Larger allows more readers, each of which is sent its own copy;
+    /// smaller leaves more CPU for commands.
     pub max_event_streams: usize,
-    /// Whether a client may speak HTTP/2 on the same port.
+    /// Whether clients may use HTTP/2 on the same port.
     ///
-    /// Default true. False leaves HTTP/1.1 alone, one request at a time on a connection.
+    /// Default true. False allows only HTTP/1.1, with one request at a time per connection.
     pub allow_http2: bool,
-    /// Where clients reach the nodes, such as `https://orders.example.com`: what the `dataschema` of
-    /// events begins with. Its path, if it has one, is the prefix of links and `Location`.
+    /// Public base URL of the nodes, such as `https://orders.example.com`. An event's `dataschema` is this
+    /// URL followed by the path of its JSON Schema, so set it to let consumers fetch the schema. Use the same
+    /// value on every member, so that an event is identical on all nodes. Behind a proxy that strips a path
+    /// prefix, include the prefix (`https://example.com/orders`): `Location`, links, OpenAPI and the HTML
+    /// pages then keep it.
     ///
-    /// Default "": `phalanx:`, which makes an absolute URI of the path of the JSON Schema that nobody can
-    /// fetch as it stands. The same on every member.
+    /// Default "": `dataschema` starts with `phalanx:`, which makes it an absolute URI, as CloudEvents
+    /// requires, but not one that can be fetched.
     pub public_url: String,
-    /// Origins of web pages that may call the node (CORS), such as `https://app.example.com`.
+    /// Origins of web pages that may call the node (CORS), such as `https://app.example.com` or
+    /// `http://localhost:5173`; no wildcards. A state-changing request from any origin but these and the
+    /// node's own gets 403. Only browsers are affected.
     ///
-    /// Default none: a request from a page of another origin that changes something is refused with
-    /// 403. No wildcards.
+    /// Default `[]`.
     pub allowed_origins: Vec<String>,
-    /// Host names that the node serves; other names are refused with 421. Ports are ignored.
+    /// Host names that the node serves, such as `orders.example.com`; no wildcards, and ports are ignored.
+    /// Other names get 421, which prevents reads by DNS rebinding. IP addresses, `localhost`, the host of
+    /// `public_url` and the health probes are always served. A page loaded over plain HTTP under any other
+    /// name, including the console, can make changes only if that name is listed here.
     ///
-    /// Default none: any name is served. IP addresses, `localhost`, the host of `public_url` and the
-    /// health probes always are. No wildcards.
+    /// Default `[]`: any name is served.
     pub allowed_hosts: Vec<String>,
-    /// Name of a request header in which a proxy that has authenticated the caller says who it is, such
-    /// as `X-Forwarded-User`; what it says of a command is stored with the events.
+    /// Request header in which an authenticating proxy names the caller, such as `X-Forwarded-User`. Its
+    /// value (up to 255 bytes of UTF-8) is stored with a command's events and shown as `authid`. The node
+    /// trusts it, so set this only if clients cannot bypass the proxy and the proxy overwrites the header.
+    /// Use the same value on every member. Headers that have another meaning or hold credentials
+    /// (`Authorization`, `Cookie`) are not allowed.
     ///
-    /// Default "": no header is believed. Set it only where clients cannot reach the node except
-    /// through the proxy, and the proxy replaces what clients send under this name.
+    /// Default "": no header is trusted.
     pub principal_header: String,
-    /// Whether requests for aggregates, read models and event streams are refused with 401 when that
-    /// header is missing.
+    /// Whether commands, reads of aggregates and views, and event streams get 401 `unauthenticated` without
+    /// the principal header. This reveals clients that bypass the proxy; it is not access control. Routes
+    /// that describe or operate the node (/v1/types, /v1/cluster, /metrics, ...) do not need the header.
     ///
-    /// Default false. True needs `principal_header`; routes that describe or operate the node go on
-    /// without it.
+    /// Default false. True requires `http.principal_header`.
     pub require_principal: bool,
-    /// Time after an aggregate's last write for which `after=` justifies a fresh read of it, in
-    /// seconds; later it is refused with 428.
+    /// How long after an aggregate's last write `after=` justifies a fresh read, in seconds. A later read
+    /// needs a declared justification, or gets 428.
     ///
-    /// Default 0: for ever. Range 0 to 86400.
+    /// Default 0 (no limit), range 0 to 86400.
     pub after_write_window_s: u64,
     /// `[http.tls]`: HTTPS in place of plain HTTP.
     pub tls: HttpTlsSettings,
 }
 
-/// The certificate that the node shows to clients. Both files are reloaded when they change.
+/// The node's HTTPS certificate. Both files are reloaded when they change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What is logged and in which form; always to standard error.
+/// Log level and format. Logs always go to standard error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSettings {
@@ -13,7 +13,7 @@ pub struct LogSettings {
     /// Default `info`; `off`, `error`, `warn`, `info`, `debug`, `trace` or directives in the syntax
     /// of `tracing`'s `EnvFilter`. A finer level costs time and disk.
     pub level: String,
-    /// Form of a line.
+    /// Log format.
     ///
     /// Default `auto`; `human`, `json`, or `auto`: human on a terminal and JSON otherwise.
     pub format: LogFormat,
@@ -28,13 +28,13 @@ impl Default for LogSettings {
     }
 }
 
-/// Form of a log line.
+/// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
     /// Human on a terminal, JSON otherwise.
     Auto,
-    /// A line for people, in colours on a terminal.
+    /// Human-readable lines, coloured on a terminal.
     Human,
     /// One JSON object per line.
     Json,

@@ -8,37 +8,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::values::roles::Role;
 
-/// Who this node is and where its data lies.
+/// This node's identity, roles and data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSettings {
-    /// Number of this node, unique in its cluster and never reused.
+    /// Id of this node, unique in its cluster and never reused.
     ///
-    /// Default 1, range 1 to 9223372036854775807. Written into the data directory when it is
-    /// formatted: a directory of another id is refused.
+    /// Default 1, range 1 to 9223372036854775807. It is written into the data directory at the first start,
+    /// and a directory with another id is refused.
     pub id: u64,
-    /// Directory of the journal and of everything else the node keeps; relative paths start at the
-    /// working directory.
+    /// Directory for the journal and all other data of the node. A relative path starts at the working
+    /// directory, and `~/` at `$HOME`; variables are not expanded.
     ///
-    /// Default `data/node-1`, not empty. Created when it is missing; one process uses it at a time.
+    /// Default `"data/node-1"`, not empty. It is created if missing, and only one process can use it at a
+    /// time.
     pub data_dir: PathBuf,
-    /// Failure zone of this node: a rack, a room, a region.
+    /// Failure zone of this node, such as a rack, a room or a region.
     ///
-    /// Default `default`, 1 to 64 characters of `A-Z a-z 0-9 . _ -`. More zones spread the replicas
-    /// of a shard further.
+    /// Default `"default"`, 1 to 64 characters of `A-Z a-z 0-9 . _ -`. The replicas of a shard are spread
+    /// across zones.
     pub zone: String,
-    /// What this node does: `command` may hold copies of shards and lead them, `query` keeps the
-    /// read models, `gateway` takes the requests of clients and hands on what another node answers.
+    /// Roles of this node. `command`: holds replicas of shards, votes and leads. `query`: keeps the read
+    /// models, from its own replicas or those of other members; a node without this role forwards queries to
+    /// one that has it. `gateway`: accepts client requests under /v1 and routes them; a node without this
+    /// role serves only health, metrics, cluster operations and, with `query`, /v1/views and /v1/events.
     ///
-    /// Default all three, at least one. A node without `command` joins a running cluster; it founds
-    /// none.
+    /// Default `["command", "query", "gateway"]`, at least one. More roles per node save machines; fewer
+    /// isolate workloads. A node without `command` needs `cluster.bootstrap = false` and joins a running
+    /// cluster.
     pub roles: Vec<Role>,
-    /// Time after SIGTERM within which the node ends, in milliseconds. Running requests may finish until
-    /// a second before its end, or until a quarter of it is left; what is not finished then is answered.
+    /// Time limit for shutdown after SIGTERM, in milliseconds. Running requests may finish until its last
+    /// second, or its last quarter if that is shorter; any that remain are then answered.
     ///
-    /// Default 10000, range 0 to 600000. Larger lets slow requests finish; smaller makes a restart
-    /// faster and leaves more clients with an unknown outcome, which they resolve by retrying with
-    /// the same key.
+    /// Default 10000, range 0 to 600000. Larger lets slow requests finish; smaller restarts faster, but
+    /// leaves more clients with an unknown outcome, which they resolve by retrying with the same key.
     pub shutdown_grace_ms: u64,
 }
 

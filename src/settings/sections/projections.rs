@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Where read models are kept. The text may hold a password, so nothing shows it.
+/// Where read models are stored. The text may hold a password, which is never shown.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StoreText(pub String);
@@ -21,67 +21,69 @@ impl fmt::Debug for StoreText {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProjectionSettings {
-    /// Whether this node fills read models and answers queries of them.
+    /// Whether this node maintains read models and answers queries on them.
     ///
-    /// Default true. False costs nothing and answers views with 404.
+    /// Default true. With false, they cost nothing and views answer 404.
     pub enabled: bool,
-    /// Where read models are kept: `sqlite` for a file in the data directory, or the URL of a PostgreSQL
-    /// database, `postgres://user:password@host:port/database`, which the nodes of a cluster share.
+    /// Where read models are stored: `sqlite` for a file in the data directory, or the URL of a PostgreSQL
+    /// database (12 or newer), `postgres://user:password@host:port/database`. The nodes of a cluster share
+    /// that database, in the schema `phalanx`: one writes at a time, and all answer queries. The password is
+    /// never shown. See `docs/projections.md`.
     ///
-    /// Default `sqlite`. In PostgreSQL one node at a time fills them and the others read; the tables
-    /// are in the schema `phalanx`.
+    /// Default `"sqlite"`.
     pub store: StoreText,
-    /// Events that a projector takes in at once, in bytes of the journal.
+    /// Size of the batch of events that a projector reads from the journal, in bytes.
     ///
-    /// Default 262144 (256 KiB), range 4096 to 16777216. Larger catches up faster; smaller needs less
-    /// memory, times projections and shards.
+    /// Default 262144 (256 KiB), range 4096 to 16777216. Larger catches up faster; smaller saves memory for
+    /// every projection and shard.
     pub batch_bytes: usize,
-    /// The least time between two commits of read models while no query waits for one, in
-    /// milliseconds.
+    /// Minimum interval between commits of the read models while no query is waiting, in milliseconds.
     ///
-    /// Default 15, range 0 to 10000. Larger leaves more of the machine to commands; smaller makes
-    /// views follow sooner.
+    /// Default 15, range 0 to 10000. Larger leaves more resources for commands; smaller reduces the lag of
+    /// views.
     pub commit_interval_ms: u64,
-    /// The same while nobody has read a view of this node for ten seconds, if it is longer, in milliseconds.
+    /// Commit interval while no view of this node has been read for ten seconds, in milliseconds, if it
+    /// exceeds `commit_interval_ms`. Larger batches cost far less, and the next reader waits briefly for the
+    /// view to catch up. It does not apply to PostgreSQL, where other nodes read the same rows.
     ///
-    /// Default 1000, range 0 to 60000. Larger leaves more of the machine to commands; smaller keeps the
-    /// lag short that metrics show then. Whoever reads next waits a moment until the view has caught up.
-    /// It does not count with PostgreSQL, where other nodes read the same rows.
+    /// Default 1000, range 0 to 60000. Larger leaves more resources for commands; smaller reduces the lag
+    /// that metrics show meanwhile.
     pub unread_interval_ms: u64,
-    /// Rows of each projection that are kept in memory to be changed.
+    /// Number of rows per projection that are cached for updates.
     ///
-    /// Default 50000, range 1 to 100000000. Larger reads fewer rows before they are changed; smaller
-    /// saves memory.
+    /// Default 50000, range 1 to 100000000. Larger saves reads before updates; smaller saves memory.
     pub cache_rows: usize,
-    /// Connections that answer queries of views at the same time; further ones wait up to 2 s. With
-    /// SQLite each view has one more, so that slow lists of one view leave room for the others.
+    /// Number of database connections for view queries; further queries wait up to 2 s. With SQLite each view
+    /// has one more, so that slow lists on one view do not block the others.
     ///
-    /// Default 4, range 1 to 1024. Larger answers more slow queries at once; smaller saves threads
-    /// and memory.
+    /// Default 4, range 1 to 1024. Larger runs more slow queries at once; smaller saves threads and memory.
     pub read_connections: u32,
-    /// How often a node asks the PostgreSQL database how far the read models are, in milliseconds,
-    /// while another node fills them and a query waits here. Otherwise it asks twice a second.
+    /// Interval at which a node polls PostgreSQL for the read models' offsets while another node writes them
+    /// and a query is waiting, in milliseconds. Otherwise it polls twice a second.
     ///
-    /// Default 10, range 1 to 10000. Larger spares the database; smaller ends such waits sooner.
+    /// Default 10, range 1 to 10000. Larger reduces database load; smaller answers waiting queries sooner.
     pub follow_interval_ms: u64,
-    /// Longest time for which a query may wait for a view to catch up, in milliseconds; never longer
-    /// than `http.request_timeout_ms`.
+    /// Maximum time that a query may wait for a view to catch up, in milliseconds; capped by
+    /// `http.request_timeout_ms`.
     ///
-    /// Default 10000, range 0 to 600000. Larger hides longer lags; smaller tells clients sooner.
+    /// Default 10000, range 0 to 600000. Larger hides longer lags; smaller fails faster.
     pub max_wait_ms: u64,
-    /// Whether the SQLite file is checked for damage when the node starts.
+    /// Whether the SQLite file is checked for corruption at startup.
     ///
-    /// Default true. False saves that work, and leaves a missing row to the periodic check.
+    /// Default true. With false, only the periodic check finds a missing row.
     pub check_at_start: bool,
-    /// How long views answer 503 `not-ready` while that check runs, in milliseconds.
+    /// How long views answer 503 `not-ready` while the startup check runs, in milliseconds. Rows are always
+    /// verified when read.
     ///
-    /// Default 500, range 0 to 86400000. Larger lets more files be checked completely before their first
-    /// answer; smaller lets views answer sooner. Rows are verified when read in any case.
+    /// Default 500, range 0 to 86400000. Larger lets bigger files be fully checked before the first answer;
+    /// smaller lets views answer sooner.
     pub check_wait_ms: u64,
-    /// How often the SQLite file is checked for damage while the node runs, in seconds; 0 for never.
+    /// Interval between background checks of the SQLite file for corruption, in seconds; 0 turns them off.
+    /// Rows are always verified when read; this check finds rows that are missing from lists. It reads the
+    /// file in parts on its own connection while views keep answering, and is postponed when rows change so
+    /// fast that it would hold up the write-ahead log. A million rows take a few seconds of one core.
     ///
-    /// Default 3600, range 0 to 31536000. Larger costs less; smaller finds sooner that a row is missing
-    /// from lists. A million rows take a few seconds of one core. Views go on to answer.
+    /// Default 3600, range 0 to 31536000. Larger costs less; smaller finds corruption sooner.
     pub check_interval_s: u64,
 }
 

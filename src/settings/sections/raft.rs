@@ -5,46 +5,49 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The timing and the batching of replication.
+/// Election timing and batching.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftSettings {
-    /// Time between two heartbeats of a leader, in milliseconds.
+    /// Interval between a leader's heartbeats, in milliseconds.
     ///
     /// Default 200, range 5 to 10000. Larger saves messages, which are most of an idle node's work; smaller
-    /// leaves more of a lease for pauses.
+    /// lets a lease survive longer pauses.
     pub heartbeat_interval_ms: u64,
-    /// After a leader has been silent for `election_timeout_max_ms`, a follower waits at least this much
-    /// longer before it stands for election, in milliseconds.
+    /// Minimum extra wait before a follower starts an election, after its leader has been silent for
+    /// `election_timeout_max_ms`, in milliseconds. It must be at least two heartbeat intervals. With the
+    /// defaults, a dead leader is replaced after 1.0 to 1.2 s.
     ///
-    /// Default 400, range 20 to 60000, at least two heartbeats. Larger tolerates pauses and slow
-    /// networks; smaller replaces a dead leader sooner.
+    /// Default 400, range 20 to 60000. Larger tolerates pauses and slow networks; smaller replaces a dead
+    /// leader sooner.
     pub election_timeout_min_ms: u64,
-    /// The same: at most this much longer, in milliseconds.
+    /// Maximum of that extra wait, in milliseconds; it must exceed `election_timeout_min_ms`. It is also the
+    /// leader's lease: how long it answers fresh reads from memory after hearing from a quorum. Use the same
+    /// value on every member; `docs/operations.md` explains how to lower it in a running cluster.
     ///
-    /// Default 600, range 20 to 120000, more than `election_timeout_min_ms`. A wider gap makes ties
-    /// rarer; a narrower one bounds the time without a leader better. For so long after it has heard of
-    /// the others, a leader answers fresh reads from memory; so it should be the same on every member.
+    /// Default 600, range 20 to 120000. A wider gap to the minimum makes split votes rarer; a narrower one
+    /// limits the time without a leader.
     pub election_timeout_max_ms: u64,
-    /// Most commands in one log entry.
+    /// Maximum number of commands in one log entry.
     ///
-    /// Default 1024, range 1 to 65536. Larger pays one disk write for more commands; smaller bounds
-    /// the wait of the first command for the last.
+    /// Default 1024, range 1 to 65536. Larger shares one disk write among more commands; smaller limits how
+    /// long the first command waits for the last.
     pub max_batch_commands: usize,
-    /// Size at which a log entry is closed, in bytes; a single larger command travels alone.
+    /// Size at which a log entry is closed, in bytes; a larger command gets an entry of its own.
     ///
-    /// Default 1048576 (1 MiB), range 4096 to 67108864. Larger pays one disk write for more;
-    /// smaller keeps messages and memory small.
+    /// Default 1048576 (1 MiB), range 4096 to 67108864. Larger shares one disk write among more commands;
+    /// smaller keeps messages and memory use small.
     pub max_batch_bytes: usize,
-    /// Log entries of one shard that may be on their way at the same time.
+    /// Maximum number of log entries in flight per shard.
     ///
-    /// Default 2, range 1 to 64. Larger hides the time of disk and network; smaller makes fuller
-    /// batches and fewer writes.
+    /// Default 2, range 1 to 64. Larger hides disk and network latency; smaller gives fuller batches and
+    /// fewer writes.
     pub proposals_in_flight: usize,
-    /// How long entries are gathered for a follower that commits do not need, in milliseconds.
+    /// How long entries are batched for a follower that the quorum does not need, in milliseconds; 0 sends to
+    /// all followers at once. A reply always waits for a quorum to sync.
     ///
-    /// Default 20, range 0 to 25; 0 sends everything to everybody at once. Larger saves messages and syncs;
-    /// smaller shortens the wait of commands when the quicker follower stalls.
+    /// Default 20, range 0 to 25. Larger saves messages and syncs; smaller delays commands less when the
+    /// faster follower stalls.
     pub follower_rest_ms: u64,
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SinkSettings {
-    /// What it is. Required.
+    /// The kind of sink. Required.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<SinkKind>,
     /// Webhook: the `http` or `https` URL.
@@ -28,7 +28,7 @@ pub struct SinkSettings {
     /// Kafka: the topic.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub topic: String,
-    /// Kafka: how `username` and `password_file` are presented. Default `plain`.
+    /// Kafka: the SASL mechanism for `username` and `password_file`. Default `plain`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sasl_mechanism: Option<SaslMechanism>,
     /// NATS: servers as `nats://host:port`, `tls://host:port` or `host:port`.
@@ -52,7 +52,7 @@ pub struct SinkSettings {
     /// The CAs to trust, in PEM. Default: the system's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Time for one attempt, in milliseconds. Default 15000, range 100 to 600000.
+    /// Timeout for one attempt, in milliseconds. Default 15000, range 100 to 600000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
 }

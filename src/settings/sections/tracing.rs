@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Traces over OTLP. A key that has its default leaves the choice to the standard `OTEL_*` variable.
+/// Trace export over OTLP. A key left at its default defers to the standard `OTEL_*` variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]

@@ -13,54 +13,57 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TransportSettings {
-    /// Time for a connection to another member and its handshake, in milliseconds.
+    /// Timeout for connecting to another member, including the handshake, in milliseconds.
     ///
-    /// Default 500, range 20 to 60000. Larger suits far networks; smaller tries again sooner.
+    /// Default 500, range 20 to 60000. Larger suits high-latency networks; smaller retries sooner.
     pub connect_timeout_ms: u64,
-    /// Longest pause between two attempts to reach a member, in milliseconds.
+    /// Maximum backoff between attempts to connect to a member, in milliseconds.
     ///
-    /// Default 150, range 5 to 60000. Larger costs less while a member is away; smaller finds it
-    /// sooner when it is back.
+    /// Default 150, range 5 to 60000. Larger costs less while a member is down; smaller reconnects sooner
+    /// when it returns.
     pub reconnect_max_ms: u64,
-    /// Time between two signs of life on a connection, in milliseconds.
+    /// Interval between keepalive pings, in milliseconds.
     ///
-    /// Default 500, range 50 to 60000. Larger saves messages; smaller notices a cut sooner.
+    /// Default 500, range 50 to 60000. Larger saves messages; smaller detects a broken connection sooner.
     pub keepalive_interval_ms: u64,
-    /// Silence after a sign of life that ends the connection, in milliseconds.
+    /// How long a keepalive ping may go unanswered before the connection is closed, in milliseconds.
     ///
-    /// Default 1000, range 50 to 60000. Larger tolerates pauses; smaller notices a cut sooner.
+    /// Default 1000, range 50 to 60000. Larger tolerates pauses; smaller detects a broken connection sooner.
     pub keepalive_timeout_ms: u64,
-    /// Most calls to one member that wait for an answer, for each of the three lanes.
+    /// Maximum number of unanswered calls to one member, on each of the three connections (lanes) to it.
     ///
-    /// Default 4096, range 16 to 1000000. Larger admits more forwarded requests; smaller bounds the
-    /// memory that a slow member costs.
+    /// Default 4096, range 16 to 1000000. Larger allows more forwarded requests; smaller limits the memory
+    /// that a slow member can tie up.
     pub max_calls_in_flight: usize,
-    /// Largest message to or from another member, in bytes.
+    /// Maximum size of a message between members, in bytes. The events of one command may total at most 2 MiB
+    /// less. Use the same value on every member: raise it everywhere before raising `http.max_body_bytes`,
+    /// and never lower it below the largest stored command.
     ///
-    /// Default 16777216 (16 MiB), range 4194304 to 1073741824. Larger admits larger batches and
-    /// histories, and commands with larger events (all of one command together weigh at most 2 MiB less
-    /// than this); smaller bounds the memory of a connection.
+    /// Default 16777216 (16 MiB), range 4194304 to 1073741824. Larger allows larger batches, histories and
+    /// events; smaller limits the memory per connection.
     pub max_message_bytes: usize,
-    /// `[transport.tls]`: the certificates that members show one another.
+    /// `[transport.tls]`: mutual TLS between members.
     pub tls: TlsSettings,
 }
 
-/// The certificates that members show one another. With all three files, every connection between
-/// members is TLS with a certificate on both sides; with none, it is plaintext.
+/// Mutual TLS between members. With all three files set, every connection between members uses it; with none,
+/// connections are plaintext.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSettings {
-    /// The certificate of this node in PEM, its intermediates behind it.
+    /// This node's certificate followed by its intermediates, in PEM. Its DNS names must include
+    /// `node-<node.id>.<cluster.name>`, as in `node-1.phalanx`; a wildcard does not match.
     ///
-    /// Default empty: no TLS. It must carry the DNS name `node-<node.id>.<cluster.name>`.
+    /// Default "": plaintext.
     pub certificate_file: PathBuf,
-    /// The private key of the certificate in PEM, without a password.
+    /// The certificate's private key, in PEM and without a password. Make it readable only by the node.
     ///
-    /// Default empty: no TLS.
+    /// Default "": plaintext.
     pub private_key_file: PathBuf,
-    /// The CA that signs the certificates of the members, in PEM; more than one may stand in it.
+    /// The CA that signs the members' certificates, in PEM. Every CA in the file is trusted, which allows
+    /// rotation.
     ///
-    /// Default empty: no TLS.
+    /// Default "": plaintext.
     pub ca_file: PathBuf,
 }
 

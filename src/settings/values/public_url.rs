@@ -15,7 +15,7 @@ use super::web_origin::WebOrigin;
 /// absolute URI (RFC 3986, section 4.3).
 const UNNAMED: &str = "phalanx:";
 
-/// Where clients reach the nodes.
+/// The public base URL of the nodes.
 #[derive(Debug, Clone)]
 pub struct PublicUrl(String);
 
@@ -26,10 +26,10 @@ impl Default for PublicUrl {
 }
 
 impl PublicUrl {
-    /// What a setting says; an empty text leaves the address open.
+    /// Parses the value of `http.public_url`; an empty text means that none is set.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Why the text is invalid.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
             return Ok(Self::default());

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A part of the work.
+/// A role of a node.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It may hold copies of shards, and lead them.
+    /// Holds replicas of shards, and may lead them.
     Command,
-    /// It keeps the read models and answers views and event streams.
+    /// Keeps the read models, and serves views and event streams.
     Query,
-    /// It takes the requests of clients.
+    /// Accepts client requests.
     Gateway,
 }
 
@@ -23,7 +23,7 @@ impl Role {
     /// Every role.
     pub const ALL: [Self; 3] = [Self::Command, Self::Query, Self::Gateway];
 
-    /// As it is written in settings.
+    /// The role's name in the settings.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
