@@ -71,25 +71,25 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts to put a node together.
+    /// Returns a builder for a node.
     #[must_use]
     pub fn builder() -> NodeBuilder {
         NodeBuilder::default()
     }
 
-    /// The way to the aggregates, without HTTP in between.
+    /// The command model: direct access to aggregates, without HTTP.
     #[must_use]
     pub fn model(&self) -> &CommandModel {
         &self.model
     }
 
-    /// The way to all aggregates of the cluster.
+    /// The router, which reaches any aggregate in the cluster.
     #[must_use]
     pub fn router(&self) -> &Router {
         &self.router
     }
 
-    /// Members, shards, and who leads them.
+    /// The cluster manager: members, shards and leaders.
     #[must_use]
     pub fn manager(&self) -> &Arc<ClusterManager> {
         &self.manager
@@ -101,21 +101,21 @@ impl Node {
         self.projections.as_ref().map(Projections::views)
     }
 
-    /// Committed events of the shards that this node has copies of.
+    /// The committed events of the shards with a replica on this node.
     #[must_use]
     pub fn feed(&self) -> Arc<dyn Feed> {
         Arc::new(self.journal.clone())
     }
 
-    /// Where HTTP is served.
+    /// The address of the HTTP listener.
     #[must_use]
     pub fn http_address(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// Returns when this process must end, because another one of the same node is connected to the other
-    /// members: two processes have been started on copies of one data directory. Nothing is to be handed over
-    /// then, and nobody else listens to this process any more. Safe to cancel.
+    /// Completes when this process must exit because another process with the same node id is connected to
+    /// the cluster, which happens when both run on copies of one data directory. The other members now ignore
+    /// this process, so it must not transfer leadership. Cancel-safe.
     pub async fn displaced(&self) -> NodeError {
         self.peers.displaced().await;
         NodeError::Displaced {
@@ -123,9 +123,9 @@ impl Node {
         }
     }
 
-    /// Stops: hand over what this node leads, take no connections, refuse new requests, finish what
-    /// is in flight, flush, close. What cannot be finished within the grace period is answered shortly before
-    /// its end, a command with an unknown outcome, as after a crash.
+    /// Shuts down gracefully: transfers leadership, stops accepting connections and requests, finishes those
+    /// in flight, flushes and closes. Requests that cannot finish are answered shortly before the grace
+    /// period ends; a command then has an unknown outcome, as after a crash.
     ///
     /// # Errors
     /// [`NodeError::Unfinished`] when requests were still in flight at the end of the period.

@@ -1,10 +1,9 @@
 //! Given/when/then tests for aggregates, sagas over several of them (see [`world()`]), projections
 //! (see [`projecting`]) and hypothetical histories (see [`what_if()`]).
 //!
-//! The kit runs the same pure functions as the runtime. Besides the test's own assertion, each
-//! `when` checks what the runtime relies on: events and state round-trip through their stored form,
-//! folding the stored events gives the live state, and deriving an event again where it was
-//! recorded does not change it.
+//! The kit runs the same pure functions as the runtime. Besides the test's own assertion, each `when` checks
+//! what the runtime relies on: events and state round-trip through their stored form, folding the stored
+//! events gives the live state, and `reconsider` returns an event unchanged in its original state.
 //!
 //! The examples about effects use a `Booking`. `Book` reserves a `Seat`, claims the guest's name and
 //! sets the timer `expiry`; `Pay` cancels the timer, and `Expire` releases the name.
@@ -32,7 +31,7 @@ pub use self::publication::{Publishing, publishing};
 pub use self::what_if::{WhatIf, what_if};
 pub use self::world::{World, world};
 
-/// Starts a test with the events that happened before.
+/// Starts a test with the aggregate's past events.
 #[must_use]
 pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given<A> {
     let mut given = Given {
@@ -52,7 +51,7 @@ pub fn given<A: Aggregate>(history: impl IntoIterator<Item = A::Event>) -> Given
 /// A command's events with their effects, or its rejection.
 type Decided<A> = Result<(Vec<<A as Aggregate>::Event>, Vec<Action>), <A as Aggregate>::Rejection>;
 
-/// The situation before the command.
+/// The aggregate before the command under test.
 #[derive(Debug, Clone)]
 pub struct Given<A: Aggregate> {
     state: A::State,
@@ -91,7 +90,7 @@ impl<A: Aggregate> Given<A> {
     /// ```
     ///
     /// # Panics
-    /// When the time would lie beyond the year 9999.
+    /// When the time would pass the year 9999.
     #[must_use]
     #[track_caller]
     pub fn advance(mut self, duration: Duration) -> Self {
@@ -99,14 +98,14 @@ impl<A: Aggregate> Given<A> {
         self
     }
 
-    /// Sets who sends the next commands, as `decide` sees it.
+    /// Sets the principal that `decide` sees for the next commands.
     #[must_use]
     pub fn by(mut self, principal: &str) -> Self {
         self.principal = Some(principal.to_owned());
         self
     }
 
-    /// Sets when it happened that the next commands tell of, as `decide` sees it.
+    /// Sets the `occurred_at` that `decide` sees for the next commands.
     #[must_use]
     pub fn occurred_at(mut self, time: Timestamp) -> Self {
         self.occurred_at = Some(time);
@@ -118,7 +117,7 @@ impl<A: Aggregate> Given<A> {
         &self.state
     }
 
-    /// Decides one command, folds what it produced, and collects its effects.
+    /// Decides one command, applies its events, and collects its effects.
     ///
     /// # Panics
     /// When an event or an effect could not be stored.
@@ -204,7 +203,7 @@ fn as_json(value: &impl Serialize) -> serde_json::Value {
     serde_json::to_value(value).unwrap_or_else(|e| panic!("it must be serializable as JSON: {e}"))
 }
 
-/// What the command led to.
+/// The result of the command under test.
 #[derive(Debug)]
 pub struct Outcome<A: Aggregate> {
     after: Given<A>,
@@ -213,20 +212,20 @@ pub struct Outcome<A: Aggregate> {
 }
 
 impl<A: Aggregate> Outcome<A> {
-    /// Asserts that exactly these events happened.
+    /// Asserts that the command produced exactly these events.
     ///
     /// # Panics
-    /// When something else happened.
+    /// When it produced other events or was rejected.
     #[track_caller]
     pub fn then(self, events: impl AsRef<[A::Event]> + Debug) -> Given<A> {
         assert_eq!(self.result.as_deref(), Ok(events.as_ref()));
         self.after
     }
 
-    /// Asserts that the command was refused for this reason.
+    /// Asserts that the command got this rejection.
     ///
     /// # Panics
-    /// When it was accepted or refused for another reason.
+    /// When it was accepted or got another rejection.
     #[track_caller]
     pub fn then_rejected(self, rejection: A::Rejection) -> Given<A> {
         assert_eq!(self.result.as_deref(), Err(&rejection));

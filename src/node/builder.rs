@@ -53,7 +53,7 @@ enum Stopped {
     ToRestart,
 }
 
-/// Collects what a node is made of.
+/// Collects a node's aggregate types, reactors, projections and publications.
 #[derive(Debug, Default)]
 pub struct NodeBuilder {
     types: TypeRegistry,
@@ -77,8 +77,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Attaches effects to the events of `A` from outside: `hook` is called like [`Aggregate::effects`], for
-    /// the events that are decided from now on. `name` keeps its timers apart from those of others.
+    /// Adds effects to the events of `A` without changing `A`. `hook` is called like [`Aggregate::effects`],
+    /// for newly decided events only. `name` is the namespace of its timers.
     #[must_use]
     pub fn reactor<A: Aggregate>(
         mut self,
@@ -129,10 +129,10 @@ impl NodeBuilder {
             .projection::<Customers>()
     }
 
-    /// The types of the node, and those of the runtime, for reading a journal without running it.
+    /// The node's aggregate types and the built-in ones, for reading a journal offline.
     ///
     /// # Errors
-    /// When one of them was refused.
+    /// When a registration was invalid.
     pub fn types_for_reading(self) -> Result<TypeRegistry, NodeError> {
         if let Some(error) = self.refused {
             return Err(error.into());
@@ -147,9 +147,8 @@ impl NodeBuilder {
         Catalog::new(&self.types, &self.projections)
     }
 
-    /// Runs the node until SIGTERM or SIGINT. This is a program's last call: it starts the runtime,
-    /// logs what goes wrong and gives the exit code. To rebuild a damaged index, it executes the program
-    /// again with the same arguments.
+    /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
+    /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
     #[must_use]
     pub fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
@@ -243,8 +242,8 @@ impl NodeBuilder {
         Ok(self)
     }
 
-    /// Starts the node and returns once it listens. Shards get their leaders soon after; `/readyz`
-    /// tells when all have.
+    /// Starts the node and returns once it listens. Shards elect their leaders soon after; `/readyz` reports
+    /// when all have one.
     ///
     /// # Errors
     /// See [`NodeError`].

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::effects::Effects;
 use super::evolution::Upcasters;
 
-/// A consistency boundary: one stream of events, one state, one rule book.
+/// A consistency boundary: one stream of events, one state, and the rules for changing it.
 ///
 /// Commands, events and rejections are enums. The runtime takes their names from serde's variant
 /// names, so `#[serde(rename_all = "kebab-case")]` on the rejection gives codes such as
@@ -34,28 +34,28 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// One sentence for the type's description page.
     const DESCRIPTION: &'static str;
 
-    /// The version of [`Self::State`]. Raise it when its shape changes, and when [`Self::evolve`] or an
-    /// upcaster makes another state of the same events: snapshots of other versions are dropped and the
-    /// stream is replayed.
+    /// The version of [`Self::State`]. Raise it when the state's shape changes, or when [`Self::evolve`] or
+    /// an upcaster produces a different state from the same events. Snapshots of other versions are dropped
+    /// and the stream is replayed.
     const STATE_SCHEMA_VERSION: u16 = 1;
 
-    /// What the aggregate remembers. `Default` is the state before the first event.
+    /// The aggregate's state. `Default` is the state before the first event.
     type State: Clone + Debug + Default + DeserializeOwned + JsonSchema + Send + Serialize + Sync;
 
-    /// What a client may ask for. Imperative names: `OpenAccount`.
+    /// The commands that it accepts, with imperative names: `OpenAccount`.
     type Command: Debug + DeserializeOwned + JsonSchema + Send;
 
-    /// What happened. Past tense: `AccountOpened`.
+    /// The events that it records, in the past tense: `AccountOpened`.
     type Event: Clone + Debug + DeserializeOwned + JsonSchema + PartialEq + Send + Serialize + Sync;
 
     /// Why the domain refuses a command. Displayed to the client as the problem's `detail`.
     type Rejection: Error + JsonSchema + PartialEq + Send + Serialize;
 
-    /// Decides what happens when `command` meets `state`. No events means that nothing needs to
+    /// Decides which events `command` produces in `state`. An empty list accepts the command without a
     /// change.
     ///
     /// # Errors
-    /// A rejection is the domain's "no". It is an answer, not a failure.
+    /// A rejection, if the command breaks a business rule. It is a normal reply, not a failure.
     fn decide(
         state: &Self::State,
         command: Self::Command,
@@ -65,56 +65,56 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// Folds one event into the state. It must accept every event that `decide` ever produced.
     fn evolve(state: &mut Self::State, event: &Self::Event);
 
-    /// Names what an event sets off: commands for other aggregates, timers and claims. `state` includes
-    /// the event.
+    /// Declares an event's effects: commands for other aggregates, timers and claims. `state` already
+    /// includes the event.
     ///
     /// It is called once, when the event is decided, and never on replay. Mark the commands that only
     /// effects may send with `#[schemars(skip)]`: clients can then neither see nor send them.
     fn effects(_state: &Self::State, _event: &Self::Event, _effects: &mut Effects<'_, Self>) {}
 
-    /// How events that earlier releases stored become events of today: one chain for each event type
-    /// whose fields changed since its first release. An event type without one is in version 1.
+    /// The upcasters that convert stored events to their current form: one chain for each event type whose
+    /// fields have changed. An event type without a chain is at version 1.
     fn upcasters() -> Upcasters<Self::Event> {
         Upcasters::default()
     }
 
-    /// The event as it would have been recorded, had the aggregate been in this state then: facts that
-    /// were derived from the state, such as an amount of interest, are derived again.
+    /// Recomputes an event for a different prior state: fields that were derived from the state, such as an
+    /// amount of interest, are derived again.
     ///
-    /// Asked along a hypothetical history only; recorded events never change. The state is that before
-    /// the event, which may be one that `decide` would never have led to. Given the state that the
-    /// event was recorded at, this must give the event back unchanged.
+    /// Only what-if queries call this; recorded events never change. `state` is the state before the event,
+    /// and may be one that `decide` could never reach. Given the original state, this must return the event
+    /// unchanged.
     #[must_use]
     fn reconsider(_state: &Self::State, event: &Self::Event) -> Self::Event {
         event.clone()
     }
 
-    /// The reasons for which clients may read this aggregate's state from the command model.
+    /// The reasons that clients may give for a fresh read of this aggregate.
     fn justifications() -> Vec<Justification> {
         Vec::new()
     }
 
-    /// The read models that serve this type; named to clients who ask for a fresh read without a
-    /// reason.
+    /// The views over this type. They are suggested to clients that request a fresh read without a
+    /// justification.
     fn views() -> Vec<&'static str> {
         Vec::new()
     }
 }
 
-/// What `decide` may know besides the state.
+/// The inputs of `decide` besides the state and the command.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
     /// The aggregate's id, as in the URL.
     pub aggregate_id: &'a str,
     /// The number of events so far; 0 means that the aggregate does not exist yet.
     pub sequence_number: u64,
-    /// When the command is decided. It never runs backwards within one aggregate.
+    /// The time of the decision. It never decreases within one aggregate.
     pub now: Timestamp,
-    /// Who sent the command, where the node knows. It is stored with the events; a decision may depend
-    /// on it, the state sees it only if an event carries it.
+    /// The sender of the command, if known. It is stored with the events. `decide` may use it; to keep it in
+    /// the state, put it into an event.
     pub principal: Option<&'a str>,
-    /// When it happened in the world, where the client said so. It may be any time, also one after
-    /// `now`: whether that makes sense is for the domain to say.
+    /// The real-world time, if the client sent one. It is not checked against `now` and may be later, so the
+    /// domain must validate it.
     pub occurred_at: Option<Timestamp>,
 }
 
@@ -123,8 +123,8 @@ pub struct Context<'a> {
 pub struct Justification {
     /// The value of the `Phalanx-Justification` header.
     pub name: &'static str,
-    /// For which situation it is meant.
+    /// When clients should use it.
     pub description: &'static str,
-    /// Reads per second and node that may use it; 0 turns it off.
+    /// Maximum reads per second on each node; 0 disables the justification.
     pub rate_limit_per_second: u32,
 }

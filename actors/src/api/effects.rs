@@ -1,8 +1,8 @@
 //! Effects: commands for other aggregates, timers and unique claims.
 //!
-//! [`Aggregate::effects`] names what an event sets off. The effects are stored in the same record as
-//! the event and delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry
-//! runs and what-if never call the hook.
+//! [`Aggregate::effects`] declares an event's effects. They are stored in the same record as the event and
+//! delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry runs and what-if never
+//! call the hook.
 
 #[doc(hidden)]
 pub mod claims;
@@ -20,7 +20,7 @@ use super::names::{InvalidId, StreamName};
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
 use crate::format::variant;
 
-/// The longest name of a timer, in bytes.
+/// The maximum length of a timer's name, in bytes.
 pub const MAX_TIMER_NAME_BYTES: usize = 200;
 
 /// Collects the effects of the events of one command.
@@ -65,7 +65,7 @@ pub(crate) enum EffectError {
 }
 
 impl<'a, A: Aggregate> Effects<'a, A> {
-    /// The id of the aggregate whose event this is.
+    /// The id of the aggregate that recorded the event.
     #[must_use]
     pub fn aggregate_id(&self) -> &'a str {
         self.aggregate_id
@@ -202,7 +202,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     }
 }
 
-/// Names the commands that this aggregate gets when a sent command has its outcome.
+/// Declares the reply commands that this aggregate receives when a sent command has an outcome.
 #[derive(Debug)]
 pub struct Replies<'e, 'a, A> {
     effects: &'e mut Effects<'a, A>,
@@ -212,12 +212,12 @@ impl<A: Aggregate> Replies<'_, '_, A>
 where
     A::Command: Serialize,
 {
-    /// The command for when the target has accepted.
+    /// Sets the reply for when the target accepts.
     pub fn done(self, command: A::Command) -> Self {
         self.reply(&command, Fill::Nothing, |delivery| &mut delivery.done)
     }
 
-    /// The command for when the target has rejected.
+    /// Sets the reply for when the target rejects.
     pub fn rejected(self, command: A::Command) -> Self {
         self.reply(&command, Fill::Nothing, |delivery| &mut delivery.rejected)
     }
@@ -229,7 +229,7 @@ where
         self.reply(&command, fill, |delivery| &mut delivery.rejected)
     }
 
-    /// The command for either outcome, with all of it as JSON text in `field`.
+    /// Sets one reply for both outcomes, with the whole outcome as JSON text in `field`.
     #[doc(hidden)]
     pub fn either_with(self, command: &A::Command, field: &str) {
         let fill = Fill::Outcome(field.to_owned());

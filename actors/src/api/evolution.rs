@@ -25,19 +25,19 @@ use crate::format::payload::{self, Encoding, Unstorable};
 use crate::format::record::{RecordView, StoredEvent};
 use crate::format::variant;
 
-/// What a stored event is today.
+/// The current form of a stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Upcast<E> {
     /// One event.
     One(E),
-    /// Several that stand at the place of the one.
+    /// Several events that replace the stored one.
     Parts(Vec<E>),
-    /// None any more, for this reason.
+    /// The event is dropped, for this reason.
     Dropped(&'static str),
 }
 
 impl<E> Upcast<E> {
-    /// The events at this place, in order.
+    /// The resulting events, in order.
     #[must_use]
     pub fn events(&self) -> &[E] {
         match self {
@@ -47,7 +47,7 @@ impl<E> Upcast<E> {
         }
     }
 
-    /// The events at this place, in order.
+    /// The resulting events, in order.
     #[must_use]
     pub fn into_events(self) -> Vec<E> {
         match self {
@@ -67,15 +67,15 @@ impl<E> From<E> for Upcast<E> {
 type Decode<T> = Box<dyn Fn(Encoding, &[u8]) -> Result<T, CodecError> + Send + Sync>;
 type Show = fn(Encoding, &[u8]) -> Result<Box<RawValue>, String>;
 
-/// The released shapes of an event type so far; `T` is the last of them. See [`first`].
+/// An unfinished chain of an event type's versions; `T` is the latest so far. See [`first`].
 pub struct Released<T> {
     /// From the stored fields of version n (at place n - 1) to the last shape.
     decoders: Vec<Decode<T>>,
     shows: Vec<Show>,
 }
 
-/// Begins a chain with the fields of version 1: a struct with the same fields, in the same order and with
-/// the same serde attributes, as the variant had.
+/// Starts a chain with version 1. `T` is a struct with the fields that the variant had, in the same order and
+/// with the same serde attributes.
 #[must_use]
 pub fn first<T: DeserializeOwned + Serialize + 'static>() -> Released<T> {
     Released {
@@ -91,7 +91,7 @@ impl<T> fmt::Debug for Released<T> {
 }
 
 impl<T: 'static> Released<T> {
-    /// The next version had the fields of `U`, and the one before becomes that like this.
+    /// Adds the next version, with the fields of `U`; `step` converts the previous version to it.
     #[must_use]
     pub fn then<U: DeserializeOwned + Serialize + 'static>(self, step: fn(T) -> U) -> Released<U> {
         let behind = |decode: Decode<T>| -> Decode<U> {
@@ -104,7 +104,7 @@ impl<T: 'static> Released<T> {
         Released { decoders, shows }
     }
 
-    /// Ends the chain: the next version is the one that the enum has today.
+    /// Ends the chain; `step` converts the last old version to the current one.
     #[must_use]
     pub fn now<E, R>(self, step: fn(T) -> R) -> History<E>
     where
@@ -130,7 +130,7 @@ fn show<T: DeserializeOwned + Serialize>(
     variant::without_absent(json, &fields).map_err(|error| error.to_string())
 }
 
-/// All earlier versions of an event type, and how each becomes an event of today.
+/// A complete chain: the old versions of an event type, and their conversion to the current one.
 pub struct History<E> {
     decoders: Vec<Decode<Upcast<E>>>,
     shows: Vec<Show>,
@@ -142,7 +142,7 @@ impl<E> fmt::Debug for History<E> {
     }
 }
 
-/// The event types of an aggregate that changed since their first release.
+/// The upcaster chains of an aggregate's event types.
 #[derive(Debug)]
 pub struct Upcasters<E> {
     histories: Vec<(&'static str, History<E>)>,
@@ -157,7 +157,7 @@ impl<E> Default for Upcasters<E> {
 }
 
 impl<E> Upcasters<E> {
-    /// This event type had these versions before the one that it has today.
+    /// Registers the chain of the event type `name`.
     #[must_use]
     pub fn event(mut self, name: &'static str, history: History<E>) -> Self {
         self.histories.push((name, history));
@@ -165,9 +165,9 @@ impl<E> Upcasters<E> {
     }
 }
 
-/// The fields of a variant that no code makes any more. It keeps the variant's place in the enum, for
-/// places are part of the stored bytes: `NoteAdded(Retired)`. Nothing can be made of it, so `evolve`
-/// has no more to say than `Event::NoteAdded(never) => match *never {}`.
+/// The payload of a variant that is no longer produced: `NoteAdded(Retired)`. It keeps the variant's index,
+/// which is part of the stored bytes. It has no values, so `evolve` needs only `Event::NoteAdded(never) =>
+/// match *never {}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, JsonSchema)]
 pub enum Retired {}
 
@@ -183,7 +183,7 @@ impl<'de> Deserialize<'de> for Retired {
     }
 }
 
-/// Why an aggregate's upcasters are not accepted.
+/// Why an aggregate's upcasters are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UpcasterError {
     /// There is no such event type.
@@ -213,7 +213,7 @@ impl<E> EventType<E> {
     }
 }
 
-/// What is known of an aggregate's stored events.
+/// The names, versions and decoders of an aggregate's stored events.
 pub struct EventSchema<E> {
     /// In the order of the enum.
     types: Vec<EventType<E>>,
@@ -266,7 +266,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         schema
     }
 
-    /// What is wrong with the upcasters.
+    /// Validates the upcasters.
     ///
     /// # Errors
     /// See [`UpcasterError`].
@@ -274,7 +274,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         self.problem.clone().map_or(Ok(()), Err)
     }
 
-    /// The version in which events of this type are stored today.
+    /// The current version of this event type.
     #[must_use]
     pub fn version(&self, name: &str) -> u16 {
         let known = self.types.iter().find(|known| known.name == name);
@@ -320,10 +320,10 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         Ok((known, encoding, fields))
     }
 
-    /// What a stored event is today.
+    /// Decodes a stored event and upcasts it to its current form.
     ///
     /// # Errors
-    /// When it is of an unknown type or version, or of an unknown shape.
+    /// Its type, version or shape is unknown.
     pub fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, CodecError> {
         if self.is_first && stored.version == 1 {
             return match payload::decode_variant(stored.bytes) {
@@ -350,18 +350,17 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         decoder(encoding, fields)
     }
 
-    /// A stored event's name and version; `None` for a type that is not known here.
+    /// A stored event's name and version; `None` for an unknown type.
     #[must_use]
     pub fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {
         let (known, ..) = self.type_of(stored).ok()?;
         Some((known.name, stored.version))
     }
 
-    /// A stored event's name and fields as they were when it was stored, which is what the reply to
-    /// its command said.
+    /// A stored event's name and fields without upcasting, as in the original reply to its command.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// The event cannot be decoded.
     pub fn as_stored(
         &self,
         stored: &StoredEvent<'_>,
@@ -378,10 +377,10 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         Ok((known.name, fields.map_err(|error| error.to_string())?))
     }
 
-    /// What the events of a record are today: one entry for each that is stored, in order.
+    /// Decodes and upcasts a record's events: one entry per stored event, in order.
     ///
     /// # Errors
-    /// When one of them cannot be read.
+    /// An event cannot be decoded.
     pub fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<E>>, CodecError> {
         view.events().map(|event| self.decode(&event?)).collect()
     }
@@ -407,7 +406,7 @@ fn is_in_schema<E: JsonSchema>(name: &str) -> bool {
 static SCHEMAS: OnceLock<RwLock<HashMap<TypeId, &'static (dyn Any + Send + Sync)>>> =
     OnceLock::new();
 
-/// What is known of an aggregate's stored events.
+/// The event schema of the aggregate type `A`.
 #[must_use]
 pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
     let schemas = SCHEMAS.get_or_init(RwLock::default);

@@ -11,10 +11,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// A shard's number, from 0.
 pub type ShardId = u32;
 
-/// The longest aggregate id in bytes.
+/// The maximum length of an aggregate id, in bytes.
 pub const MAX_ID_BYTES: usize = 200;
 
-/// `type NUL id`: the one form in which a stream is hashed, looked up and stored.
+/// A stream's name in the form in which it is hashed, looked up and stored: `type NUL id`.
 ///
 /// Neither part can hold a NUL, so the order of bytes groups a type's streams together and no two
 /// streams share a prefix up to and including the second separator.
@@ -37,11 +37,11 @@ impl StreamName {
         Ok(Self(name.into()))
     }
 
-    /// The first of `{id_prefix}.0`, `{id_prefix}.1` ... that lies in `shard`: the name of a hidden aggregate
-    /// that belongs to that shard.
+    /// The first of `{id_prefix}.0`, `{id_prefix}.1` ... that hashes to `shard`. It names a hidden aggregate
+    /// of that shard.
     ///
     /// # Errors
-    /// [`InvalidId`] when the prefix makes no valid id, or there is no such shard.
+    /// [`InvalidId`] when the prefix gives no valid id, or there is no such shard.
     #[doc(hidden)]
     pub fn in_shard(
         aggregate_type: &str,
@@ -90,8 +90,8 @@ impl StreamName {
     }
 }
 
-/// The shard that owns the stream with these bytes, `type NUL id`. For those who ask about many
-/// names and need not check them: [`StreamName::shard`] answers with it.
+/// Like [`StreamName::shard`], for the raw bytes `type NUL id`. It does not validate the name, which suits
+/// bulk lookups.
 #[must_use]
 pub fn shard_of(name: &[u8], shards: u32) -> ShardId {
     let hash = xxhash_rust::xxh3::xxh3_64(name);
@@ -143,9 +143,9 @@ pub fn is_valid_id(id: &str) -> bool {
 )]
 pub struct InvalidId;
 
-/// A place in a shard's committed events: `shard:number`.
+/// A position among a shard's committed events: `shard:number`.
 ///
-/// Numbers count the shard's events from 1 without a gap. 0 stands before the first event.
+/// A shard's events are numbered from 1 without gaps; 0 is the position before the first event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// The shard.

@@ -82,40 +82,40 @@ pub trait Projection: Debug + Send + Sync + 'static {
     /// The name of the projection and of its view in URLs, in `snake_case`.
     const NAME: &'static str;
 
-    /// The version of tables and handlers. Raise it when either changes: the read model is then
-    /// built again from the journal, beside the old one, and takes its place when it has caught up.
+    /// The version of the tables and handlers. Raise it when either changes: the read model is then rebuilt
+    /// from the journal in the background, and replaces the old one once it has caught up.
     const VERSION: u32;
 
     /// One sentence for the description of the view.
     const DESCRIPTION: &'static str;
 
-    /// The tables that it owns. The first one is the view; the others are for its own use.
+    /// The projection's tables. The first is the view; the others are internal.
     fn tables() -> Vec<Table>;
 
-    /// The events that it wants and what it does with each.
+    /// The events that it subscribes to, with their handlers.
     fn subscriptions() -> Subscriptions;
 }
 
-/// What a handler may know of an event besides its fields.
+/// The metadata of an event, as handlers see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventMeta<'a> {
     /// The aggregate's type.
     pub aggregate_type: &'a str,
     /// The aggregate's id.
     pub aggregate_id: &'a str,
-    /// The event's place in its stream, from 1.
+    /// The event's sequence number in its stream, from 1.
     pub sequence_number: u64,
-    /// Its place among the events of its shard.
+    /// The event's position in its shard.
     pub position: Position,
-    /// When it was decided.
+    /// The time at which the event was decided.
     pub time: Timestamp,
-    /// Who sent the command that led to it, where the node knew.
+    /// The sender of the command, if known.
     pub principal: Option<&'a str>,
-    /// When it happened in the world, where the client said so.
+    /// The real-world time, if the client sent one.
     pub occurred_at: Option<Timestamp>,
 }
 
-/// What a handler gives back.
+/// The result of a handler.
 pub type Handled = Result<(), HandlerError>;
 
 /// Why a handler did not finish an event.
@@ -135,8 +135,8 @@ enum Stop {
 }
 
 impl HandlerError {
-    /// The event cannot be handled, for this reason. It is set aside with all later events of its
-    /// aggregate, and the projection goes on with the others.
+    /// Refuses the event for this reason. It becomes a dead letter and holds back its aggregate's later
+    /// events; the projection continues with other aggregates.
     #[must_use]
     pub fn refused(reason: impl Into<String>) -> Self {
         Self(Stop::Refused(reason.into()))

@@ -17,7 +17,7 @@ use crate::format::record::{Record, RecordView};
 use crate::replay::fold::{self, Bound, Folded, LoadError, guarded};
 use crate::replay::ports::{BoxFuture, Journal};
 
-/// A versioned set of public events, and how internal events become them.
+/// A versioned set of public events, with the mappings from internal events.
 ///
 /// ```
 /// use phalanx_actors::prelude::*;
@@ -71,7 +71,7 @@ pub trait Publication: Debug + Send + Sync + 'static {
     /// The version of the public events, from 1. It is the last part of their `dataschema`.
     const VERSION: u16;
 
-    /// One sentence for those who subscribe.
+    /// A one-sentence description for subscribers.
     const DESCRIPTION: &'static str;
 
     /// The public events: an enum with named fields. A variant's serde name is the CloudEvents
@@ -115,8 +115,8 @@ impl<E: 'static> Mappings<E> {
         self
     }
 
-    /// Maps the events of an aggregate type, each with the state right after it, however late it is
-    /// delivered.
+    /// Maps the events of an aggregate type. `map` also gets the state right after each event, however late
+    /// the delivery is.
     #[must_use]
     pub fn on_with_state<A: Aggregate>(mut self, map: StatefulFn<A, E>) -> Self {
         let mapping = Typed::<A, E>::Stateful(map);

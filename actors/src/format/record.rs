@@ -337,9 +337,9 @@ impl Draft {
 /// An event as it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredEvent<'a> {
-    /// The version of its type.
+    /// The version of its event type.
     pub version: u16,
-    /// Its bytes.
+    /// The encoded event.
     pub bytes: &'a [u8],
 }
 

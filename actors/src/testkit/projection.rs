@@ -22,7 +22,7 @@ use crate::format::record::{
 /// Starts a test of a projection without any events.
 ///
 /// # Panics
-/// When the projection's definition is refused.
+/// When the projection's definition is invalid.
 #[must_use]
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 pub fn projecting<P: Projection>() -> Projecting<P> {
@@ -37,7 +37,7 @@ pub fn projecting<P: Projection>() -> Projecting<P> {
     }
 }
 
-/// A projection and what has happened.
+/// A projection under test, with the events so far.
 #[derive(Debug)]
 pub struct Projecting<P> {
     definition: ProjectionDefinition,
@@ -52,21 +52,21 @@ pub struct Projecting<P> {
 type Rows = BTreeMap<(usize, Key), Vec<Value>>;
 
 impl<P: Projection> Projecting<P> {
-    /// Sets who sends the commands that lead to the next events, as handlers see it.
+    /// Sets the principal that handlers see for the next events.
     #[must_use]
     pub fn by(mut self, principal: &str) -> Self {
         self.principal = Some(principal.to_owned());
         self
     }
 
-    /// Sets when the next events happened in the world, as handlers see it.
+    /// Sets the `occurred_at` that handlers see for the next events.
     #[must_use]
     pub fn occurred_at(mut self, time: Timestamp) -> Self {
         self.occurred_at = Some(time);
         self
     }
 
-    /// These events happen to an aggregate, one command each; none of them may be refused.
+    /// Applies past events of an aggregate, each as if from its own command.
     ///
     /// # Panics
     /// When an event is refused.
@@ -84,10 +84,10 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// This event happens to an aggregate.
+    /// Applies the event under test.
     ///
     /// # Panics
-    /// When the event has no stored form.
+    /// When the event cannot be stored.
     #[must_use]
     #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     pub fn when<A: Aggregate>(mut self, id: &str, event: A::Event) -> Self {
@@ -124,8 +124,8 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// Asserts that a table holds these rows and no others, in any order. Hidden columns are not
-    /// compared: what they are for shows in the rows of later events.
+    /// Asserts that a table holds exactly these rows, in any order. Hidden columns are not compared; test
+    /// them through their effect on later rows.
     ///
     /// # Panics
     /// When it does not, or when the last event was refused.
@@ -159,7 +159,7 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// Asserts that the last event was refused, for a reason in which these words are.
+    /// Asserts that the last event was refused with a reason that contains `words`.
     ///
     /// # Panics
     /// When it was not.

@@ -17,7 +17,7 @@ use crate::runtime::publications::{PublicationDefinition, to_json};
 /// Starts a test of a publication without any events.
 ///
 /// # Panics
-/// When the publication's definition is refused.
+/// When the publication's definition is invalid.
 #[must_use]
 #[track_caller]
 pub fn publishing<P: Publication>() -> Publishing<P> {
@@ -32,7 +32,7 @@ pub fn publishing<P: Publication>() -> Publishing<P> {
     }
 }
 
-/// A publication and what has happened.
+/// A publication under test, with the events so far.
 #[derive(Debug)]
 pub struct Publishing<P: Publication> {
     mappings: Mappings<P::Event>,
@@ -52,14 +52,14 @@ impl<P: Publication> Publishing<P> {
         self
     }
 
-    /// Sets who sends the commands that lead to the next events, as mappings see it.
+    /// Sets the principal that mappings see for the next events.
     #[must_use]
     pub fn by(mut self, principal: &str) -> Self {
         principal.clone_into(&mut self.principal);
         self
     }
 
-    /// These events happened to an aggregate before.
+    /// Applies past events of an aggregate.
     ///
     /// # Panics
     /// See [`Self::when`].
@@ -77,10 +77,10 @@ impl<P: Publication> Publishing<P> {
         self
     }
 
-    /// This event happens to an aggregate.
+    /// Applies the event under test.
     ///
     /// # Panics
-    /// When the event has no stored form, the mapping panics, or its result has no JSON form.
+    /// When the event cannot be stored, the mapping panics, or its result cannot be written as JSON.
     #[must_use]
     #[track_caller]
     pub fn when<A: Aggregate>(mut self, id: &str, event: A::Event) -> Self {

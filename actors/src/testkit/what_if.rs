@@ -5,12 +5,11 @@ use crate::format::json_patch::{Operation, diff};
 use crate::replay::compare::{Inserted, Line};
 use crate::testkit::given;
 
-/// Folds a history as it is, and once more with events inserted: each pair names an event and after
-/// how many recorded ones it would have happened (0 is before all of them). Events at one place stay
-/// in their order.
+/// Folds a history twice: as recorded, and with events inserted. Each insertion pairs an event with the
+/// number of recorded events before it (0 for the start). Insertions at the same point keep their order.
 ///
 /// # Panics
-/// When the domain's code does, or an insertion stands beyond the end of the history.
+/// When the domain code panics, or an insertion is beyond the end of the history.
 #[must_use]
 #[expect(
     clippy::panic,
@@ -54,17 +53,17 @@ pub fn what_if<A: Aggregate>(
     }
 }
 
-/// Where a history leads, and where it would have led.
+/// The actual and the hypothetical state of an aggregate.
 #[derive(Debug, Clone)]
 pub struct WhatIf<A: Aggregate> {
     /// The state after the recorded events.
     pub actual: A::State,
-    /// The state after these and the inserted ones.
+    /// The state after the recorded and the inserted events.
     pub hypothetical: A::State,
 }
 
 impl<A: Aggregate> WhatIf<A> {
-    /// The JSON Patch from the one to the other, as a client of the node sees it.
+    /// The JSON Patch from the actual to the hypothetical state, as the HTTP API returns it.
     ///
     /// # Panics
     /// When a state cannot be written as JSON.

@@ -150,8 +150,8 @@ impl World {
         self.now
     }
 
-    /// Decides a command and runs its effects to their end, timers that are already due included. Returns the
-    /// command's own events.
+    /// Decides a command, and delivers all resulting effects and due timers. Returns the command's own
+    /// events.
     ///
     /// ```
     /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
@@ -162,7 +162,7 @@ impl World {
     /// ```
     ///
     /// # Errors
-    /// The command's own rejection. That of an effect goes to the effect's source.
+    /// The command's own rejection. An effect's rejection goes to the aggregate that sent it.
     ///
     /// # Panics
     /// When the id or an effect is invalid, a type was not added, or the effects run in a loop.
@@ -186,8 +186,8 @@ impl World {
         result
     }
 
-    /// Moves the clock forward. Timers fire in the order of their times, each at its time and with all of its
-    /// effects; so do those that they set.
+    /// Moves the clock forward. Timers fire in time order, each at its due time and with all of its effects,
+    /// including timers that are set meanwhile.
     ///
     /// ```
     /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }

@@ -20,21 +20,21 @@ pub(super) fn id(namespace: &str, value: &str) -> String {
 #[derive(Debug)]
 pub struct Claim;
 
-/// Who holds the value.
+/// The owner of the value.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClaimState {
     owner: Option<String>,
 }
 
-/// What an aggregate asks of a claim.
+/// The commands of a claim.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub enum ClaimCommand {
-    /// Take the value.
+    /// Claims the value.
     Claim {
         /// The aggregate, as `type/id`.
         owner: String,
     },
-    /// Give it back.
+    /// Releases the value.
     Release {
         /// The aggregate, as `type/id`.
         owner: String,

@@ -4,8 +4,7 @@
 
 use super::row::Value;
 
-/// Columns by their places. Places from 63 on have no bit of their own: a set with one of them holds
-/// all columns.
+/// A bit set of column indexes. Indexes from 63 on have no bit of their own: adding one adds all columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Columns(u64);
 
@@ -19,19 +18,19 @@ impl Columns {
     /// No column.
     pub const NONE: Self = Self(0);
 
-    /// Whether the column at this place is in it.
+    /// Whether the set contains the column at this index.
     #[must_use]
     pub fn contains(self, at: usize) -> bool {
         self == Self::ALL || (at < PLACES && self.0 >> at & 1 == 1)
     }
 
-    /// Whether it holds no column.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self == Self::NONE
     }
 
-    /// Where two rows of a table differ.
+    /// The columns in which two rows of a table differ.
     #[must_use]
     pub fn differing(one: &[Value], other: &[Value]) -> Self {
         let places = one.iter().zip(other).enumerate();

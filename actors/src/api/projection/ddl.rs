@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::table::{Column, ColumnType, Table};
 
-/// Whose SQL it is.
+/// An SQL dialect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     /// SQLite.
@@ -29,25 +29,23 @@ impl Dialect {
     }
 }
 
-/// A name in SQL. Names are checked when a projection is registered and hold nothing that needs an
-/// escape; the quotes are for words of SQL such as `end`.
+/// Quotes an identifier, which may be an SQL keyword such as `end`. Names are validated when a projection is
+/// registered, so none needs escaping.
 #[must_use]
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// The column with the sum of a row, which tables of SQLite have besides their own. No column of a
-/// definition can have this name.
+/// The extra column that holds a row's checksum in SQLite. No defined column can have this name.
 pub const SUM_COLUMN: &str = "_sum";
 
-/// The name of an index of a table that is stored under this name, by its number from 1 on.
+/// The name of index `number`, from 1, of the table `stored_as`.
 #[must_use]
 pub fn index_name(stored_as: &str, number: usize) -> String {
     format!("{stored_as}_by_{number}")
 }
 
-/// The statements that make a table under the name `stored_as`, with its indexes. Whatever has that
-/// name must be gone.
+/// The statements that create a table and its indexes under the name `stored_as`, which must be unused.
 #[must_use]
 pub fn create_table(table: &Table, dialect: Dialect, stored_as: &str) -> Vec<String> {
     let column = |column: &Column| {

@@ -20,20 +20,20 @@ use crate::runtime::types::TypeRegistry;
 /// Handles one event of an aggregate type.
 type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) -> Handled;
 
-/// Which events a projection wants, and what it does with each.
+/// The events that a projection subscribes to, with their handlers.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     handlers: Vec<(&'static str, Arc<dyn Handler>)>,
 }
 
 impl Subscriptions {
-    /// Every event of an aggregate type.
+    /// Subscribes to all events of an aggregate type.
     #[must_use]
     pub fn on<A: Aggregate>(self, handler: HandlerFn<A>) -> Self {
         self.add::<A>(None, handler)
     }
 
-    /// These events of an aggregate type, by their names.
+    /// Subscribes to the named events of an aggregate type.
     #[must_use]
     pub fn on_only<A: Aggregate, const N: usize>(
         self,
@@ -180,14 +180,14 @@ impl Origin {
     }
 }
 
-/// An event that a projection wants, ready to be handled.
+/// A decoded event, ready for its projection's handler.
 #[derive(Debug)]
 pub struct DecodedEvent {
-    /// Whose event it is.
+    /// The event's stream.
     pub stream: StreamName,
-    /// Its place in the stream.
+    /// Its sequence number in the stream.
     pub sequence_number: u64,
-    /// Its place in the shard.
+    /// Its position in the shard.
     pub position: Position,
     /// When it was decided, in microseconds since the Unix epoch.
     pub time_us: i64,
@@ -213,8 +213,7 @@ impl DecodedEvent {
         body.apply(&meta, rows)
     }
 
-    /// The event's name, that of the first part of one that was split; `None` when it could not be
-    /// decoded.
+    /// The event's name, or that of its first part if it was split; `None` if it could not be decoded.
     #[must_use]
     pub fn event_type(&self) -> Option<&'static str> {
         self.body.as_ref().ok().and_then(|body| body.name())
@@ -224,11 +223,11 @@ impl DecodedEvent {
 /// A registered projection.
 #[derive(Debug, Clone)]
 pub struct ProjectionDefinition {
-    /// Its name, which is that of its view.
+    /// The name of the projection and of its view.
     pub name: &'static str,
     /// Its version.
     pub version: u32,
-    /// What it shows.
+    /// Its description.
     pub description: &'static str,
     /// Its tables; the first one is the view.
     pub tables: Vec<Table>,
@@ -236,19 +235,19 @@ pub struct ProjectionDefinition {
 }
 
 impl ProjectionDefinition {
-    /// The aggregate types whose events it wants.
+    /// The aggregate types that it subscribes to.
     pub fn aggregate_types(&self) -> impl Iterator<Item = &'static str> {
         self.handlers.keys().copied()
     }
 
-    /// Adds the events of a record that it wants, from sequence number `from` on.
+    /// Appends the record's subscribed events to `out`, starting at sequence number `from`.
     pub fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
         if let Some(handler) = self.handlers.get(record.stream.aggregate_type()) {
             handler.decode(shard, record, from, out);
         }
     }
 
-    /// Takes a projection's definition and checks it.
+    /// Builds and validates the definition of `P`.
     ///
     /// # Errors
     /// See [`ProjectionError`].
@@ -326,21 +325,21 @@ impl ProjectionRegistry {
         self.projections.get(name)
     }
 
-    /// All of them, by name.
+    /// All projections, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<ProjectionDefinition>> {
         self.projections.values()
     }
 
-    /// Whether there is none.
+    /// Whether no projection is registered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.projections.is_empty()
     }
 
-    /// Checks that every event that is wanted exists.
+    /// Checks that every subscribed event exists.
     ///
     /// # Errors
-    /// When a projection wants events of a type that is not registered, or events that it has not.
+    /// A projection subscribes to an unregistered aggregate type or an unknown event.
     pub fn check(&self, types: &TypeRegistry) -> Result<(), ProjectionError> {
         for definition in self.iter() {
             for (aggregate_type, handler) in &definition.handlers {
@@ -361,10 +360,10 @@ impl ProjectionRegistry {
     }
 }
 
-/// Why a projection was not accepted.
+/// Why a projection is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProjectionError {
-    /// Not a usable name.
+    /// The name is invalid.
     #[error(
         "`{projection}` is not a valid projection name: use a letter, then up to 47 of a-z, 0-9, _"
     )]
@@ -372,19 +371,19 @@ pub enum ProjectionError {
         /// The name.
         projection: &'static str,
     },
-    /// Two projections of one name.
+    /// Two projections have the same name.
     #[error("there are two projections called `{projection}`")]
     Taken {
         /// The name.
         projection: &'static str,
     },
-    /// It has no table, or the version 0.
+    /// It has no table, or its version is 0.
     #[error("the projection `{projection}` needs a table and a version of at least 1")]
     Empty {
         /// Its name.
         projection: &'static str,
     },
-    /// A table cannot be made.
+    /// A table definition is invalid.
     #[error("the table `{table}` of the projection `{projection}` is invalid: {reason}")]
     Table {
         /// The projection.
@@ -402,7 +401,7 @@ pub enum ProjectionError {
         /// The aggregate type.
         aggregate_type: &'static str,
     },
-    /// It wants what does not exist.
+    /// It subscribes to an unknown aggregate type or event.
     #[error(
         "the projection `{projection}` subscribes to `{event}` of `{aggregate_type}`, which is \
          not registered"

@@ -11,15 +11,15 @@ use super::table::Table;
 /// The value of a column.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Value {
-    /// Nothing.
+    /// Null.
     Null,
     /// Text.
     Text(Arc<str>),
-    /// A whole number.
+    /// A 64-bit signed integer.
     Integer(i64),
-    /// Yes or no.
+    /// A boolean.
     Boolean(bool),
-    /// A moment, to the microsecond.
+    /// A timestamp with microsecond precision.
     Time(Timestamp),
 }
 
@@ -27,15 +27,15 @@ pub enum Value {
 pub type Key = Value;
 
 impl Value {
-    /// A moment, cut to the microsecond, which is all that is kept.
+    /// A timestamp, truncated to the microseconds that are stored.
     #[must_use]
     pub fn time(time: Timestamp) -> Self {
         Self::Time(moment(time.as_microsecond()).unwrap_or(time))
     }
 }
 
-/// The moment of a number of microseconds since 1970; `None` beyond those that there are. The function of
-/// the library refuses all but the first of the last second.
+/// The timestamp for microseconds since the Unix epoch; `None` if out of range. Unlike jiff's constructor, it
+/// accepts all of the range's last second.
 #[must_use]
 pub fn moment(us: i64) -> Option<Timestamp> {
     let (seconds, rest) = (us.div_euclid(1_000_000), us.rem_euclid(1_000_000));
@@ -97,7 +97,7 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// A row: values by the names of their columns.
+/// A row: values by column name.
 #[derive(Debug, Clone, Default)]
 pub struct Row {
     /// Where it is a row that was read, and has not been changed since.
@@ -131,7 +131,7 @@ impl PartialEq for Row {
 impl Eq for Row {}
 
 impl Row {
-    /// The same row with this value in a column.
+    /// Returns the row with this column set.
     #[must_use]
     pub fn with(mut self, column: &'static str, value: impl Into<Value>) -> Self {
         self.set(column, value);
@@ -155,10 +155,10 @@ impl Row {
         values.find_map(|(name, value)| (name == column).then_some(value))
     }
 
-    /// The number in a column.
+    /// The value of an integer column.
     ///
     /// # Errors
-    /// When it holds none.
+    /// The column is missing or holds no integer.
     pub fn integer(&self, column: &str) -> Result<i64, HandlerError> {
         match self.get(column) {
             Some(Value::Integer(number)) => Ok(*number),
@@ -166,10 +166,10 @@ impl Row {
         }
     }
 
-    /// The text in a column.
+    /// The value of a text column.
     ///
     /// # Errors
-    /// When it holds none.
+    /// The column is missing or holds no text.
     pub fn text(&self, column: &str) -> Result<&str, HandlerError> {
         match self.get(column) {
             Some(Value::Text(text)) => Ok(text),
@@ -177,10 +177,10 @@ impl Row {
         }
     }
 
-    /// Whether a column says yes.
+    /// The value of a boolean column.
     ///
     /// # Errors
-    /// When it holds neither yes nor no.
+    /// The column is missing or holds no boolean.
     pub fn boolean(&self, column: &str) -> Result<bool, HandlerError> {
         match self.get(column) {
             Some(Value::Boolean(yes)) => Ok(*yes),
@@ -188,10 +188,10 @@ impl Row {
         }
     }
 
-    /// The moment in a column.
+    /// The value of a timestamp column.
     ///
     /// # Errors
-    /// When it holds none.
+    /// The column is missing or holds no timestamp.
     pub fn time(&self, column: &str) -> Result<Timestamp, HandlerError> {
         match self.get(column) {
             Some(Value::Time(time)) => Ok(*time),

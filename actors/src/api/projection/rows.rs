@@ -9,7 +9,7 @@ use super::row::{Key, Row, Value};
 use super::workspace::Workspace;
 use super::{Handled, HandlerError};
 
-/// The rows of a projection while one event is handled.
+/// A handler's access to the projection's rows during one event.
 #[derive(Debug)]
 pub struct Rows<'a> {
     workspace: &'a mut Workspace,
@@ -20,10 +20,10 @@ impl<'a> Rows<'a> {
         Self { workspace }
     }
 
-    /// The row of a key.
+    /// Returns the row with this key, if there is one.
     ///
     /// # Errors
-    /// To be passed on with `?`: the row may have to be read first, and the handler then runs again.
+    /// Propagate them with `?`: the row may have to be loaded first, and the handler then runs again.
     pub fn get(
         &mut self,
         table: &'static str,
@@ -39,10 +39,10 @@ impl<'a> Rows<'a> {
         Ok(Some(Row::stored(tables, at, values)))
     }
 
-    /// Sets a row, whether there is one of its key or not.
+    /// Inserts or replaces a row.
     ///
     /// # Errors
-    /// When the row does not fit the table.
+    /// The row does not match the table's columns.
     pub fn put(&mut self, table: &'static str, row: Row) -> Handled {
         let at = self.table(table)?;
         let definition = self.workspace.tables.get(at);
@@ -57,7 +57,7 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// Removes the row of a key, if there is one.
+    /// Deletes the row with this key, if there is one.
     ///
     /// # Errors
     /// When the projection has no such table.

@@ -10,17 +10,17 @@ use super::columns::Columns;
 use super::registry::ProjectionError;
 use super::row::{Row, Value};
 
-/// What a column holds.
+/// The type of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ColumnType {
     /// Text.
     Text,
-    /// A whole number of 64 bits.
+    /// A 64-bit signed integer.
     Integer,
-    /// Yes or no.
+    /// A boolean.
     Boolean,
-    /// A moment, to the microsecond.
+    /// A timestamp with microsecond precision.
     Time,
 }
 
@@ -29,16 +29,16 @@ pub enum ColumnType {
 pub struct Column {
     /// Its name.
     pub name: Cow<'static, str>,
-    /// What it holds.
+    /// Its type.
     pub column_type: ColumnType,
-    /// Whether it may hold nothing.
+    /// Whether it may be null.
     pub nullable: bool,
     /// Whether only the projection's own handlers see it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
 }
 
-/// A table: columns, the one that is its key, and indexes.
+/// A table definition: columns, key and indexes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     /// Its name within the projection.
@@ -47,7 +47,7 @@ pub struct Table {
     pub columns: Vec<Column>,
     /// The name of the key column.
     pub key: Cow<'static, str>,
-    /// Columns that are indexed together, one list for each index.
+    /// The indexes, each as a list of columns.
     pub indexes: Vec<Vec<Cow<'static, str>>>,
 }
 
@@ -69,25 +69,25 @@ impl Table {
         }
     }
 
-    /// Adds a column of text.
+    /// Adds a text column.
     #[must_use]
     pub fn text(self, name: &'static str) -> Self {
         self.column(name, ColumnType::Text)
     }
 
-    /// Adds a column of whole numbers.
+    /// Adds an integer column.
     #[must_use]
     pub fn integer(self, name: &'static str) -> Self {
         self.column(name, ColumnType::Integer)
     }
 
-    /// Adds a column of yes or no.
+    /// Adds a boolean column.
     #[must_use]
     pub fn boolean(self, name: &'static str) -> Self {
         self.column(name, ColumnType::Boolean)
     }
 
-    /// Adds a column of moments.
+    /// Adds a timestamp column.
     #[must_use]
     pub fn time(self, name: &'static str) -> Self {
         self.column(name, ColumnType::Time)
@@ -103,7 +103,7 @@ impl Table {
         self
     }
 
-    /// Lets the column that was added last hold nothing.
+    /// Makes the last column nullable.
     #[must_use]
     pub fn nullable(mut self) -> Self {
         if let Some(column) = self.columns.last_mut() {
@@ -112,11 +112,11 @@ impl Table {
         self
     }
 
-    /// Keeps the column that was added last for the projection's handlers: it lies in the row and is
-    /// written with it, but no query can name it and no answer shows it.
+    /// Hides the last column from queries and responses. It is stored in the row, and only the projection's
+    /// handlers see it.
     ///
-    /// For what a handler must know to come to the next row, such as the state that the shown columns
-    /// follow from. A second table for it would cost a second write for each event.
+    /// Use it for data that a handler needs to compute the next row, such as the state behind the visible
+    /// columns. A second table would cost a second write per event.
     #[must_use]
     pub fn hidden(mut self) -> Self {
         if let Some(column) = self.columns.last_mut() {
@@ -125,19 +125,19 @@ impl Table {
         self
     }
 
-    /// Adds an index over these columns, so that filters and sorts by them are quick.
+    /// Adds an index on these columns, to speed up filters and sorts.
     #[must_use]
     pub fn index<const N: usize>(mut self, columns: [&'static str; N]) -> Self {
         self.indexes.push(columns.map(Cow::Borrowed).into());
         self
     }
 
-    /// The columns that queries and answers know.
+    /// The columns that are visible to queries.
     pub fn shown(&self) -> impl Iterator<Item = &Column> {
         self.columns.iter().filter(|column| !column.hidden)
     }
 
-    /// Whether one of these columns is shown.
+    /// Whether any of these columns is visible.
     #[must_use]
     pub fn shows(&self, columns: Columns) -> bool {
         let mut places = self.columns.iter().enumerate();
@@ -150,7 +150,7 @@ impl Table {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// The key column's place.
+    /// The index of the key column.
     #[must_use]
     pub fn key_at(&self) -> usize {
         let at = self.columns.iter().position(|c| c.name == self.key);
@@ -239,7 +239,7 @@ impl Table {
 }
 
 impl Column {
-    /// Whether it can hold a value.
+    /// Whether the column can hold this value.
     #[must_use]
     pub fn fits(&self, value: &Value) -> bool {
         match value {

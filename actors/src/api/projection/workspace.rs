@@ -28,21 +28,21 @@ const LOOK_AHEAD: usize = 1024;
 /// Shared, for a row that is looked at is also kept.
 pub(super) type Known = Option<Arc<[Value]>>;
 
-/// A row as it was read; `None` when there is none of this key.
+/// The result of loading one row from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded {
-    /// Which table, by its place in the definition.
+    /// The table's index in the definition.
     pub table: usize,
     /// The row's key.
     pub key: Key,
-    /// Its values in the order of the columns.
+    /// Its values in column order; `None` if there is no such row.
     pub values: Option<Vec<Value>>,
 }
 
 /// What is stored under a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stored<'a> {
-    /// Nobody has looked.
+    /// Not loaded yet.
     Unknown,
     /// No row.
     Absent,
@@ -50,18 +50,18 @@ pub enum Stored<'a> {
     Row(&'a [Value]),
 }
 
-/// A row that differs from what is stored, or may.
+/// A row that may differ from its stored version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// Which table, by its place in the definition.
+    /// The table's index in the definition.
     pub table: usize,
     /// The row's key.
     pub key: &'a Key,
     /// Its new values in the order of the columns; `None` removes it.
     pub values: Option<&'a [Value]>,
-    /// What is there so far.
+    /// The stored version.
     pub stored: Stored<'a>,
-    /// Where the new values differ from those that are stored: everywhere, unless both are known.
+    /// The columns that differ from the stored version; all of them unless both versions are known.
     pub columns: Columns,
     /// The last event that changed it.
     pub position: Position,
@@ -72,18 +72,18 @@ pub struct Change<'a> {
 pub enum Run {
     /// All events are done.
     Done,
-    /// The event at this place cannot be handled; those before it are done, it left nothing behind.
+    /// An event was refused. Earlier events are applied, and its own changes are rolled back.
     Refused {
-        /// Its place among the events.
+        /// The event's index.
         at: usize,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// The event at this place needs these rows; those before it are done.
+    /// An event needs rows that are not loaded. Earlier events are applied.
     Wants {
-        /// Its place among the events.
+        /// The event's index.
         at: usize,
-        /// Tables and keys, each once.
+        /// The table indexes and keys to load, without duplicates.
         rows: Vec<(usize, Key)>,
     },
 }
@@ -144,13 +144,13 @@ impl Changed {
     }
 }
 
-/// What a store makes of values. Rows in memory are as they are stored, so that one that is read is found
-/// under the key that asked for it.
+/// How a store normalises values. Cached rows use the same form, so that a loaded row is found under the key
+/// that requested it.
 #[derive(Debug, Clone, Copy)]
 pub struct StoredForm {
-    /// The bytes of the longest text that the store finds again as a key.
+    /// The maximum length of a text key, in bytes.
     pub most_key_bytes: usize,
-    /// A value as it is once it is stored.
+    /// Converts a value to its stored form.
     pub of: fn(Value) -> Value,
 }
 
@@ -184,7 +184,7 @@ enum Undo {
 }
 
 impl Workspace {
-    /// Without any rows; keeps about `capacity` rows when they are stored.
+    /// Creates an empty workspace that caches about `capacity` stored rows.
     #[must_use]
     pub fn new(tables: Vec<Table>, capacity: usize) -> Self {
         Self {
@@ -205,8 +205,8 @@ impl Workspace {
         }
     }
 
-    /// Has rows be as a store keeps them, and events refused that make a row with a key which it could not
-    /// find again.
+    /// Normalises rows as the store does, and refuses events that write a key which the store could not look
+    /// up.
     #[must_use]
     pub fn with_stored_form(mut self, form: StoredForm) -> Self {
         self.stored_form = Some(form);
@@ -235,7 +235,7 @@ impl Workspace {
         )))
     }
 
-    /// Runs the events in order. Those that `skip` names are passed over.
+    /// Applies the events in order, except those for which `skip` is true.
     pub fn run(&mut self, events: &[DecodedEvent], skip: &dyn Fn(&DecodedEvent) -> bool) -> Run {
         for (at, event) in events.iter().enumerate() {
             if skip(event) {
@@ -381,7 +381,7 @@ impl Workspace {
         self.undo.push(Undo::Further(at, before, last));
     }
 
-    /// Takes in rows that were read.
+    /// Caches loaded rows.
     pub fn insert(&mut self, rows: impl IntoIterator<Item = Loaded>) {
         let generation = self.generation;
         for row in rows {
@@ -395,7 +395,7 @@ impl Workspace {
         }
     }
 
-    /// Takes in what is stored under the keys of [`Workspace::blind`].
+    /// Records the stored versions of the rows that [`Workspace::blind`] returned.
     pub fn settle(&mut self, rows: impl IntoIterator<Item = Loaded>) {
         for row in rows {
             let slot = self.slots.get(row.table).and_then(|all| all.get(&row.key));
@@ -409,7 +409,7 @@ impl Workspace {
         }
     }
 
-    /// The rows that were changed without knowing what is stored under their keys, sorted.
+    /// The sorted keys of the rows that were written without being read.
     #[must_use]
     pub fn blind(&self) -> Vec<(usize, Key)> {
         let blind = self.changed.iter().filter(|row| row.stored.is_none());
@@ -418,28 +418,28 @@ impl Workspace {
         blind
     }
 
-    /// The rows that differ from what is stored, or may, each once.
+    /// The rows that may differ from their stored version, each once.
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         let changed = self.changed.iter();
         changed.filter_map(|row| row.change(row.position))
     }
 
-    /// The same for whoever follows the rows, and has perhaps seen events of one shard and not of another:
-    /// with the last event of each shard that changed a row.
+    /// Like [`changes`](Self::changes), with one entry for each shard that changed a row, at that shard's
+    /// last event. Change streams need this, because a reader may have seen one shard's events and not
+    /// another's.
     pub fn changes_by_shard(&self) -> impl Iterator<Item = Change<'_>> {
         let earlier = self.earlier.iter();
         let earlier = earlier.filter_map(|(at, position)| self.changed.get(*at)?.change(*position));
         self.changes().chain(earlier)
     }
 
-    /// Rows that were changed, at most.
+    /// An upper bound on the number of changed rows.
     #[must_use]
     pub fn changed(&self) -> usize {
         self.changed.len()
     }
 
-    /// Notes that the changes are stored, and forgets rows that were not used lately when many came
-    /// in.
+    /// Marks the changes as stored, and evicts rows that were not used recently once many were loaded.
     pub fn stored(&mut self) {
         self.earlier.clear();
         for row in std::mem::take(&mut self.changed) {
@@ -459,13 +459,13 @@ impl Workspace {
         }
     }
 
-    /// Number of rows of which something is known.
+    /// The number of cached rows, including those known to be absent.
     #[must_use]
     pub fn known(&self) -> usize {
         self.slots.iter().map(HashMap::len).sum()
     }
 
-    /// Forgets everything: what is stored may differ from what was thought.
+    /// Clears the cache and all changes, for when the store's contents are uncertain.
     pub fn forget(&mut self) {
         self.slots.iter_mut().for_each(HashMap::clear);
         self.changed.clear();
