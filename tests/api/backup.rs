@@ -1,7 +1,7 @@
 //! Backup, restore, export and import of a single node. The drill with three is in `tests/cluster`.
 
-mod aims;
 mod exchange;
+mod measurements;
 mod restore;
 mod shipping;
 mod timelines;

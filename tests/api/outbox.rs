@@ -1,9 +1,9 @@
 //! Publications and subscriptions, against a webhook receiver, NATS and Kafka.
 
-mod aims;
 mod brokers;
 mod failover;
 mod management;
+mod measurements;
 mod publications;
 mod pull;
 mod receiver;
