@@ -80,15 +80,16 @@ macro_rules! codes {
 codes! {
     MalformedRequest "malformed-request" BAD_REQUEST false NotApplied
         "The request is not well-formed HTTP"
-        "The head of the request breaks a rule of RFC 9112, or is ambiguous: no or several Host \
-         fields, both Content-Length and Transfer-Encoding, a line that ends without a carriage \
-         return, a control character. Ambiguous heads are refused because two programs on the way \
-         may read them differently. The connection is closed."
-        "Send one Host field and one way of framing the body. A maintained HTTP client does.";
+        "The request head violates RFC 9112 or is ambiguous: a missing or repeated Host header, both \
+         Content-Length and Transfer-Encoding, a line that ends without a carriage return, or a control \
+         character. Ambiguous heads are refused because a proxy and the node might parse them differently. \
+         The connection is closed."
+        "Send one Host header, and either Content-Length or Transfer-Encoding. Any maintained HTTP client \
+         does this.";
     MalformedBody "malformed-body" BAD_REQUEST false NotApplied
         "The body does not fit the command"
-        "The body is not JSON, not an object, or one of its fields is missing, unknown or of the \
-         wrong type. `pointer` is a JSON pointer to the place."
+        "The body is not a JSON object, or one of its fields is missing, unknown or of the wrong type. \
+         `pointer` is a JSON pointer to the error."
         "Compare the body with the command's JSON Schema in /v1/types or /openapi.json.";
     InvalidId "invalid-id" BAD_REQUEST false NotApplied
         "The aggregate id is not allowed"
@@ -97,8 +98,7 @@ codes! {
         "Choose an id of this form. Encode other text, for instance as hexadecimal digits.";
     InvalidHeader "invalid-header" BAD_REQUEST false NotApplied
         "A request header is not allowed"
-        "A header that this route understands has a value that it cannot have, or appears more \
-         often than it may. `header` names it."
+        "A header that this route uses has an invalid value, or appears too often. `header` names it."
         "Correct the header. `detail` says what is expected.";
     InvalidQuery "invalid-query" BAD_REQUEST false NotApplied
         "A query parameter is not allowed"
@@ -107,16 +107,15 @@ codes! {
         "Correct the query. `detail` says what is expected.";
     Unauthenticated "unauthenticated" UNAUTHORIZED false NotApplied
         "The request does not name its caller"
-        "The bearer token is missing, unknown, expired or not meant for this node; `detail` says \
-         which. Or the node wants a proxy to name the caller in a header (http.principal_header), \
-         and the request came without it."
+        "The bearer token is missing, unknown, expired or not meant for this node; `detail` says which. Or \
+         the node requires a proxy to name the caller in a header (http.principal_header), and that header \
+         is missing."
         "Send a valid token as `Authorization: Bearer`, or send the request through the proxy.";
     Forbidden "forbidden" FORBIDDEN false NotApplied
         "The caller may not do this"
-        "None of the caller's roles has the permission that `permission` names. Or a \
-         browser sent a request that changes something on behalf of a page that the node does not \
-         trust: one of another origin, or one that was loaded over plain HTTP from a host name that \
-         the node does not know as its own (DNS rebinding)."
+        "None of the caller's roles has the permission in `permission`. Or a browser sent a state-changing \
+         request from an untrusted page: one of another origin, or one loaded over plain HTTP from a host \
+         name that the node does not know as its own (DNS rebinding)."
         "Grant the permission in the policy file; /v1/whoami shows the caller's roles. If the page is \
          yours, add its origin to http.allowed_origins, or the node's host name to \
          http.allowed_hosts; `detail` says which.";
@@ -129,48 +128,48 @@ codes! {
     NotFound "not-found" NOT_FOUND false NotApplied
         "There is nothing at this address"
         "No route of this node matches the path."
-        "Look at /docs for the routes.";
+        "See /docs for the routes.";
     UnknownAggregateType "unknown-aggregate-type" NOT_FOUND false NotApplied
         "There is no such aggregate type"
-        "This node has no aggregate type of the name in the path."
-        "Look at /v1/types for the types. Names are case-sensitive.";
+        "The aggregate type in the path is not registered on this node."
+        "See /v1/types for the types. Names are case-sensitive.";
     UnknownCommand "unknown-command" NOT_FOUND false NotApplied
         "The aggregate type has no such command"
-        "The type in the path exists, the command does not."
-        "Look at /v1/types for the commands of the type. Names are case-sensitive.";
+        "The aggregate type exists, but has no command with this name."
+        "See /v1/types for the type's commands. Names are case-sensitive.";
     AggregateNotFound "aggregate-not-found" NOT_FOUND false NotApplied
         "The aggregate does not exist"
-        "No event has happened to this aggregate; or, for a read of the past, not by that time."
-        "Check the id. An aggregate exists from its first event on.";
+        "The aggregate has no events or, for a read of a past state, had none at that time."
+        "Check the id. An aggregate exists once it has an event.";
     UnknownView "unknown-view" NOT_FOUND false NotApplied
         "There is no such view"
-        "This node has no projection of the name in the path, or projections are turned off on it."
-        "Look at /v1/projections for the views of this node. Names are case-sensitive.";
+        "This node has no projection with the name in the path, or has projections turned off."
+        "See /v1/projections for this node's views. Names are case-sensitive.";
     RowNotFound "row-not-found" NOT_FOUND true NotApplied
         "The view has no row of this key"
-        "No event that the view has taken in made a row of this key, or a later one removed it. \
+        "No event that the view has processed created a row with this key, or a later event deleted it. \
          `lag` says how far the view is behind."
-        "Check the key. After a write, send its position as `after=`, so that the view is asked \
-         when it has taken the write in.";
+        "Check the key. After a write, send its position as `after=`, so that the query waits until the \
+         view includes the write.";
     ScheduleNotFound "schedule-not-found" NOT_FOUND false NotApplied
         "No command is scheduled under this id"
         "The id is not the `schedule_id` of a command that was sent with `at` or `delay`."
         "Take the id from the 202 reply, or follow its `Location`.";
     EffectNotFound "effect-not-found" NOT_FOUND false NotApplied
         "There is no such effect"
-        "The effect has its outcome, was discarded, or never existed."
+        "The effect is complete, was discarded, or never existed."
         "`GET /v1/effects?state=parked` lists the effects that wait for an operator.";
     UnknownNode "unknown-node" NOT_FOUND false NotApplied
         "There is no such member of the cluster"
-        "The id in the path, in the field to which `pointer` points, or in the query parameter that \
-         `parameter` names, is not that of a member: it never was one, has left, or is no number at all. `members` lists the ids of those that the \
-         node knows."
-        "Use the id of a member; /v1/cluster shows more of each. A node that has just joined is known \
-         to every member within about a second.";
+        "The node id is not a member's: it never was, the member has left, or it is not a number. The id is \
+         in the path, in the field at `pointer`, or in the query parameter that `parameter` names. \
+         `members` lists the ids that this node knows."
+        "Use a member's id; /v1/cluster has the details. All members know a newly joined node within about \
+         a second.";
     UnknownShard "unknown-shard" NOT_FOUND false NotApplied
         "There is no such shard"
-        "Shards are numbered from 0; how many there are was settled when the cluster was founded. \
-         `shards` says it."
+        "Shards are numbered from 0, and their count was fixed when the cluster was bootstrapped. `shards` \
+         is that count."
         "Use a smaller number. /v1/shards lists the shards.";
     UnknownSubscription "unknown-subscription" NOT_FOUND false NotApplied
         "There is no such subscription"
@@ -178,26 +177,24 @@ codes! {
         "GET /v1/subscriptions lists them, and PUT creates one. Names are case-sensitive.";
     SequenceNotReached "sequence-not-reached" NOT_FOUND true NotApplied
         "The aggregate has not reached this sequence number"
-        "`at_sequence` is larger than the number of the aggregate's last event. \
-         `current_sequence_number` says how far it is."
-        "Ask for a smaller number, or again when more has happened.";
+        "`at_sequence` is beyond the aggregate's last event, whose number is `current_sequence_number`."
+        "Use a smaller number, or retry when the aggregate has more events.";
     MethodNotAllowed "method-not-allowed" METHOD_NOT_ALLOWED false NotApplied
         "The route does not know this method"
-        "The path exists, but not for the method of the request. The Allow field lists those it \
-         knows."
+        "The path exists, but does not support the request's method. The Allow header lists the supported \
+         methods."
         "Use one of the methods in Allow.";
     RequestTimeout "request-timeout" REQUEST_TIMEOUT true NotApplied
         "The request did not arrive in time"
-        "The head or the body was not complete when its time was up. The connection is closed so \
-         that slow clients cannot hold the node's resources."
-        "Send the request again, in one go. The limits are settings of the node: \
-         http.header_timeout_ms and http.body_timeout_ms.";
+        "The request head or body did not arrive within its timeout. The connection is closed, so that slow \
+         clients cannot hold the node's resources."
+        "Send the request again without pauses. The timeouts are the settings http.header_timeout_ms and \
+         http.body_timeout_ms.";
     IdempotencyKeyInFlight "idempotency-key-in-flight" CONFLICT true NotApplied
         "A command with this idempotency key is being decided"
-        "An earlier request with the same Idempotency-Key has no answer yet and cannot be joined. \
-         This node joins such requests: the second one gets the first one's reply. So it sends this \
-         code to nobody; a proxy in front of it may."
-        "Send the request again with the same key after a moment.";
+        "An earlier request with the same Idempotency-Key is still in flight. The node itself never sends \
+         this code, because it gives the second request the first one's reply; a proxy in front of it may."
+        "Wait briefly, then retry with the same key.";
     PositionUnknown "position-unknown" CONFLICT false NotApplied
         "The position is not in this log"
         "The position or stream id is ahead of the shard's log, or belongs to another history: it \
@@ -207,67 +204,65 @@ codes! {
          the stream from `start` or `now`.";
     SubscriptionConflict "subscription-conflict" CONFLICT false NotApplied
         "The request does not fit the subscription"
-        "The name is taken by a subscription with another publication or sink, the cluster has its \
-         100 subscriptions, the subscription has a sink and cannot be pulled, or the dead letter is \
-         being retried. `detail` says which."
+        "The name belongs to a subscription with another publication or sink, the cluster has reached its \
+         limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the dead letter \
+         is being retried. `detail` says which."
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
     StaleAckToken "stale-ack-token" CONFLICT false NotApplied
         "The token names no current lease"
-        "The lease of the batch ran out or was acknowledged before, its shard has a new leader, or the \
-         subscription was moved."
-        "Pull again: what was not acknowledged comes again with the same ids. If batches take longer \
-         than their lease, pull with a smaller `limit` or a longer `lease`.";
+        "The batch's lease expired, the batch was already acknowledged, its shard has a new leader, or a \
+         seek moved the subscription."
+        "Pull again: unacknowledged events are redelivered with the same ids. If batches take longer than \
+         their lease, pull with a smaller `limit` or a longer `lease`.";
     TransferRefused "transfer-refused" CONFLICT true NotApplied
         "The shard cannot be handed to this member now"
-        "The member in `to` cannot lead the shard now: it is not one of its voters, is draining, \
-         has a full disk, cannot be asked, or lacks too much of the log; or another member was quicker to be \
-         elected. `detail` says which."
-        "Choose another member: /v1/shards lists the voters and how far each is, /v1/cluster the \
-         members. One that lacks entries catches up by itself.";
+        "The member in `to` cannot lead the shard now: it is not a voter, is draining, has a full disk, is \
+         unreachable, or lags too far behind. Or another member won the election first. `detail` says \
+         which."
+        "Choose another member: /v1/shards lists the voters and their lag, and /v1/cluster the members. A \
+         lagging member catches up by itself.";
     RebuildRunning "rebuild-running" CONFLICT true NotApplied
         "The projection is being rebuilt"
-        "A build of this projection is being filled already; it takes the place of the present one \
-         when it has caught up."
-        "Wait for it. /v1/projections says how far it is.";
+        "A rebuild of this projection is already running. It replaces the current rows once it has caught \
+         up."
+        "Wait for it to finish. /v1/projections shows its progress.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
-        "`rejection` says why. `id-taken`: another member has this id, or the member is known at \
-         another address. `id-used`: the id belonged to a member that has left or is leaving; an \
-         id is never used again, because what a node confirmed under it must not be taken for \
-         another's. `address-taken`: another member is reached there, which has to leave first if the new node \
-         replaces it. `last-member`: nobody would \
-         be left. `cluster-of-one`: the node that was asked was started without [[cluster.peers]] \
-         and listens to no other node. `leaving`: the member is on its way out, which cannot be \
-         taken back. `older-release`: the member does not know what was asked."
-        "Choose an id that was never used and the address of the new node itself; /v1/cluster \
-         lists the members. For a cluster of one, name the new node in [[cluster.peers]] of the \
-         running one, restart that, and ask again.";
+        "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \
+         address. `id-used`: the id belongs to a member that has left or is leaving; ids are never reused, \
+         so that one node's acknowledgements cannot be mistaken for another's. `address-taken`: another \
+         member has this address, and must leave first if the new node replaces it. `last-member`: no \
+         member would remain. `cluster-of-one`: the node that received the request was started without \
+         [[cluster.peers]] and accepts no other nodes. `leaving`: the member is leaving, which cannot be \
+         undone. `older-release`: the member's release does not support the request."
+        "Use an id that was never used, and the new node's own address; /v1/cluster lists the members. For \
+         a cluster of one, add the new node to the running node's [[cluster.peers]], restart that node, and \
+         retry.";
     ScheduleNotPending "schedule-not-pending" CONFLICT false NotApplied
         "The command cannot be cancelled any more"
-        "Its time has come and it has been sent, or it was cancelled before."
-        "`GET` the schedule to see what became of it.";
+        "The command was already sent or cancelled."
+        "`GET` the schedule to see its outcome.";
     EffectNotParked "effect-not-parked" CONFLICT false NotApplied
         "The effect is not parked"
-        "Only a parked effect can be discarded: a pending one may be on its way to its target."
-        "Wait for its outcome. `POST /v1/effects/pause` holds all effects back.";
+        "Only a parked effect can be discarded, because a pending one may already be in flight."
+        "Wait for its outcome. `POST /v1/effects/pause` pauses all effects.";
     BackupRefused "backup-refused" CONFLICT false NotApplied
         "The backup point is refused"
-        "`rejection` says why. `name-taken`: this timeline has a point of the name, and points never \
-         move; after a request without an answer, that request may have made it. `backup-off`: the \
-         node has no backup.url."
+        "`rejection` says why. `name-taken`: this timeline already has a point with this name, and points \
+         never move; an earlier request that got no response may have created it. `backup-off`: the node \
+         has no backup.url."
         "Choose another name, or set backup.url on all members and restart them.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"
-        "If-Match or If-None-Match stated a condition that does not hold: somebody else changed \
-         the aggregate, or it does or does not exist. `current_sequence_number` says where it is; \
-         0 means that it does not exist. A weak tag, which a compressing proxy makes of the ETag, \
-         never matches in If-Match."
+        "The If-Match or If-None-Match condition failed: another command changed the aggregate, or it \
+         unexpectedly exists or does not exist. `current_sequence_number` is its sequence number, 0 if it \
+         does not exist. A compressing proxy turns the ETag into a weak tag, which never matches in \
+         If-Match."
         "Read the aggregate, decide again, and send the command with the new sequence number, in \
          quotes and without `W/`.";
     ContentTooLarge "content-too-large" PAYLOAD_TOO_LARGE false NotApplied
         "The body is too large"
-        "The body has more bytes than the node takes: 1 MiB unless http.max_body_bytes says \
-         otherwise."
+        "The body exceeds http.max_body_bytes, 1 MiB by default."
         "Split the command, or store large content elsewhere and send a reference.";
     UriTooLong "uri-too-long" URI_TOO_LONG false NotApplied
         "The address is too long"
@@ -277,7 +272,7 @@ codes! {
         "The body is of another media type than JSON"
         "Content-Type is neither application/json nor application/*+json, or Content-Encoding \
          says that the body is compressed."
-        "Send JSON as it is, with Content-Type: application/json.";
+        "Send uncompressed JSON with Content-Type: application/json.";
     MisdirectedRequest "misdirected-request" MISDIRECTED_REQUEST false NotApplied
         "The node does not serve this host name"
         "http.allowed_hosts is set, and the name in Host (or :authority) is neither in it nor the \
@@ -286,54 +281,51 @@ codes! {
          that counts is the one that the proxy sends.";
     CommandRejected "command-rejected" UNPROCESSABLE_ENTITY false NotApplied
         "The domain refuses the command"
-        "The command is well-formed, but the rules of the aggregate forbid it in its present \
-         state. `rejection` is the domain's own code; its fields stand beside it."
-        "Depends on the rejection: see the rejections of the type in /v1/types. The decision \
-         is not kept, so the same command may pass once the state is another.";
+        "The command is well-formed, but the aggregate's rules forbid it in the current state. `rejection` \
+         is the domain's code, and the rejection's fields are further members of the problem."
+        "See the type's rejections in /v1/types. The decision is not stored, so the same command may \
+         succeed after the state changes.";
     IdempotencyKeyReused "idempotency-key-reused" UNPROCESSABLE_ENTITY false NotApplied
         "The idempotency key belongs to another command"
-        "The aggregate has already answered this Idempotency-Key for another command or another \
-         body. Keys are kept for 24 hours unless the node says otherwise."
-        "Use a new key for each new command, and the same key only to repeat the same one.";
+        "This Idempotency-Key was already used on this aggregate with another command or body or, under \
+         [auth], by another principal. Keys are kept for 24 hours by default."
+        "Use a new key for each new command, and the same key only for retries.";
     WhatIfFailed "what-if-failed" UNPROCESSABLE_ENTITY false NotApplied
         "The inserted events cannot be applied"
-        "The inserted events are well-formed, but the code of the aggregate type cannot fold them, or \
-         the recorded events behind them, into a state. `pointer` names an inserted event where one \
-         is to blame. The aggregate itself is not concerned."
-        "Ask with events that could have happened there. If these could, the type's code has to be \
-         corrected.";
+        "The inserted events are well-formed, but the aggregate type's code failed to fold them, or the \
+         recorded events after them. `pointer` names the inserted event that caused it, if one did. The \
+         stored aggregate is not affected."
+        "Insert events that could have happened at that point. If these could have, fix the type's code.";
     Skipped "skipped" FAILED_DEPENDENCY true NotApplied
         "An earlier command of the batch has failed"
         "The commands of one aggregate run in order, and stop at the first that fails."
-        "Deal with that failure, and send the skipped commands again.";
+        "Resolve that failure, then resend the skipped commands.";
     JustificationRequired "justification-required" PRECONDITION_REQUIRED false NotApplied
         "A fresh read needs a justification"
-        "Reads of the command model compete with commands, so each says why it needs fresh state. \
-         `justifications` lists the reasons that the type declares, `views` the read models that \
-         serve it."
+        "Fresh reads compete with commands for resources, so each must give a reason. `justifications` \
+         lists the reasons that the type declares, and `views` its read models."
         "Query a read model; or send `after=` with the position of a command reply; or name a \
          declared reason in Phalanx-Justification.";
     RateLimited "rate-limited" TOO_MANY_REQUESTS true NotApplied
         "Too many requests"
-        "The caller's or the justification's rate limit is used up on this node, or the justification \
-         is turned off (0)."
+        "The rate limit of the caller or of the justification is exceeded on this node, or the \
+         justification is disabled (its limit is 0)."
         "Wait as long as Retry-After says, or query a read model.";
     HeaderTooLarge "request-header-fields-too-large" REQUEST_HEADER_FIELDS_TOO_LARGE false NotApplied
         "The head of the request is too large"
-        "The head has more bytes than http.max_header_bytes or more than 100 fields. The \
-         connection is closed."
-        "Send fewer or shorter fields.";
+        "The request head exceeds http.max_header_bytes or has more than 100 headers. The connection is \
+         closed."
+        "Send fewer or shorter headers.";
     Internal "internal" INTERNAL_SERVER_ERROR false NotApplied
         "The node failed"
-        "Something went wrong that is not the caller's fault. The log of the node says more."
-        "Report it with what the log says of that moment. Nothing was stored.";
+        "An internal error occurred that the caller did not cause. The node's log has the details."
+        "Report it, with the log lines from that time. Nothing was stored.";
     AggregateQuarantined "aggregate-quarantined" INTERNAL_SERVER_ERROR false NotApplied
         "The aggregate is quarantined"
-        "The code of the aggregate type panicked for this aggregate, or a newer build stored an event \
-         that this one does not know; `detail` says which. It is set aside so that others are not \
-         affected; its events are safe."
-        "Report it with what the log says of the aggregate. The type's code has to be corrected, or the node \
-         upgraded.";
+        "The aggregate type's code panicked for this aggregate, or a newer build stored an event that this \
+         build does not know; `detail` says which. The quarantine protects other aggregates, and this one's \
+         events are safe."
+        "Report it, with the log lines about the aggregate. Fix the type's code, or upgrade the node.";
     StateTooLarge "state-too-large" INTERNAL_SERVER_ERROR false NotApplied
         "The state is too large to be read"
         "As JSON, the state does not fit into a message between the members of this cluster. Every node \
@@ -341,51 +333,49 @@ codes! {
         "Read a view or the events instead, or raise transport.max_message_bytes on every node.";
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
         "The node is overloaded"
-        "As much work is in progress as the node, the shard or the aggregate takes, or no answer \
-         came in time. Work that would have to wait too long is refused at once."
+        "The node, the shard or the aggregate has reached its limit of requests in flight, or the request \
+         timed out. Requests that would queue too long are refused immediately."
         "Wait as long as Retry-After says, then retry; back off further each time.";
     NoLeader "no-leader" SERVICE_UNAVAILABLE true NotApplied
         "Nobody leads the shard at the moment"
-        "The shard of this aggregate is between two leaders, or this node cannot reach enough \
-         others."
+        "The aggregate's shard is electing a leader, or this node cannot reach a quorum."
         "Retry as Retry-After says. It usually takes a second or two.";
     ShuttingDown "shutting-down" SERVICE_UNAVAILABLE true NotApplied
         "The node is shutting down"
-        "The node finishes what it has begun and takes nothing new."
+        "The node is finishing its requests in flight and accepts no new ones."
         "Retry on another node, or when this one is back.";
     NotReady "not-ready" SERVICE_UNAVAILABLE true NotApplied
         "The node is not ready"
         "The node is starting, or it refuses to serve this shard because a check failed, or the \
          database with its read models cannot be reached. /readyz?verbose and /v1/projections say why."
-        "Retry as Retry-After says. If it lasts, look at the node's log.";
+        "Retry as Retry-After says. If the error persists, check the node's log.";
     OutcomeUnknown "outcome-unknown" GATEWAY_TIMEOUT true Unknown
         "It is not known whether the command took effect"
-        "The command was on its way to the disk when its time was up or the leader changed. Its \
-         events may or may not be stored."
-        "Send the same command with the same Idempotency-Key again: it takes effect at most once, \
-         and the answer says what happened. Without a key, read the history first.";
+        "The command had been proposed when the request timed out or the leader changed. Its events may or \
+         may not be stored."
+        "Retry the command with the same Idempotency-Key: it takes effect at most once, and the reply gives \
+         the outcome. Without a key, read the history first.";
     ViewBehind "view-behind" GATEWAY_TIMEOUT true NotApplied
         "The view has not caught up in time"
-        "The query asked for rows that include the event at a position, and the view did not reach \
-         it while the query waited. `lag` says how far the view is behind. Or the view cannot handle \
-         that event, or one before it of its aggregate, and has set it aside; `detail` says so."
-        "Ask again with the same position, wait longer with `wait=`, or read the aggregate itself \
-         with `after=`. If the lag lasts, look at /v1/projections, and for what was set aside at \
-         /v1/projections/{name}/dead-letters.";
+        "The view did not reach the requested position before the wait ended; `lag` says how far it is \
+         behind. Or that event, or an earlier one of its aggregate, is a dead letter; `detail` then says \
+         so."
+        "Retry with the same position, wait longer with `wait=`, or read the aggregate itself with \
+         `after=`. If the lag persists, check /v1/projections and /v1/projections/{name}/dead-letters.";
     TransferTimeout "transfer-timeout" GATEWAY_TIMEOUT true Unknown
         "The member did not take over in time"
-        "The leader handed the shard over, and within two seconds nobody was known to lead it. The \
-         old leader, the chosen one or another voter will."
-        "Look at /v1/shards for the leader, and ask again if it is not the one you want.";
+        "The leader started the transfer, but no leader was known within two seconds. The old leader, the \
+         chosen member or another voter will take over."
+        "Check the leader in /v1/shards, and retry if it is not the one you want.";
     MemberUnreachable "member-unreachable" GATEWAY_TIMEOUT true Unknown
         "The member cannot be asked"
-        "The member that would have to act is not connected to this node, or did not answer in \
-         time. In the first case nothing was done, and `outcome` is `not_applied`. /v1/cluster says how \
-         each member is reached."
-        "Ask again, at that member itself if this node cannot reach it. Asking twice does no harm.";
+        "The member that must handle the request is not connected to this node, or did not respond in time. \
+         In the first case nothing was done, and `outcome` is `not_applied`. /v1/cluster shows each \
+         member's connection state."
+        "Retry, directly on that member if this node cannot reach it. The request is idempotent.";
     StorageFull "storage-full" INSUFFICIENT_STORAGE true NotApplied
         "The disk is full"
-        "The node has less free space than its reserve and stores nothing more. Reads go on."
+        "Free disk space is below the node's reserve, so it stores nothing more. Reads still work."
         "Free space on the node's disk. Commands work again without a restart.";
 }
 
