@@ -1,10 +1,10 @@
-//! The sample aggregates that the stock node ships: a savings account, an order, a prescription, a
-//! workshop's day, and three with effects (transfer, standing order, customer); and the views over them.
+//! The sample aggregates of the stock node, and their views: account, order, prescription and workshop day,
+//! and three with effects (transfer, standing order, customer).
 //!
-//! This directory owns business rules and nothing else: no I/O, no clock but the one in
-//! [`phalanx_actors::Context`], no knowledge of how events are stored or served. Names of commands,
-//! fields, statuses and rejections are part of the HTTP contract and therefore never change; the
-//! stored bytes of the events are pinned by `tests/library/golden_events.rs`.
+//! This module holds only business rules. It does no I/O, reads the time only from
+//! [`phalanx_actors::Context`], and does not depend on storage or HTTP. The names of commands, fields,
+//! statuses and rejections are part of the HTTP contract and never change; `tests/library/golden_events.rs`
+//! pins the stored bytes of the events.
 
 use phalanx_actors::Justification;
 
@@ -40,6 +40,6 @@ pub use workshop_day::{
 /// neither in a benchmark nor in an incident.
 const OPERATOR: Justification = Justification {
     name: "operator",
-    description: "The people who run the node look at one aggregate, or measure the node.",
+    description: "An operator inspects one aggregate, or benchmarks the node.",
     rate_limit_per_second: 1_000_000,
 };

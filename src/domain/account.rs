@@ -1,18 +1,17 @@
-//! A savings account: money in, money out, interest, and a balance that never falls below zero.
+//! A savings account with deposits, withdrawals and interest. Its balance is never negative.
 //!
-//! This file owns the rules of one account. It refuses to know other accounts, so a transfer is not
-//! its business. Its invariant: the balance is the sum of the recorded amounts, at least 0, and
-//! fits into 64 bits; an amount that would break this is a rejection.
+//! Invariant: the balance is the sum of the recorded amounts, at least 0, and fits into 64 bits. A command
+//! that would break this is rejected. Transfers between accounts are a separate aggregate.
 //!
-//! Decisions where the rules leave a choice:
-//! - An id names one account for ever: an account that was closed is not opened again.
-//! - Interest that rounds to 0 cents is still recorded. That the rate was credited is a fact, and a
-//!   history with a late payment inserted before it derives another amount from the same rate.
-//! - Owner and currency are taken as they are given.
-//! - A correction names the recorded event that it puts right, and may add or take away. It is a fact
-//!   of its own: the event that it refers to stays as it was recorded.
-//! - Along a hypothetical history the balance may be below zero, which shows what would be owed, and
-//!   interest on it is derived by the same formula.
+//! Design choices:
+//! - A closed account cannot be reopened, so an id always names the same account.
+//! - Interest that rounds to 0 cents is still recorded, because a what-if history with an earlier payment
+//!   derives a different amount from the same rate.
+//! - Owner and currency are not validated.
+//! - A correction refers to a recorded event, and may raise or lower the balance. It is a new event; the
+//!   original stays unchanged.
+//! - In a what-if history the balance may be negative, which shows what would be owed. Interest on it uses
+//!   the same formula.
 
 use phalanx_actors::evolution::{Upcasters, first};
 use phalanx_actors::{Aggregate, Context, Justification};
@@ -31,73 +30,73 @@ pub use rate::{MAX_DIGITS, RateError, RatePercent};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Account;
 
-/// What an account remembers.
+/// The state of an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccountState {
-    /// Whose money it is.
+    /// The account's owner.
     pub owner: String,
     /// The currency of all amounts, such as `EUR`.
     pub currency: String,
     /// The balance in cents, never negative.
     pub balance_cents: i64,
-    /// Whether money may move.
+    /// Whether the account is open.
     pub status: AccountStatus,
 }
 
-/// Whether money may move.
+/// Whether an account is open.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AccountStatus {
-    /// Money may move.
+    /// Accepts transactions.
     Open,
-    /// No money may move; also the state of an account that nobody has opened.
+    /// Accepts no transactions; also the status before the account is opened.
     #[default]
     Closed,
 }
 
-/// What a client may ask of an account.
+/// The commands of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub enum AccountCommand {
     /// Opens the account with a balance of 0.
     OpenAccount {
-        /// Whose money it will be.
+        /// The account's owner.
         owner: String,
         /// The currency of all amounts, such as `EUR`.
         currency: String,
     },
-    /// Pays money in.
+    /// Deposits money.
     Deposit {
-        /// How much, in cents, above 0.
+        /// The amount in cents, above 0.
         amount_cents: i64,
-        /// What it is for, in the words of whoever pays.
+        /// The payer's reference text.
         #[serde(default)]
         reference: Option<String>,
     },
-    /// Pays money out, at most the balance.
+    /// Withdraws money, up to the balance.
     Withdraw {
-        /// How much, in cents, above 0.
+        /// The amount in cents, above 0.
         amount_cents: i64,
     },
     /// Receives a savings premium from a third party.
     ReceivePremium {
-        /// How much, in cents, above 0.
+        /// The amount in cents, above 0.
         amount_cents: i64,
     },
-    /// Credits interest on the present balance, rounded half-up to the cent.
+    /// Credits interest on the current balance, rounded half-up to the cent.
     CreditInterest {
         /// The rate in percent of the balance, above 0.
         rate_percent: RatePercent,
     },
-    /// Closes the account for ever; its balance must be 0.
+    /// Closes the account permanently; its balance must be 0.
     CloseAccount {},
-    /// Puts an earlier mistake right; the balance stays at 0 or above.
+    /// Corrects an earlier mistake; the balance must not become negative.
     Correct {
-        /// What to add to the balance, in cents; below 0 takes away, and 0 is refused.
+        /// Amount to add to the balance, in cents; negative to subtract, and never 0.
         amount_cents: i64,
-        /// Why.
+        /// The reason for the correction.
         reason: String,
-        /// Sequence number of the event that was wrong, or after which something was missing.
+        /// Sequence number of the wrong event, or of the event after which one is missing.
         refers_to: u64,
     },
 }
@@ -107,42 +106,42 @@ pub enum AccountCommand {
 pub enum AccountEvent {
     /// The account was opened.
     AccountOpened {
-        /// Whose money it is.
+        /// The account's owner.
         owner: String,
         /// The currency of all amounts.
         currency: String,
     },
-    /// Money was paid in.
+    /// Money was deposited.
     MoneyDeposited {
-        /// How much, in cents.
+        /// The amount in cents.
         amount_cents: i64,
-        /// What it is for.
+        /// The payer's reference text.
         reference: Option<String>,
     },
-    /// Money was paid out.
+    /// Money was withdrawn.
     MoneyWithdrawn {
-        /// How much, in cents.
+        /// The amount in cents.
         amount_cents: i64,
     },
-    /// A savings premium arrived.
+    /// A savings premium was received.
     PremiumReceived {
-        /// How much, in cents.
+        /// The amount in cents.
         amount_cents: i64,
     },
-    /// Interest was credited on the balance of that moment.
+    /// Interest was credited on the balance at that time.
     InterestCredited {
         /// The rate in percent.
         rate_percent: RatePercent,
-        /// What the rate gave, in cents; 0 when it rounds to nothing.
+        /// The interest in cents, which may round to 0.
         amount_cents: i64,
     },
     /// The account was closed.
     AccountClosed {},
-    /// An earlier mistake was put right.
+    /// An earlier mistake was corrected.
     BalanceCorrected {
-        /// What was added to the balance, in cents; below 0 when it was taken away.
+        /// Amount added to the balance, in cents; negative if subtracted.
         amount_cents: i64,
-        /// Why.
+        /// The reason for the correction.
         reason: String,
         /// Sequence number of the event that this refers to.
         refers_to: u64,
@@ -155,35 +154,35 @@ struct MoneyDepositedV1 {
     amount_cents: i64,
 }
 
-/// Why an account refuses a command.
+/// Why an account rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum AccountRejection {
-    /// It was never opened, or it is closed.
+    /// The account was never opened, or is closed.
     #[error("the account is not open")]
     AccountNotOpen,
-    /// It was opened before; a closed account is not opened again.
+    /// The account was opened before; a closed account cannot be reopened.
     #[error("the account has been opened before")]
     AccountAlreadyOpen,
-    /// An amount or a rate is zero or negative; of a correction, zero.
+    /// An amount or a rate is zero or negative, or a correction is zero.
     #[error("an amount or a rate must be above zero, and a correction must not be zero")]
     AmountNotPositive,
     /// The balance would not fit into 64 bits.
     #[error("the amount is too large: the balance would exceed {} cents", i64::MAX)]
     AmountTooLarge,
-    /// More was asked for than is there.
+    /// The amount exceeds the balance.
     #[error("the balance of {balance_cents} cents does not cover the amount")]
     InsufficientFunds {
-        /// What is there, in cents.
+        /// The current balance, in cents.
         balance_cents: i64,
     },
-    /// Money is left on the account.
+    /// The balance is not zero.
     #[error("the balance must be zero before the account is closed")]
     BalanceNotZero,
-    /// A correction refers to an event that there is not.
+    /// A correction refers to an event that does not exist.
     #[error("there is no event {refers_to} of this account")]
     EventNotFound {
-        /// The sequence number that was named.
+        /// The requested sequence number.
         refers_to: u64,
     },
 }

@@ -1,7 +1,7 @@
 //! A customer whose e-mail address no other customer has, whatever its letter case.
 //!
-//! An address counts only once its claim is done. A change claims the new address before it releases the old
-//! one, and only one claim is under way at a time.
+//! An address is valid only once its claim succeeds. A change claims the new address before it releases the
+//! old one, and only one claim is pending at a time.
 
 use phalanx_actors::effects::Effects;
 use phalanx_actors::{Aggregate, Context, Justification};
@@ -17,7 +17,7 @@ const NAMESPACE: &str = "customer-email";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Customer;
 
-/// What a customer remembers.
+/// The state of a customer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct CustomerState {
@@ -25,14 +25,14 @@ pub struct CustomerState {
     pub name: String,
     /// The e-mail address, as it was written.
     pub email: String,
-    /// Whether the address is this customer's.
+    /// The status of the registration.
     pub status: CustomerStatus,
-    /// The new address, while a change is under way.
+    /// The new address, while a change is pending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_email: Option<String>,
 }
 
-/// Whether a customer has their address.
+/// The status of a customer's registration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -40,13 +40,13 @@ pub enum CustomerStatus {
     /// The address is being claimed.
     #[default]
     Pending,
-    /// The address is this customer's alone.
+    /// The customer holds the address.
     Registered,
     /// Another customer has the address. The customer may register again with another one.
     Rejected,
 }
 
-/// What can be asked of a customer.
+/// The commands of a customer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -63,10 +63,10 @@ pub enum CustomerCommand {
         /// The new e-mail address.
         email: String,
     },
-    /// The claim is done.
+    /// Reply: the claim succeeded.
     #[schemars(skip)]
     ConfirmEmail {},
-    /// The claim was rejected.
+    /// Reply: the claim was rejected.
     #[schemars(skip)]
     RejectEmail {},
 }
@@ -82,38 +82,38 @@ pub enum CustomerEvent {
         /// The address.
         email: String,
     },
-    /// The address was free.
+    /// The address was free, and the customer is registered.
     CustomerRegistered {},
-    /// The address was taken.
+    /// The registration failed because the address is taken.
     RegistrationRejected {},
     /// The customer asked for another address.
     EmailChangeRequested {
         /// The new address.
         email: String,
     },
-    /// The new address was free.
+    /// The address was changed.
     EmailChanged {
         /// The new address.
         email: String,
-        /// The old one.
+        /// The previous address.
         previous: String,
     },
     /// The new address was taken; the old one stays.
     EmailChangeRejected {},
 }
 
-/// Why a customer refuses a command.
+/// Why a customer rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum CustomerRejection {
-    /// The customer is registered, or about to be.
+    /// The customer is registered, or the registration is pending.
     #[error("the customer is registered already, or about to be")]
     CustomerAlreadyRegistered,
     /// Only a registered customer has an address to change.
     #[error("the customer is not registered")]
     CustomerNotRegistered,
-    /// The previous change has no outcome yet.
+    /// The previous change is still pending.
     #[error("another change of the address is under way")]
     EmailChangePending,
     /// The address is empty.

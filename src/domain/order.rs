@@ -6,18 +6,18 @@
 //!    +---- Cancel ---+--> cancelled
 //! ```
 //!
-//! This file owns the rules of one order. It refuses to know stock, prices or payments: the client
-//! names the price, and `Pay` records that the money came. Its invariant: `total_cents` is what the
-//! lines cost after the coupon, and neither it nor the sum before the coupon exceeds 64 bits.
+//! An order knows nothing of stock, prices or payments: the client gives the price, and `Pay` only records
+//! the payment. Invariant: `total_cents` is the cost of the lines after the coupon, and both it and the sum
+//! before the coupon fit into 64 bits.
 //!
-//! Decisions where the rules leave a choice:
-//! - A line is a product at a price. Adding the same product at the same price raises the line's
-//!   quantity; at another price it makes another line, so that nobody's price changes afterwards.
+//! Design choices:
+//! - A line is a product at a price. Adding the same product at the same price raises the line's quantity;
+//!   another price adds a line, so that earlier prices never change.
 //! - Removing a product removes all of its lines.
-//! - One coupon at a time: a second one takes the place of the first, and the same one again needs
-//!   no event.
+//! - An order has one coupon at a time: a new one replaces it, and applying the same one again records no
+//!   event.
 //! - The total after the coupon is rounded half-up to the cent.
-//! - A paid order can be cancelled; paying back is somebody else's business.
+//! - A paid order can be cancelled; refunds are out of scope.
 
 use phalanx_actors::{Aggregate, Context, Justification};
 

@@ -6,15 +6,13 @@
 //!   +--- Cancel ----+------- Cancel -------+--> cancelled         +----+ Refill
 //! ```
 //!
-//! This file owns that state machine. It refuses to know medicine: what is prescribed is text that
-//! it keeps unchanged from the draft on. Its invariant: never more refills than were allowed.
+//! The medication is free text that never changes after the draft. Invariant: the refills used never exceed
+//! those allowed.
 //!
-//! Decisions where the rules leave a choice:
-//! - Once something was handed out the prescription cannot be cancelled; completing it ends it, and
-//!   the refills that are left lapse.
+//! Design choices:
+//! - A dispensed prescription cannot be cancelled. Completing it ends it, and unused refills lapse.
 //! - Completed and cancelled are final.
-//! - A prescription that nobody has drafted is in the state `none`, as far as a refused transition
-//!   is concerned; no stored state has that name.
+//! - Before the draft, a rejected transition reports the status `none`; no stored state has that name.
 
 use phalanx_actors::{Aggregate, Context, Justification};
 
@@ -106,7 +104,7 @@ impl Aggregate for Prescription {
         vec![
             Justification {
                 name: "dispensing-check",
-                description: "A pharmacist makes sure, before handing anything out, that the \
+                description: "A pharmacist makes sure, before dispensing anything, that the \
                               prescription is neither cancelled nor used up.",
                 rate_limit_per_second: 1_000,
             },

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{Account, AccountEvent, Order, OrderEvent};
 
-/// Money that arrives in accounts.
+/// Deposits into accounts.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Payments;
@@ -17,12 +17,12 @@ pub struct Payments;
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub enum PaymentEvent {
-    /// Money was paid into an account.
+    /// Money was deposited into an account.
     #[serde(rename = "payment.received")]
     Received {
         /// The account's id.
         account: String,
-        /// How much, in cents.
+        /// The amount in cents.
         amount_cents: i64,
         /// The balance right after this payment, in cents.
         balance_cents: i64,
@@ -32,7 +32,7 @@ pub enum PaymentEvent {
 impl Publication for Payments {
     const NAME: &'static str = "payments";
     const VERSION: u16 = 1;
-    const DESCRIPTION: &'static str = "Every deposit, with the balance that it led to.";
+    const DESCRIPTION: &'static str = "Every deposit, with the resulting balance.";
 
     type Event = PaymentEvent;
 
@@ -48,7 +48,7 @@ impl Publication for Payments {
     }
 }
 
-/// Orders that leave the house.
+/// Shipped orders.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Shipping;
@@ -62,11 +62,11 @@ pub enum ShippingEvent {
     Shipped {
         /// The order's id.
         order: String,
-        /// Who ordered.
+        /// The customer.
         customer: String,
-        /// What is in it.
+        /// The order's lines.
         lines: Vec<ShippedLine>,
-        /// What was paid, in cents.
+        /// The amount paid, in cents.
         total_cents: i64,
     },
 }
@@ -77,9 +77,9 @@ pub enum ShippingEvent {
 pub struct ShippedLine {
     /// The product.
     pub product: String,
-    /// How many of it.
+    /// The quantity.
     pub quantity: i64,
-    /// What one of it costs, in cents.
+    /// The unit price, in cents.
     pub unit_price_cents: i64,
 }
 

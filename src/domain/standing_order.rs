@@ -25,55 +25,55 @@ const TIMER: &str = "payment";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StandingOrder;
 
-/// What a standing order remembers.
+/// The state of a standing order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct StandingOrderState {
-    /// The account that pays.
+    /// The paying account.
     pub from: String,
-    /// The account that receives.
+    /// The receiving account.
     pub to: String,
-    /// How much each payment is, in cents.
+    /// The amount of each payment in cents.
     pub amount_cents: i64,
     /// Seconds between two payments.
     pub every_s: i64,
-    /// How many payments have been started.
+    /// Number of payments started.
     pub payments: i64,
-    /// Whether it still pays.
+    /// Whether the standing order is active.
     pub status: StandingOrderStatus,
 }
 
-/// Whether a standing order still pays.
+/// Whether a standing order is active.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StandingOrderStatus {
-    /// It pays.
+    /// Makes payments.
     Active,
-    /// It does not; also the state of one that nobody has started.
+    /// Makes no payments; also the status before the standing order is started.
     #[default]
     Stopped,
 }
 
-/// What can be asked of a standing order.
+/// The commands of a standing order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub enum StandingOrderCommand {
     /// Pays an amount at a fixed interval, the first time one interval from now.
     StartStandingOrder {
-        /// The id of the account that pays.
+        /// The id of the paying account.
         from: String,
-        /// The id of the account that receives.
+        /// The id of the receiving account.
         to: String,
-        /// How much each payment is, in cents, above 0.
+        /// The amount of each payment in cents, above 0.
         amount_cents: i64,
         /// Seconds between two payments, from 1 to ten years.
         every_s: i64,
     },
-    /// Makes no further payment.
+    /// Stops further payments.
     StopStandingOrder {},
-    /// Its timer has fired.
+    /// Sent by the timer when a payment is due.
     #[schemars(skip)]
     Pay {
         /// When this payment was due.
@@ -87,36 +87,36 @@ pub enum StandingOrderCommand {
 pub enum StandingOrderEvent {
     /// The standing order was set up.
     StandingOrderStarted {
-        /// The account that pays.
+        /// The paying account.
         from: String,
-        /// The account that receives.
+        /// The receiving account.
         to: String,
-        /// How much each payment is, in cents.
+        /// The amount of each payment in cents.
         amount_cents: i64,
         /// Seconds between two payments.
         every_s: i64,
     },
-    /// A payment fell due, and its transfer was asked for.
+    /// A payment became due, and its transfer was requested.
     PaymentStarted {
-        /// Which payment, from 1.
+        /// The payment's number, from 1.
         number: i64,
-        /// When it was due.
+        /// The payment's due time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         due: Timestamp,
     },
-    /// The standing order was ended.
+    /// The standing order was stopped.
     StandingOrderStopped {},
 }
 
-/// Why a standing order refuses a command.
+/// Why a standing order rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum StandingOrderRejection {
-    /// An id names one standing order.
+    /// A standing order with this id was already started.
     #[error("the standing order has been started before")]
     StandingOrderAlreadyStarted,
-    /// It was never started, or it is stopped.
+    /// The standing order was never started, or is stopped.
     #[error("the standing order is not active")]
     StandingOrderNotActive,
     /// The amount is zero or negative.

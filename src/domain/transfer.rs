@@ -6,7 +6,7 @@
 //!    '--> failed          '--> escalated
 //! ```
 //!
-//! Invariant: the amount is on one of the accounts, or the transfer is `debited`, `refunding` or `escalated`.
+//! Invariant: the amount is in one of the accounts, or the transfer is `debited`, `refunding` or `escalated`.
 
 use phalanx_actors::effects::Effects;
 use phalanx_actors::names::is_valid_id;
@@ -23,56 +23,56 @@ mod tests;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transfer;
 
-/// What a transfer remembers.
+/// The state of a transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct TransferState {
-    /// The account that pays.
+    /// The paying account.
     pub from: String,
-    /// The account that receives.
+    /// The receiving account.
     pub to: String,
-    /// How much, in cents.
+    /// The amount in cents.
     pub amount_cents: i64,
-    /// How far it has come.
+    /// The transfer's status.
     pub status: TransferStatus,
     /// The code of the last rejection by an account, if there was one.
     pub reason: Option<String>,
 }
 
-/// How far a transfer has come.
+/// The status of a transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum TransferStatus {
-    /// The withdrawal is under way.
+    /// The withdrawal is pending.
     #[default]
     Started,
-    /// The money is withdrawn, and the deposit is under way.
+    /// The money is withdrawn, and the deposit is pending.
     Debited,
-    /// The money has arrived.
+    /// The money was deposited.
     Completed,
     /// The withdrawal was rejected; no money has moved.
     Failed,
-    /// The deposit was rejected, and the refund is under way.
+    /// The deposit was rejected, and the refund is pending.
     Refunding,
-    /// The money is back.
+    /// The money was refunded.
     Refunded,
-    /// The refund was rejected too; a person must decide.
+    /// The refund was rejected too; an operator must resolve it.
     Escalated,
 }
 
-/// What can be asked of a transfer. Only its own effects send the commands that have no schema.
+/// The commands of a transfer. Those without a schema are sent only by its own effects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub enum TransferCommand {
     /// Moves money from one account to another.
     StartTransfer {
-        /// The id of the account that pays.
+        /// The id of the paying account.
         from: String,
-        /// The id of the account that receives.
+        /// The id of the receiving account.
         to: String,
-        /// How much, in cents, above 0.
+        /// The amount in cents, above 0.
         amount_cents: i64,
     },
     /// An account has accepted the current step.
@@ -90,18 +90,18 @@ pub enum TransferCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub enum TransferEvent {
-    /// The transfer was asked for.
+    /// The transfer was requested.
     TransferStarted {
-        /// The account that pays.
+        /// The paying account.
         from: String,
-        /// The account that receives.
+        /// The receiving account.
         to: String,
-        /// How much, in cents.
+        /// The amount in cents.
         amount_cents: i64,
     },
     /// The money was withdrawn.
     TransferDebited {},
-    /// The money has arrived.
+    /// The money was deposited.
     TransferCompleted {},
     /// The withdrawal was rejected.
     TransferFailed {
@@ -113,7 +113,7 @@ pub enum TransferEvent {
         /// The rejection's code.
         reason: String,
     },
-    /// The money is back.
+    /// The money was refunded.
     TransferRefunded {},
     /// The refund was rejected.
     TransferEscalated {
@@ -122,12 +122,12 @@ pub enum TransferEvent {
     },
 }
 
-/// Why a transfer refuses a command.
+/// Why a transfer rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum TransferRejection {
-    /// An id names one transfer.
+    /// A transfer with this id was already started.
     #[error("the transfer has been started before")]
     TransferAlreadyStarted,
     /// The amount is zero or negative.
@@ -142,8 +142,7 @@ pub enum TransferRejection {
 
 impl Aggregate for Transfer {
     const TYPE: &'static str = "transfer";
-    const DESCRIPTION: &'static str =
-        "A transfer between two accounts: it withdraws, deposits, and refunds if it must.";
+    const DESCRIPTION: &'static str = "A transfer between two accounts: it withdraws, deposits, and refunds if the deposit fails.";
 
     type State = TransferState;
     type Command = TransferCommand;

@@ -1,7 +1,7 @@
-//! The read models of the sample aggregates: what can be asked across them.
+//! The read models of the sample aggregates.
 //!
-//! This directory owns projections and nothing else. Names of views and columns are part of the HTTP
-//! contract. Invariant: a row says what the fold of its aggregate's events says.
+//! The names of views and columns are part of the HTTP contract. Invariant: a row agrees with the fold of its
+//! aggregate's events.
 
 mod account_totals;
 mod accounts;

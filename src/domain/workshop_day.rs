@@ -1,16 +1,15 @@
-//! One workshop's planning for a day: which vehicle is worked on when.
+//! One workshop's schedule for a day: which vehicle is worked on when.
 //!
-//! This file owns the rules of one day. It refuses to know staff, parts or opening hours, and does
-//! not look into the id. Its invariant, over all jobs that are not cancelled, at every instant: at
-//! most [`WORKSTATIONS`] jobs, and at most one on each vehicle.
+//! Staff, parts and opening hours are out of scope, and the id is not interpreted. Invariant: at any instant
+//! there are at most [`WORKSTATIONS`] jobs that are not cancelled, and at most one per vehicle.
 //!
-//! Decisions where the rules leave a choice:
-//! - A job takes its time from the start up to, but not including, the end: the next job may begin
-//!   at the instant at which one ends.
-//! - A finished job counts with the time that it actually took. The invariant holds for that time
-//!   as well: what ran late must first be given room, by cancelling the plan that stands in its way.
-//! - When a plan fails on both counts, the workstations are named.
-//! - The id of a job is used once, also after the job was cancelled.
+//! Design choices:
+//! - A job's interval includes its start and excludes its end, so the next job may start at the instant at
+//!   which one ends.
+//! - A finished job counts with its actual interval, and the invariant holds for that too. Before an overrun
+//!   can be recorded, any job that it overlaps beyond those limits must be cancelled.
+//! - If a job breaks both limits, the rejection is `workstations-occupied`.
+//! - A job id cannot be reused, even after a cancellation.
 
 use phalanx_actors::{Aggregate, Context, Justification};
 
@@ -30,14 +29,14 @@ pub use types::{
 /// How many jobs a workshop can work on at once.
 pub const WORKSTATIONS: usize = 3;
 
-/// One workshop's planning for a day.
+/// One workshop's schedule for a day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkshopDay;
 
 impl Aggregate for WorkshopDay {
     const TYPE: &'static str = "workshop_day";
     const DESCRIPTION: &'static str =
-        "One workshop's planning for a day: three workstations, one job per vehicle at a time.";
+        "One workshop's schedule for a day: three workstations, one job per vehicle at a time.";
 
     type State = WorkshopDayState;
     type Command = WorkshopDayCommand;

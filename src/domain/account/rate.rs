@@ -1,8 +1,7 @@
 //! An interest rate as a client writes it: a decimal number in a string.
 //!
-//! This file owns the exact arithmetic of interest. It refuses floating point, exponents and
-//! anything that is not a plain decimal number. The invariant: a rate has at most
-//! [`MAX_DIGITS`] digits, so that rate times balance always fits into 128 bits.
+//! Interest is computed exactly, without floating point, and only plain decimal numbers are accepted.
+//! Invariant: a rate has at most [`MAX_DIGITS`] digits, so that rate times balance fits into 128 bits.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,13 +10,13 @@ use std::str::FromStr;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-/// The most digits of a rate, before and after the point together.
+/// The maximum number of digits in a rate, before and after the point together.
 pub const MAX_DIGITS: usize = 18;
 
 /// An interest rate in percent: `"1"`, `"0.25"`.
 ///
-/// Written, stored and shown as the text it was given in (`"1.50"` stays `"1.50"`), computed with
-/// integers. Negative numbers can be read, so that the domain and not the parser refuses them.
+/// It is stored and shown as given (`"1.50"` stays `"1.50"`), and computed with integers. Negative numbers
+/// parse, so that the domain rejects them rather than the parser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RatePercent {

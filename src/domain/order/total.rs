@@ -1,7 +1,6 @@
-//! What an order costs.
+//! Computes an order's total.
 //!
-//! This file owns the arithmetic and refuses to round anywhere but once, at the end. Its invariant:
-//! no function here overflows or panics, whatever the lines say.
+//! Rounding happens once, at the end. Invariant: no function here overflows or panics, for any lines.
 
 use super::types::{Coupon, OrderLine};
 

@@ -1,21 +1,21 @@
-//! The words of an order: its state, commands, events and rejections.
+//! An order's state, commands, events and rejections.
 //!
-//! This file owns shapes, not rules. The invariant: names are part of the HTTP contract, and the
-//! stored bytes of events and state change only together with their schema versions.
+//! Invariant: names are part of the HTTP contract, and the stored bytes of events and state change only
+//! together with their schema versions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What an order remembers.
+/// The state of an order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OrderState {
-    /// Who ordered.
+    /// The customer.
     pub customer: String,
-    /// What was ordered, in the order in which it was first added.
+    /// The lines, in the order in which they were added.
     pub lines: Vec<OrderLine>,
-    /// How far the order has come.
+    /// The order's status.
     pub status: OrderStatus,
-    /// What the lines cost after the coupon, in cents.
+    /// The total after the coupon, in cents.
     pub total_cents: i64,
     /// The coupon that reduces the total, if any.
     pub coupon: Option<Coupon>,
@@ -26,9 +26,9 @@ pub struct OrderState {
 pub struct OrderLine {
     /// The product.
     pub product: String,
-    /// How many of it, above 0.
+    /// The quantity, above 0.
     pub quantity: i64,
-    /// What one of it costs, in cents, never negative.
+    /// The unit price in cents, never negative.
     pub unit_price_cents: i64,
 }
 
@@ -39,71 +39,71 @@ impl OrderLine {
     }
 }
 
-/// A reduction of the total.
+/// A discount on the total.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Coupon {
-    /// What the customer typed.
+    /// The coupon code.
     pub code: String,
-    /// How much it takes off, in percent, 0 to 100.
+    /// The discount in percent, 0 to 100.
     pub percent: u8,
 }
 
-/// How far an order has come.
+/// The status of an order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OrderStatus {
-    /// Being filled.
+    /// Open for changes.
     #[default]
     Created,
     /// Paid, not yet shipped.
     Paid,
-    /// On its way.
+    /// Shipped, not yet delivered.
     InTransit,
-    /// With the customer.
+    /// Delivered to the customer.
     Delivered,
-    /// Given up before it was shipped.
+    /// Cancelled before shipping.
     Cancelled,
 }
 
-/// What a client may ask of an order.
+/// The commands of an order.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub enum OrderCommand {
-    /// Begins an order without lines.
+    /// Creates an empty order.
     CreateOrder {
-        /// Who orders.
+        /// The customer.
         customer: String,
     },
-    /// Adds some of a product.
+    /// Adds a quantity of a product.
     AddItem {
         /// The product.
         product: String,
-        /// How many, above 0.
+        /// The quantity, above 0.
         quantity: i64,
-        /// What one costs, in cents, 0 or more.
+        /// The unit price in cents, 0 or more.
         unit_price_cents: i64,
     },
-    /// Takes a product out of the order, whatever its quantity.
+    /// Removes all lines of a product.
     RemoveItem {
         /// The product.
         product: String,
     },
-    /// Reduces the total; takes the place of an earlier coupon.
+    /// Applies a discount, replacing any earlier coupon.
     ApplyCoupon {
-        /// What the customer typed.
+        /// The coupon code.
         code: String,
-        /// How much it takes off, in percent, 0 to 100.
+        /// The discount in percent, 0 to 100.
         percent: i64,
     },
     /// Records that the total was paid.
     Pay {},
     /// Hands the order to the carrier.
     Ship {},
-    /// Records that the customer has the order.
+    /// Records the delivery.
     Deliver {},
-    /// Gives the order up, before it is shipped.
+    /// Cancels an order that has not been shipped.
     Cancel {
-        /// Why, in the client's words.
+        /// The reason for the cancellation.
         reason: String,
     },
 }
@@ -111,77 +111,77 @@ pub enum OrderCommand {
 /// What happened to an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OrderEvent {
-    /// The order was begun.
+    /// The order was created.
     OrderCreated {
-        /// Who orders.
+        /// The customer.
         customer: String,
     },
-    /// Some of a product was added.
+    /// A quantity of a product was added.
     ItemAdded {
         /// The product.
         product: String,
-        /// How many were added.
+        /// The quantity added.
         quantity: i64,
-        /// What one costs, in cents.
+        /// The unit price, in cents.
         unit_price_cents: i64,
     },
-    /// A product was taken out.
+    /// A product was removed.
     ItemRemoved {
         /// The product.
         product: String,
     },
-    /// A coupon took effect.
+    /// A coupon was applied.
     CouponApplied {
-        /// What the customer typed.
+        /// The coupon code.
         code: String,
-        /// How much it takes off, in percent, 0 to 100.
+        /// The discount in percent, 0 to 100.
         percent: u8,
     },
     /// The order was paid.
     OrderPaid {
-        /// What was paid, in cents: the total of that moment.
+        /// The amount paid, in cents: the total at that time.
         total_cents: i64,
     },
-    /// The order left the house.
+    /// The order was shipped.
     OrderShipped {},
-    /// The customer has the order.
+    /// The order was delivered.
     OrderDelivered {},
-    /// The order was given up.
+    /// The order was cancelled.
     OrderCancelled {
-        /// Why, in the client's words.
+        /// The reason for the cancellation.
         reason: String,
     },
 }
 
-/// Why an order refuses a command.
+/// Why an order rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum OrderRejection {
-    /// Nobody has created it.
+    /// The order does not exist.
     #[error("the order does not exist")]
     OrderNotFound,
-    /// It was created before.
+    /// The order already exists.
     #[error("the order exists already")]
     OrderAlreadyExists,
-    /// It is past the stage in which it may change, or cancelled.
+    /// The order is paid or cancelled, and can no longer change.
     #[error("the order is no longer open")]
     OrderNotOpen,
-    /// It has no lines.
+    /// The order has no lines.
     #[error("the order has no items")]
     OrderEmpty,
-    /// It must be paid first.
+    /// The order must be paid first.
     #[error("the order is not paid")]
     NotPaid,
-    /// It must be shipped first.
+    /// The order must be shipped first.
     #[error("the order is not shipped")]
     NotShipped,
-    /// It has left the house.
+    /// The order is already shipped.
     #[error("the order has been shipped already")]
     AlreadyShipped,
-    /// The customer has it.
+    /// The order is already delivered.
     #[error("the order has been delivered already")]
     AlreadyDelivered,
-    /// It has left the house and cannot be given up.
+    /// A shipped order cannot be cancelled.
     #[error("the order has been shipped and cannot be cancelled")]
     TooLateToCancel,
     /// No line holds the product.

@@ -1,52 +1,52 @@
-//! The words of a prescription: its state, commands, events and rejections.
+//! A prescription's state, commands, events and rejections.
 //!
-//! This file owns shapes, not rules. The invariant: names are part of the HTTP contract, and the
-//! stored bytes of events and state change only together with their schema versions.
+//! Invariant: names are part of the HTTP contract, and the stored bytes of events and state change only
+//! together with their schema versions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a prescription remembers.
+/// The state of a prescription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PrescriptionState {
-    /// For whom.
+    /// The patient.
     pub patient: String,
-    /// By whom.
+    /// The prescriber.
     pub prescriber: String,
-    /// What.
+    /// The medication.
     pub medication: String,
-    /// How to take it.
+    /// Dosage instructions.
     pub dosage: String,
-    /// How many units are handed out each time, above 0.
+    /// Units dispensed each time, above 0.
     pub quantity: i64,
-    /// How often it may be handed out again.
+    /// Number of refills allowed.
     pub refills_allowed: u32,
-    /// How often it was handed out again, at most `refills_allowed`.
+    /// Number of refills used, at most `refills_allowed`.
     pub refills_used: u32,
-    /// Where it was sent to, once it was.
+    /// The pharmacy, once the prescription is transmitted.
     pub pharmacy: Option<String>,
-    /// Why it was cancelled, if it was.
+    /// The reason for the cancellation, if any.
     pub cancel_reason: Option<String>,
-    /// How far it has come.
+    /// The prescription's status.
     pub status: PrescriptionStatus,
 }
 
-/// How far a prescription has come.
+/// The status of a prescription.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PrescriptionStatus {
-    /// Written, not yet valid.
+    /// Drafted, not yet signed.
     #[default]
     Draft,
     /// Signed by the prescriber.
     Signed,
-    /// At the pharmacy.
+    /// Sent to a pharmacy.
     Transmitted,
-    /// Handed out at least once.
+    /// Dispensed at least once.
     Dispensed,
-    /// Done; nothing more is handed out.
+    /// Completed; nothing more is dispensed.
     Completed,
-    /// Withdrawn before anything was handed out.
+    /// Cancelled before anything was dispensed.
     Cancelled,
 }
 
@@ -65,41 +65,41 @@ impl PrescriptionStatus {
     }
 }
 
-/// What a client may ask of a prescription.
+/// The commands of a prescription.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub enum PrescriptionCommand {
-    /// Writes the prescription.
+    /// Drafts the prescription.
     DraftPrescription {
-        /// For whom.
+        /// The patient.
         patient: String,
-        /// By whom.
+        /// The prescriber.
         prescriber: String,
-        /// What.
+        /// The medication.
         medication: String,
-        /// How to take it.
+        /// Dosage instructions.
         dosage: String,
-        /// How many units are handed out each time, above 0.
+        /// Units dispensed each time, above 0.
         quantity: i64,
-        /// How often it may be handed out again.
+        /// Number of refills allowed.
         refills_allowed: u32,
     },
-    /// Makes the draft valid.
+    /// Signs the draft, which makes it valid.
     SignPrescription {},
-    /// Sends it to a pharmacy.
+    /// Sends the prescription to a pharmacy.
     TransmitPrescription {
-        /// Which one.
+        /// The pharmacy.
         pharmacy: String,
     },
-    /// Hands it out for the first time.
+    /// Dispenses the medication for the first time.
     DispensePrescription {},
-    /// Hands it out again.
+    /// Dispenses a refill.
     RefillPrescription {},
-    /// Ends it; refills that are left lapse.
+    /// Completes the prescription; unused refills lapse.
     CompletePrescription {},
-    /// Withdraws it, before anything was handed out.
+    /// Cancels a prescription that has not been dispensed.
     CancelPrescription {
-        /// Why, in the client's words.
+        /// The reason for the cancellation.
         reason: String,
     },
 }
@@ -123,57 +123,57 @@ impl PrescriptionCommand {
 /// What happened to a prescription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum PrescriptionEvent {
-    /// It was written.
+    /// The prescription was drafted.
     PrescriptionDrafted {
-        /// For whom.
+        /// The patient.
         patient: String,
-        /// By whom.
+        /// The prescriber.
         prescriber: String,
-        /// What.
+        /// The medication.
         medication: String,
-        /// How to take it.
+        /// Dosage instructions.
         dosage: String,
-        /// How many units are handed out each time.
+        /// Units dispensed each time.
         quantity: i64,
-        /// How often it may be handed out again.
+        /// Number of refills allowed.
         refills_allowed: u32,
     },
-    /// The prescriber signed it.
+    /// The prescription was signed.
     PrescriptionSigned {},
-    /// It was sent to a pharmacy.
+    /// The prescription was sent to a pharmacy.
     PrescriptionTransmitted {
-        /// Which one.
+        /// The pharmacy.
         pharmacy: String,
     },
-    /// It was handed out for the first time.
+    /// The medication was dispensed for the first time.
     PrescriptionDispensed {},
-    /// It was handed out again.
+    /// A refill was dispensed.
     PrescriptionRefilled {},
-    /// It ended.
+    /// The prescription was completed.
     PrescriptionCompleted {},
-    /// It was withdrawn.
+    /// The prescription was cancelled.
     PrescriptionCancelled {
-        /// Why, in the client's words.
+        /// The reason for the cancellation.
         reason: String,
     },
 }
 
-/// Why a prescription refuses a command.
+/// Why a prescription rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum PrescriptionRejection {
-    /// The command does not belong to the present status.
+    /// The command is not allowed in the current status.
     #[error("{command} is not possible when the prescription's status is {from}")]
     IllegalTransition {
-        /// The present status, or `none` when the prescription was never drafted.
+        /// The current status, or `none` if the prescription was never drafted.
         from: &'static str,
         /// The command that was refused.
         command: &'static str,
     },
-    /// It was handed out as often as it may be.
+    /// All allowed refills are used.
     #[error("all {refills_allowed} allowed refills are used")]
     NoRefillsLeft {
-        /// How often it may be handed out again.
+        /// Number of refills allowed.
         refills_allowed: u32,
     },
     /// A quantity is zero or negative.

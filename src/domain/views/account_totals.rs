@@ -1,7 +1,6 @@
-//! `account_totals`: how many accounts there are in each currency, closed ones included, and what
-//! they hold together.
+//! `account_totals`: the number of accounts per currency, closed ones included, and their total balance.
 //!
-//! Accounts of one currency lie in all shards, so this row is written on behalf of all of them.
+//! Accounts of one currency are spread over all shards, so events of every shard update the same row.
 
 use phalanx_actors::projection::{
     EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
@@ -11,7 +10,7 @@ use super::accounts::change_cents;
 use super::own_row;
 use crate::domain::{Account, AccountEvent};
 
-/// The accounts of each currency together.
+/// Account totals per currency.
 #[derive(Debug)]
 pub struct AccountTotals;
 

@@ -1,4 +1,4 @@
-//! `accounts`: every savings account as it is.
+//! `accounts`: the current state of every savings account.
 
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 

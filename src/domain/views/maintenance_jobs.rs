@@ -1,4 +1,4 @@
-//! `maintenance_jobs`: every job of every workshop's day.
+//! `maintenance_jobs`: the jobs of all workshop days.
 //!
 //! A job's id is unique within its day only, so the key is `day/job`. No day has a slash in its id,
 //! which makes that unambiguous.
@@ -20,7 +20,7 @@ impl Projection for MaintenanceJobs {
     const NAME: &'static str = "maintenance_jobs";
     const VERSION: u32 = 1;
     const DESCRIPTION: &'static str =
-        "Every job of every workshop's day: which vehicle, when it is planned, when it was done.";
+        "Every maintenance job: its vehicle, and its planned and actual times.";
 
     fn tables() -> Vec<Table> {
         vec![

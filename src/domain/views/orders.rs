@@ -1,7 +1,7 @@
 //! `orders`: every order with its total.
 //!
-//! What an order costs depends on all of its lines and its coupon. They lie hidden in the row and are
-//! folded by the order's own rules, so that the view and the aggregate cannot come to two totals.
+//! The total depends on all lines and the coupon. They are kept in a hidden column and folded by the order's
+//! own rules, so that the view and the aggregate always agree.
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::variant::variant_name;

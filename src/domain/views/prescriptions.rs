@@ -1,4 +1,4 @@
-//! `prescriptions`: every prescription as it is.
+//! `prescriptions`: the current state of every prescription.
 
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 
@@ -15,7 +15,8 @@ const TABLE: &str = "prescriptions";
 impl Projection for Prescriptions {
     const NAME: &'static str = "prescriptions";
     const VERSION: u32 = 1;
-    const DESCRIPTION: &'static str = "Every prescription: for whom, by whom, what, how far it is.";
+    const DESCRIPTION: &'static str =
+        "Every prescription: patient, prescriber, medication and status.";
 
     fn tables() -> Vec<Table> {
         vec![

@@ -1,4 +1,4 @@
-//! `standing_orders`: every standing order and how often it has paid.
+//! `standing_orders`: every standing order with its number of payments.
 
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 
@@ -14,7 +14,8 @@ const TABLE: &str = "standing_orders";
 impl Projection for StandingOrders {
     const NAME: &'static str = TABLE;
     const VERSION: u32 = 1;
-    const DESCRIPTION: &'static str = "Every standing order: what it pays, and how often it has.";
+    const DESCRIPTION: &'static str =
+        "Every standing order: its amount and its number of payments.";
 
     fn tables() -> Vec<Table> {
         vec![

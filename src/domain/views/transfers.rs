@@ -1,4 +1,4 @@
-//! `transfers`: every transfer and how far it has come.
+//! `transfers`: every transfer with its status.
 
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 
@@ -14,8 +14,7 @@ const TABLE: &str = "transfers";
 impl Projection for Transfers {
     const NAME: &'static str = TABLE;
     const VERSION: u32 = 1;
-    const DESCRIPTION: &'static str =
-        "Every transfer: its accounts, its amount, how far it has come.";
+    const DESCRIPTION: &'static str = "Every transfer: its accounts, its amount and its status.";
 
     fn tables() -> Vec<Table> {
         vec![

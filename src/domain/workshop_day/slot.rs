@@ -1,11 +1,10 @@
-//! A stretch of time, from its start up to but not including its end.
+//! Half-open time intervals and their overlaps.
 //!
-//! This file owns the arithmetic of overlaps and knows no jobs. Its invariant: a slot is never
-//! empty, its end is after its start.
+//! Invariant: a slot's end is after its start.
 
 use jiff::Timestamp;
 
-/// A stretch of time, from its start up to but not including its end.
+/// A time interval that includes its start and excludes its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot {
     start: Timestamp,
@@ -19,7 +18,7 @@ impl Slot {
         (start < end).then_some(Self { start, end })
     }
 
-    /// Whether the two have an instant in common; touching ends have none.
+    /// Whether the slots overlap; adjacent slots do not.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.start < other.end && other.start < self.end

@@ -1,7 +1,7 @@
-//! The words of a workshop's day: its state, commands, events and rejections.
+//! A workshop day's state, commands, events and rejections.
 //!
-//! This file owns shapes, not rules. The invariant: names are part of the HTTP contract, and the
-//! stored bytes of events and state change only together with their schema versions.
+//! Invariant: names are part of the HTTP contract, and the stored bytes of events and state change only
+//! together with their schema versions.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::slot::Slot;
 
-/// What a workshop remembers of a day.
+/// The state of a workshop day.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkshopDayState {
     /// All jobs, in the order in which they were planned.
@@ -31,32 +31,32 @@ impl WorkshopDayState {
 /// Work on one vehicle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Job {
-    /// Names the job within the day.
+    /// The job's id, unique within the day.
     pub job_id: String,
-    /// The vehicle, by its licence plate for instance.
+    /// The vehicle, such as its licence plate.
     pub vehicle: String,
-    /// When it is planned to begin.
+    /// Planned start time.
     #[schemars(with = "String", extend("format" = "date-time"))]
     pub start: Timestamp,
-    /// When it is planned to be over.
+    /// Planned end time.
     #[schemars(with = "String", extend("format" = "date-time"))]
     pub end: Timestamp,
-    /// What is to be done.
+    /// Description of the work.
     pub description: String,
-    /// Whether it is done.
+    /// The job's status.
     pub status: JobStatus,
-    /// When it did begin, once it is finished.
+    /// Actual start time, once the job is finished.
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     pub actual_start: Option<Timestamp>,
-    /// When it was over, once it is finished.
+    /// Actual end time, once the job is finished.
     #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     pub actual_end: Option<Timestamp>,
-    /// What the mechanic wrote, once it is finished.
+    /// The mechanic's notes, once the job is finished.
     pub notes: Option<String>,
 }
 
 impl Job {
-    /// The time that the job takes: the planned time, then the actual time. `None` when cancelled.
+    /// The job's interval: the planned one, or the actual one once finished. `None` if cancelled.
     #[must_use]
     pub fn occupied(&self) -> Option<Slot> {
         match self.status {
@@ -67,118 +67,118 @@ impl Job {
     }
 }
 
-/// Whether a job is done.
+/// The status of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobStatus {
-    /// To be done.
+    /// Planned, not yet finished.
     Planned,
-    /// Done.
+    /// Finished.
     Finished,
-    /// Not to be done.
+    /// Cancelled.
     Cancelled,
 }
 
-/// What a client may ask of a workshop's day.
+/// The commands of a workshop day.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub enum WorkshopDayCommand {
     /// Reserves a workstation for work on a vehicle.
     PlanMaintenanceJob {
-        /// Names the job within the day.
+        /// The job's id, unique within the day.
         job_id: String,
-        /// The vehicle, by its licence plate for instance.
+        /// The vehicle, such as its licence plate.
         vehicle: String,
-        /// When it is to begin.
+        /// Planned start time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         start: Timestamp,
-        /// When it is to be over, after the start.
+        /// Planned end time, after the start.
         #[schemars(with = "String", extend("format" = "date-time"))]
         end: Timestamp,
-        /// What is to be done.
+        /// Description of the work.
         description: String,
     },
-    /// Records that the work is done, and when.
+    /// Records that the job is finished, with its actual times.
     FinishMaintenanceJob {
-        /// Which job.
+        /// The job's id.
         job_id: String,
-        /// When it did begin.
+        /// Actual start time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         actual_start: Timestamp,
-        /// When it was over, after the start.
+        /// Actual end time, after the start.
         #[schemars(with = "String", extend("format" = "date-time"))]
         actual_end: Timestamp,
-        /// What the mechanic has to say.
+        /// The mechanic's notes.
         notes: String,
     },
-    /// Gives the workstation free again.
+    /// Cancels the job and frees its workstation.
     CancelMaintenanceJob {
-        /// Which job.
+        /// The job's id.
         job_id: String,
     },
 }
 
-/// What happened in a workshop's planning.
+/// The events of a workshop day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum WorkshopDayEvent {
     /// A workstation was reserved for work on a vehicle.
     MaintenanceJobPlanned {
-        /// Names the job within the day.
+        /// The job's id, unique within the day.
         job_id: String,
         /// The vehicle.
         vehicle: String,
-        /// When it is to begin.
+        /// Planned start time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         start: Timestamp,
-        /// When it is to be over.
+        /// Planned end time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         end: Timestamp,
-        /// What is to be done.
+        /// Description of the work.
         description: String,
     },
-    /// The work was done.
+    /// The job was finished.
     MaintenanceJobFinished {
-        /// Which job.
+        /// The job's id.
         job_id: String,
-        /// When it did begin.
+        /// Actual start time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         actual_start: Timestamp,
-        /// When it was over.
+        /// Actual end time.
         #[schemars(with = "String", extend("format" = "date-time"))]
         actual_end: Timestamp,
-        /// What the mechanic had to say.
+        /// The mechanic's notes.
         notes: String,
     },
-    /// The work will not be done.
+    /// The job was cancelled.
     MaintenanceJobCancelled {
-        /// Which job.
+        /// The job's id.
         job_id: String,
     },
 }
 
-/// Why a workshop's planning refuses a command.
+/// Why a workshop day rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum WorkshopDayRejection {
-    /// All workstations are taken at some instant of that time.
+    /// All workstations are occupied during part of the interval.
     #[error("all workstations are occupied at some time between start and end")]
     WorkstationsOccupied,
-    /// The vehicle has another job at some instant of that time.
+    /// The vehicle has another job during part of the interval.
     #[error("the vehicle has another job between start and end")]
     VehicleAlreadyPlanned,
-    /// The time is empty or runs backwards.
+    /// The end is not after the start.
     #[error("the end must be after the start")]
     EndNotAfterStart,
-    /// The day knows a job of that name.
+    /// A job with this id already exists.
     #[error("a job with this id exists already")]
     JobAlreadyExists,
-    /// The day knows no job of that name.
+    /// No job has this id.
     #[error("no job has this id")]
     JobNotFound,
-    /// It is done.
+    /// The job is already finished.
     #[error("the job is finished already")]
     JobAlreadyFinished,
-    /// It was called off.
+    /// The job is already cancelled.
     #[error("the job is cancelled already")]
     JobAlreadyCancelled,
 }
