@@ -287,7 +287,7 @@ fn what_is_wrong_with_a_query_is_said() {
         "after=x:1",
         "after=99:1",
         "after=1:1&after=1:1",
-        "after=1:1&wait=2",
+        "after=1:1&wait=-2s",
         "after=1:1&wait=soon",
         "after=1:1&wait=1s&wait=2s",
     ] {
@@ -310,6 +310,29 @@ fn what_is_wrong_with_a_query_is_said() {
     let evil = "x' OR '1'='1";
     let found = read(http, "/v1/views/accounts?owner=x'%20OR%20'1'='1");
     assert_eq!(found["rows"], json!([]), "{evil} is a name like any other");
+}
+
+#[test]
+fn views_commands_and_pulls_accept_the_same_durations() {
+    let fixture = Fixture::new();
+    let http = &mut fixture.node.client();
+    let opened = position(&client::expect_success(http, &client::open("v-1")));
+    let deposit = "/v1/aggregates/account/v-1/commands/Deposit";
+    for time in ["1m", "1d", "9500ms", "9.5s", "20", "1m30s", "PT20S"] {
+        read(
+            http,
+            &format!("/v1/views/accounts/v-1?after={opened}&wait={time}"),
+        );
+        for (target, status) in [
+            (format!("{deposit}?wait={time}"), 200),
+            (format!("{deposit}?delay={time}"), 202),
+            // The query is parsed before the subscription is looked up.
+            (format!("/v1/subscriptions/none/pull?wait={time}"), 404),
+        ] {
+            let response = http.send(&Request::post(&target, r#"{"amount_cents":1}"#));
+            assert_eq!(response.status, status, "{target}: {}", response.text());
+        }
+    }
 }
 
 #[test]

@@ -156,8 +156,8 @@ async fn create(app: &App, outbox: &Operations, name: &str, body: DefinitionBody
 
 async fn pull(app: &App, outbox: &Operations, parts: &request::Parts, name: &str) -> Answered {
     let [wait, limit, lease] = query::parse(parts.uri.query(), ["wait", "limit", "lease"])?;
-    let wait = wait.map_or(Ok(Duration::ZERO), |text| duration("wait", &text))?;
-    let lease = lease.map_or(Ok(DEFAULT_LEASE), |text| duration("lease", &text))?;
+    let wait = wait.map_or(Ok(Duration::ZERO), |text| query::duration("wait", &text))?;
+    let lease = lease.map_or(Ok(DEFAULT_LEASE), |text| query::duration("lease", &text))?;
     if !LEASES.contains(&lease) {
         let detail = "`lease` must be from 100ms to 3600s";
         return Err(Box::new(Problem::query("lease", detail)));
@@ -185,19 +185,6 @@ async fn pull(app: &App, outbox: &Operations, parts: &request::Parts, name: &str
             ack_token: None,
         }),
     }
-}
-
-/// `20s`, `250ms`, `5m` or `0`.
-fn duration(parameter: &'static str, text: &str) -> Result<Duration, Problem> {
-    let parsed = match text {
-        "0" => Some(Duration::ZERO),
-        _ => text
-            .parse::<jiff::SignedDuration>()
-            .ok()
-            .and_then(|it| it.try_into().ok()),
-    };
-    let detail = || format!("`{parameter}` is a time such as 20s or 250ms");
-    parsed.ok_or_else(|| Problem::query(parameter, detail()))
 }
 
 fn start_at(text: &str, pointer: &'static str) -> Result<StartAt, Problem> {

@@ -95,7 +95,8 @@ fn freshness<'a>(app: &App, parts: &'a request::Parts) -> Result<Asked<'a>, Prob
         Ok(Some(value))
     };
     let after = take("after")?.map(|after| positions(&after)).transpose()?;
-    let wait = take("wait")?.map(|wait| duration(&wait)).transpose()?;
+    let wait = take("wait")?.map(|wait| query::duration("wait", &wait));
+    let wait = wait.transpose()?;
     let preferred = preferred_wait(&parts.headers);
     let most = app.max_wait.min(app.limits.answer_within());
     let applied = preferred.filter(|_| wait.is_none() && after.is_some());
@@ -133,25 +134,6 @@ fn positions(text: &str) -> Result<Vec<Position>, Problem> {
         )
     })?;
     Ok(places.into_values().collect())
-}
-
-/// `2s` or `250ms`; no time at all needs no unit.
-fn duration(text: &str) -> Result<Duration, Problem> {
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let number = |digits: &str| -> Option<u64> {
-        let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-        digits.parse().ok().filter(|_| plain)
-    };
-    let parsed = match text.strip_suffix("ms") {
-        Some(millis) => number(millis).map(Duration::from_millis),
-        None => text
-            .strip_suffix('s')
-            .and_then(number)
-            .map(Duration::from_secs),
-    };
-    parsed.ok_or_else(|| Problem::query("wait", "`wait` is a time such as 2s or 250ms"))
 }
 
 /// `Prefer: wait=2`, in seconds. What is not understood is passed over, as RFC 7240 says.
@@ -208,27 +190,6 @@ impl From<ViewError> for Box<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_have_a_unit() {
-        assert_eq!(duration("2s").unwrap(), Duration::from_secs(2));
-        assert_eq!(duration("250ms").unwrap(), Duration::from_millis(250));
-        assert_eq!(duration("0s").unwrap(), Duration::ZERO);
-        assert_eq!(duration("0").unwrap(), Duration::ZERO);
-        for bad in [
-            "",
-            "2",
-            "s",
-            "ms",
-            "-1s",
-            "1.5s",
-            "2m",
-            "+2s",
-            "99999999999999999999s",
-        ] {
-            assert!(duration(bad).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn preferences_that_are_understood_count() {

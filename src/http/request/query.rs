@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use phalanx_actors::names::ShardId;
@@ -133,6 +134,12 @@ pub(crate) fn boolean(name: &'static str, value: &str) -> Result<bool, Problem> 
             format!("`{name}` must be true or false"),
         )),
     }
+}
+
+/// A parameter that is a duration.
+pub(crate) fn duration(name: &'static str, value: &str) -> Result<Duration, Problem> {
+    let detail = || format!("`{name}` is a time such as 2s or 250ms");
+    crate::util::duration::parse(value).ok_or_else(|| Problem::query(name, detail()))
 }
 
 #[cfg(test)]

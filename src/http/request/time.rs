@@ -1,30 +1,12 @@
-//! Parses RFC 3339 timestamps, and durations, in queries.
+//! Parses RFC 3339 timestamps in queries and headers.
 //!
 //! Only `date-time` of RFC 3339, section 5.6, is accepted: no bare dates, local times or shorter
 //! ISO 8601 forms. Invariant: every valid `date-time` is accepted; one beyond the time library's
 //! range is clamped to its end.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-
-/// Reads `0`, or a whole number of `ms`, `s`, `m`, `h` or `d`.
-pub(crate) fn duration(text: &str) -> Option<Duration> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let count: u64 = text.strip_suffix(unit)?.parse().ok()?;
-    let unit_ms = match unit {
-        "" if count == 0 => 0,
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    count.checked_mul(unit_ms).map(Duration::from_millis)
-}
 
 /// Reads a timestamp. A leap second counts as the last instant of the second before it, and digits
 /// beyond the nanosecond are cut off.

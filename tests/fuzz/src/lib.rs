@@ -62,6 +62,11 @@ mod net {
     }
 }
 
+#[path = "../../../src/util"]
+mod util {
+    pub(crate) mod duration;
+}
+
 #[path = "../../../src/settings"]
 mod settings {
     pub(crate) use self::sections::http::HttpSettings;

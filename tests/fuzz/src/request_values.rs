@@ -37,8 +37,8 @@ fn field(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
 
 fn query_string(text: &str) {
     accepted(query::pairs(Some(text)));
-    let names = ["after", "as_of", "limit", "dry_run"];
-    let Some([after, as_of, limit, dry_run]) = accepted(query::parse(Some(text), names)) else {
+    let names = ["after", "as_of", "limit", "dry_run", "wait"];
+    let Some([after, as_of, limit, dry_run, wait]) = accepted(query::parse(Some(text), names)) else {
         return;
     };
     query::by_shard(&after.unwrap_or_default(), |text| {
@@ -50,6 +50,7 @@ fn query_string(text: &str) {
     if let Some(limit) = limit.and_then(|text| accepted(query::number("limit", &text, 1..=1000))) {
         assert!((1..=1000).contains(&limit));
     }
+    accepted(query::duration("wait", &wait.unwrap_or_default()));
     if let Some(text) = dry_run {
         accepted(query::boolean("dry_run", &text));
     }

@@ -21,7 +21,7 @@ use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{
     CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
 };
-use crate::http::request::{query, time};
+use crate::http::request::query;
 use crate::http::response::answers::{refusal, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
@@ -86,8 +86,7 @@ impl Options {
         let names = ["dry_run", "wait", "at", "delay"];
         let [dry_run, wait, at, delay] = query::parse(parts.uri.query(), names)?;
         let dry_run = dry_run.map_or(Ok(false), |value| query::boolean("dry_run", &value))?;
-        let no_time = || Problem::query("wait", "`wait` is a time such as 2s or 250ms");
-        let wait = wait.map(|text| time::duration(&text).ok_or_else(no_time));
+        let wait = wait.map(|text| query::duration("wait", &text));
         let most = app.limits.answer_within();
         let wait_until = wait
             .transpose()?

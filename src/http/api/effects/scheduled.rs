@@ -29,6 +29,7 @@ use crate::http::response::answers::{refusal, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::util::duration;
 
 /// A hundred years.
 const MAX_DELAY: Duration = Duration::from_hours(36_500 * 24);
@@ -49,7 +50,7 @@ pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>
             Ok(Some(When::At(at.as_microsecond() + rest)))
         }
         (None, Some(delay)) => {
-            let delay = time::duration(delay).filter(|delay| *delay <= MAX_DELAY);
+            let delay = duration::parse(delay).filter(|delay| *delay <= MAX_DELAY);
             let delay_us = delay.and_then(|delay| i64::try_from(delay.as_micros()).ok());
             let detail = "`delay` is a time of at most 36500d, such as 250ms, 10s, 5m, 2h or 30d";
             let delay_us = delay_us.ok_or_else(|| Problem::query("delay", detail))?;

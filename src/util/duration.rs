@@ -1,0 +1,93 @@
+//! Parses the durations that users write, in query parameters and on the command line.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+
+/// Each unit in milliseconds. The first suffix that matches counts, and a bare number is seconds.
+const UNITS: [(&str, u32); 6] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+    ("", 1000),
+];
+
+/// Parses a number with an optional unit (`250ms`, `1.5s`, `30d`, `10`), a combination of units up to
+/// hours (`1h30m`), or ISO 8601 (`PT90S`). `None` for other text, a negative duration or an overflow.
+pub(crate) fn parse(text: &str) -> Option<Duration> {
+    let combined = || text.parse::<SignedDuration>().ok()?.try_into().ok();
+    number_with_unit(text).or_else(combined)
+}
+
+/// [`parse`] as the `value_parser` of a command-line option.
+pub(crate) fn parse_argument(text: &str) -> Result<Duration, &'static str> {
+    parse(text).ok_or("expected a duration such as 500ms, 10s or 2m")
+}
+
+fn number_with_unit(text: &str) -> Option<Duration> {
+    let split = |(suffix, unit_ms): (&str, u32)| Some((text.strip_suffix(suffix)?, unit_ms));
+    let (number, unit_ms) = UNITS.into_iter().find_map(split)?;
+    // Whole numbers stay exact, which a large one would not as a float.
+    if let Ok(count) = number.parse() {
+        return Duration::from_millis(count).checked_mul(unit_ms);
+    }
+    let count: f64 = number.parse().ok()?;
+    Duration::try_from_secs_f64(count * f64::from(unit_ms) / 1000.0).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_is_accepted() {
+        for (text, millis) in [
+            ("0", 0),
+            ("0s", 0),
+            ("10", 10_000),
+            ("1.5", 1500),
+            ("250ms", 250),
+            ("2s", 2000),
+            ("+2s", 2000),
+            ("0.1s", 100),
+            (".5s", 500),
+            ("1e3ms", 1000),
+            ("2m", 120_000),
+            ("2h", 7_200_000),
+            ("30d", 2_592_000_000),
+            ("1h30m", 5_400_000),
+            ("1m 30s", 90_000),
+            ("2 seconds", 2000),
+            ("5000us", 5),
+            ("PT90S", 90_000),
+            ("18446744073709551615ms", u64::MAX),
+        ] {
+            assert_eq!(parse(text), Some(Duration::from_millis(millis)), "{text}");
+        }
+        let longest = Duration::from_secs(u64::MAX);
+        assert_eq!(parse("18446744073709551615s"), Some(longest));
+    }
+
+    #[test]
+    fn other_text_negative_durations_and_overflows_are_refused() {
+        for bad in [
+            "",
+            "s",
+            "ms",
+            "soon",
+            "2x",
+            "-1",
+            "-1s",
+            "-PT1S",
+            "1s ago",
+            "inf",
+            "NaNs",
+            "99999999999999999999s",
+            "18446744073709551615d",
+        ] {
+            assert_eq!(parse(bad), None, "{bad}");
+        }
+    }
+}
