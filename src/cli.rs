@@ -52,14 +52,14 @@ const LONG_VERSION: &str = match (cfg!(debug_assertions), cfg!(feature = "failpo
     (true, true) => concat!(env!("CARGO_PKG_VERSION"), " (debug build with failpoints)"),
 };
 
-/// A clustered, in-memory command model with an HTTP interface.
+/// A replicated event store that runs your business rules, with an HTTP API.
 #[derive(Debug, Parser)]
 #[command(
     name = "phalanx",
     version,
     long_version = LONG_VERSION,
     arg_required_else_help = true,
-    after_help = "Every setting can be overridden by a variable: \
+    after_help = "Environment variables override settings: \
                   PHALANX__HTTP__LISTEN sets http.listen."
 )]
 struct Cli {
@@ -71,39 +71,39 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write a new project with an aggregate, a projection, tests and a server
+    /// Create a project with an aggregate, a projection, tests and a server
     New(new::Arguments),
     /// Run a node until SIGTERM or Ctrl-C
     Serve(serve::Arguments),
     /// Try the console on a temporary cluster with sample traffic, until Ctrl-C
     Demo(cluster::demo::Arguments),
-    /// Check the settings and print every key, its value and where it came from
+    /// Validate the settings, and print each key with its value and source
     CheckConfig(check_config::Arguments),
-    /// Check that this build reads a data directory as the build that wrote it did
+    /// Check that this build replays a data directory's events to the recorded states
     Verify(verify::Arguments),
-    /// Make a stopped survivor the only voter, after the quorum is gone for good
+    /// Make a stopped survivor the only voter, after a permanent loss of quorum
     Recover(recover::Arguments),
-    /// Look at a cluster, move its leaders, change its members, or try one here
+    /// Show a cluster's status, move leaders, and add or remove members
     Cluster(cluster::Arguments),
-    /// Ask a running node about its projections, or operate them
+    /// Inspect, pause and rebuild a running node's projections
     Projections(projections::Arguments),
     /// Create, inspect and operate the subscriptions that deliver public events
     Subscriptions(subscriptions::Arguments),
-    /// Show the commands and timers that aggregates have set off, or operate them
+    /// Inspect, retry and pause effects: the commands and timers that aggregates issue
     Effects(effects::Arguments),
-    /// Ask a running node about one aggregate: its state, its history, what would have been
+    /// Query one aggregate's state, history and what-if scenarios
     Entity(entity::Arguments),
-    /// Make API tokens for the policy file
+    /// Create API tokens for the policy file
     Token(token::Arguments),
-    /// Show how far the backup is, name a point in it, or check it
+    /// Show the backup's status, create a restore point, or verify a backup
     Backup(backup::Arguments),
-    /// Fill an empty data directory from a backup
+    /// Restore a backup into an empty data directory
     Restore(backup::restore::Arguments),
-    /// Print events as CloudEvents, one to a line
+    /// Print the events of a node, a backup or a data directory as CloudEvents, one per line
     Export(backup::export::Arguments),
-    /// Fill an empty data directory from CloudEvents
+    /// Import CloudEvents into an empty data directory
     Import(backup::import::Arguments),
-    /// Drive a server with commands and fresh reads, and measure it
+    /// Load a server with commands and reads, and measure throughput and latency
     Bench(Box<bench::Arguments>),
     /// Print a completion script for a shell
     Completions(completions::Arguments),

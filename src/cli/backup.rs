@@ -18,7 +18,7 @@ use super::progress::{ProgressLine, WithoutTerminal};
 use super::refusal::{self, Asked};
 use super::{output, table};
 use crate::backup::{State, Status};
-use crate::cli::client::{self, AskError};
+use crate::cli::client::{self, AskError, NodeUrl};
 
 /// How long a node may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,34 +27,35 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 done and in order, 1 failed, refused or not in order, 2 wrong arguments."
+    after_help = "Exit codes: 0 done and healthy, 1 failed, refused or unhealthy, 2 wrong arguments."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    _url: NodeUrl,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show how far the backup of a running cluster is
+    /// Show the backup's state and lag in a running cluster
     Status(Node),
-    /// Name the present state, once it is in the store
+    /// Create a named restore point, and wait until it is backed up
     Point {
-        /// For `phalanx restore --point`: letters, digits and . _ : -
+        /// Name for `phalanx restore --point`: letters, digits and . _ : -
         name: String,
         #[command(flatten)]
         node: Node,
     },
-    /// Read a whole backup, check it, and list its timelines and points
+    /// Check a whole backup, and list its timelines and points; needs no node
     Verify(verify::Arguments),
 }
 
 #[derive(Debug, Args)]
 struct Node {
-    /// Any member
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(from_global)]
     url: String,
-    /// Print the node's answer instead of words
+    /// Print the node's response as JSON
     #[arg(long)]
     json: bool,
 }

@@ -37,25 +37,41 @@ use std::process::ExitCode;
 pub use self::args::{Args, Distribution, KeyMode, Mode, Route};
 pub use self::report::Report;
 pub use self::run::{BenchError, measure};
+use super::client::NodeUrl;
 
 /// Measure a node (or any server with the same URLs) under load.
 ///
 /// If an option is given twice, the last one wins.
 #[derive(Debug, clap::Args)]
-#[command(args_override_self = true)]
+#[command(args_override_self = true, mut_arg("urls", or_node_url))]
 pub(super) struct Arguments {
     #[command(flatten)]
     args: Args,
+    #[command(flatten)]
+    node: NodeUrl,
     /// Measure single deposits, batches, transfers and timers of the stock node in turn, each for `--duration`.
     #[arg(long, conflicts_with_all = ["mode", "rate", "reads", "view", "command", "aggregate_type", "keys", "route"])]
     effects: bool,
-    /// With `--effects`: timers that are left pending, as standing orders, while the others are measured.
+    /// With `--effects`: number of timers (standing orders) to leave pending during the measurement.
     #[arg(long, default_value_t = 0, requires = "effects", value_name = "COUNT")]
     idle_timers: u64,
 }
 
+/// Lets `--url` or `PHALANX_URL` replace the positional URLs. The default address does not, because a run
+/// stores events that cannot be deleted.
+fn or_node_url(urls: clap::Arg) -> clap::Arg {
+    let urls = urls.required(false).conflicts_with("url");
+    match NodeUrl::from_environment() {
+        Some(_) => urls,
+        None => urls.required_unless_present("url"),
+    }
+}
+
 impl Arguments {
-    pub(super) fn run(self) -> ExitCode {
+    pub(super) fn run(mut self) -> ExitCode {
+        if self.args.urls.is_empty() {
+            self.args.urls.push(self.node.url);
+        }
         if !self.effects {
             return run(self.args);
         }

@@ -23,10 +23,10 @@ const MAX_ALIGNED: usize = 60;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Settings file in TOML; without it the embedded defaults and the environment are shown
+    /// Settings file in TOML; without it, only the defaults and the environment apply
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Print one JSON object instead of lines
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }

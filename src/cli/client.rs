@@ -3,6 +3,7 @@
 //! Each request uses its own connection, with the token and the CA of [`ClientOptions`]. Redirects
 //! and responses over 64 MiB are not supported.
 
+mod node_url;
 mod options;
 
 use std::error::Error;
@@ -16,6 +17,7 @@ use http_body_util::{BodyExt as _, Full};
 use tokio::time::timeout;
 use tokio_rustls::rustls;
 
+pub(crate) use self::node_url::NodeUrl;
 pub(crate) use self::options::{ClientOptions, OptionsError, authorization, ca_file};
 use crate::net::http_client;
 
@@ -48,7 +50,7 @@ pub(crate) enum AskError {
     },
     /// Nobody is there.
     #[error(
-        "failed to ask {url}: {source}; --url names a running node, by default \
+        "failed to ask {url}: {source}; --url or PHALANX_URL names a running node, by default \
          http://127.0.0.1:8080"
     )]
     Connect {

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::table::table;
 use super::{output, refusal};
-use crate::cli::client::get;
+use crate::cli::client::{NodeUrl, get};
 use crate::net::NodeId;
 use crate::net::status::{ClusterView, MemberRole, MemberState, MemberView, ShardView};
 use crate::settings::values::roles::Role;
@@ -30,38 +30,40 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 done, 1 failed, refused or not all done (a drained node that still leads \
-                  something), 2 wrong arguments."
+    after_help = "Exit codes: 0 done, 1 failed, refused or incomplete (a drained node still leads a \
+                  shard), 2 wrong arguments."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    _url: NodeUrl,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show the members, the shards and who leads what
+    /// Show the members, the shards and their leaders
     Status(StatusArguments),
-    /// Let a node join: it waits, started with `cluster.bootstrap = false`
+    /// Add a node that was started with `cluster.bootstrap = false`
     Join(members::Join),
-    /// Remove a member, dead or alive; its copies are rebuilt elsewhere first
+    /// Remove a member, dead or alive; its replicas are rebuilt elsewhere first
     Leave(members::Leave),
-    /// Let other members lead all that this one leads; it goes on to take requests
+    /// Move all shard leadership off a member; it keeps serving requests
     Drain(leaders::Drain),
-    /// Take a drain back
+    /// Let a drained member lead shards again
     Undrain(leaders::Undrain),
-    /// Let another member lead a shard
+    /// Transfer a shard's leadership to another member
     Transfer(leaders::Transfer),
-    /// Start three nodes here, use them, kill one, go on, and stop them again
+    /// Start three local nodes, send commands, kill a leader, continue, and stop them
+    #[command(hide = true)]
     Tour(tour::Arguments),
 }
 
 #[derive(Debug, Args)]
 struct StatusArguments {
-    /// Any node of the cluster
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(from_global)]
     url: String,
-    /// Print one JSON object instead of tables
+    /// Print the status as JSON
     #[arg(long)]
     json: bool,
 }

@@ -9,7 +9,7 @@ use super::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The shell that will read the script
+    /// Shell to generate the script for
     shell: Shell,
 }
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::table::table;
 use super::{output, refusal};
-use crate::cli::client;
+use crate::cli::client::{self, NodeUrl};
 
 /// A little more than a node's own default limit, so that its answer arrives.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -20,46 +20,40 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
-    /// Any node of the cluster
-    #[arg(
-        long,
-        global = true,
-        value_name = "URL",
-        default_value = "http://127.0.0.1:8080"
-    )]
-    url: String,
-    /// Print the node's answer instead of words
+    #[command(flatten)]
+    node: NodeUrl,
+    /// Print the node's response as JSON
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show the commands and timers that have no outcome yet
+    /// List pending commands and timers
     List {
-        /// Show those that wait for an operator instead
+        /// List parked effects instead, which need an operator
         #[arg(long)]
         parked: bool,
-        /// Show at most so many
+        /// Maximum number of effects to list
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
-        /// Go on where an earlier list ended
+        /// Continue from the cursor of an earlier list
         #[arg(long)]
         cursor: Option<String>,
     },
-    /// Deliver a parked effect again, and those that are parked behind it
+    /// Retry a parked effect and those parked behind it
     Retry {
-        /// The first column of `list --parked`
+        /// Effect id, from the first column of `list --parked`
         id: String,
     },
-    /// Give a parked effect up for good; its source gets no reply
+    /// Discard a parked effect permanently; its source gets no reply
     Discard {
-        /// The first column of `list --parked`
+        /// Effect id, from the first column of `list --parked`
         id: String,
     },
-    /// Deliver nothing until `resume`; commands still store their effects
+    /// Pause delivery; commands still store their effects
     Pause,
-    /// Deliver again
+    /// Resume delivery
     Resume,
 }
 
@@ -93,7 +87,7 @@ impl Arguments {
         let post = |action: &str, done: &'static str| {
             let path = format!("/v1/effects/{action}");
             (
-                client::post(&self.url, &path, "{}", REQUEST_TIMEOUT),
+                client::post(&self.node.url, &path, "{}", REQUEST_TIMEOUT),
                 Some(done),
             )
         };
@@ -109,7 +103,7 @@ impl Arguments {
                     .map(|at| format!("&cursor={}", encoded(at)));
                 let cursor = cursor.unwrap_or_default();
                 let path = format!("/v1/effects?state={state}&limit={limit}{cursor}");
-                (client::get(&self.url, &path, REQUEST_TIMEOUT), None)
+                (client::get(&self.node.url, &path, REQUEST_TIMEOUT), None)
             }
             Command::Retry { id } => post(&format!("{}/retry", encoded(id)), "it is pending again"),
             Command::Discard { id } => post(&format!("{}/discard", encoded(id)), "it is discarded"),
@@ -117,7 +111,9 @@ impl Arguments {
             Command::Resume => post("resume", "effects are delivered again"),
         };
         match (answer, done) {
-            (Err(error), _) => refusal::show(&error, refusal::Asked::Node(&self.url), self.json),
+            (Err(error), _) => {
+                refusal::show(&error, refusal::Asked::Node(&self.node.url), self.json)
+            }
             (Ok(body), _) if self.json => output::result(&[&body[..], b"\n"].concat()),
             (Ok(_), Some(done)) => output::result(format!("{done}\n").as_bytes()),
             (Ok(body), None) => match serde_json::from_slice(&body) {

@@ -18,7 +18,7 @@ use phalanx_actors::names::StreamName;
 use serde_json::{Value, json};
 
 use super::{EXIT_UNUSABLE, output, refusal};
-use crate::cli::client::{self, AskError};
+use crate::cli::client::{self, AskError, NodeUrl};
 
 /// How long a node may take to answer; it may have to find a leader, or fold a long history.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,19 +37,21 @@ const PAGE: u64 = 1000;
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    _url: NodeUrl,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Read the state from memory; needs --justification or --after
+    /// Read the current state; needs --justification or --after
     Get(Get),
-    /// List what happened
+    /// List the aggregate's events
     History(History),
-    /// Read the state as it was
+    /// Read a past state
     At(At),
     /// Compare the states at two sequence numbers
     Diff(Diff),
-    /// Ask what the state would be with further events in its history; nothing is stored
+    /// Show what the state would be with events inserted into its history; stores nothing
     WhatIf(WhatIf),
 }
 
@@ -58,10 +60,9 @@ struct Whom {
     /// The aggregate, as in account/a-1
     #[arg(value_name = "TYPE/ID", value_parser = stream)]
     stream: StreamName,
-    /// Any node of the cluster
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(from_global)]
     url: String,
-    /// Print the node's answer instead of tables
+    /// Print the node's response as JSON
     #[arg(long)]
     json: bool,
 }
@@ -70,10 +71,10 @@ struct Whom {
 struct Get {
     #[command(flatten)]
     whom: Whom,
-    /// Why the state has to be fresh: a name that the aggregate type declares
+    /// Reason for the fresh read: a name that the aggregate type declares
     #[arg(long, value_name = "NAME", conflicts_with = "after")]
     justification: Option<String>,
-    /// The position of a reply that the state must reflect, as in 12:90817
+    /// Position from a command's reply that the state must include, as in 12:90817
     #[arg(long, value_name = "POSITION")]
     after: Option<String>,
 }
@@ -86,7 +87,7 @@ struct History {
     #[arg(long, value_name = "SEQUENCE", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..))]
     from: u64,
-    /// The most events
+    /// Maximum number of events
     #[arg(long, value_name = "COUNT", default_value_t = 100,
           value_parser = clap::value_parser!(u64).range(1..=PAGE))]
     limit: u64,
@@ -103,10 +104,10 @@ struct At {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Moment {
-    /// After this many events
+    /// State after this many events
     #[arg(long, value_name = "NUMBER")]
     sequence: Option<u64>,
-    /// At this time (RFC 3339), as in 2026-11-21T08:30:00Z
+    /// State at this time (RFC 3339), as in 2026-11-21T08:30:00Z
     #[arg(long, value_name = "TIME")]
     time: Option<String>,
 }
@@ -118,7 +119,7 @@ struct Diff {
     /// The earlier sequence number
     #[arg(long, value_name = "SEQUENCE")]
     from: u64,
-    /// The later one
+    /// The later sequence number
     #[arg(long, value_name = "SEQUENCE")]
     to: u64,
 }
@@ -134,10 +135,10 @@ struct WhatIf {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Events {
-    /// An event behind so many recorded ones (0: before all), with its fields as JSON; repeatable
+    /// Insert EVENT after sequence number AFTER (0 for the start), with JSON fields DATA; repeatable
     #[arg(long, num_args = 3, value_names = ["AFTER", "EVENT", "DATA"])]
     insert: Vec<String>,
-    /// A file with the question as the HTTP interface takes it; `-` is standard input
+    /// File with the JSON body of a what-if request; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }

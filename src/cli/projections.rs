@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::table::table;
 use super::{output, refusal};
-use crate::cli::client::{self, AskError};
+use crate::cli::client::{self, AskError, NodeUrl};
 
 /// What a segment of a path may have and a name does not.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
@@ -34,42 +34,43 @@ const DEAD_LETTER_PAGE_SIZE: usize = 1000;
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    _url: NodeUrl,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show every projection of the node: its state, its lag, what was set aside
+    /// List the node's projections with their state, lag and dead letters
     List(Node),
-    /// Take no more events in; the rows answer on, ever older
+    /// Pause the projection; queries return stale rows
     Pause(Named),
-    /// Go on taking events in
+    /// Resume a paused projection
     Resume(Named),
-    /// Build the rows again beside the present ones, which answer until the new ones have caught up
+    /// Rebuild the projection; the old rows serve queries until the new ones have caught up
     Rebuild(rebuild::Arguments),
-    /// Show the events that were set aside, and why
+    /// List the projection's dead letters and their errors
     DeadLetters(Letters),
-    /// Attempt an event that was set aside, and those behind it
+    /// Retry a dead letter and its aggregate's later events
     Retry(Letter),
-    /// Leave the event out that was set aside, and attempt those behind it
+    /// Skip a dead letter and retry its aggregate's later events
     Skip(Letter),
 }
 
 #[derive(Debug, Args)]
 struct Node {
-    /// The node
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(from_global)]
     url: String,
-    /// Ask this member through it, whose read models are its own
+    /// Forward the request to this member; each member has its own read models
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     node: Option<u64>,
-    /// Print the node's answer instead of words
+    /// Print the node's response as JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 struct Named {
-    /// The projection, which is also the name of its view
+    /// Name of the projection and of its view
     name: String,
     #[command(flatten)]
     node: Node,
@@ -79,7 +80,7 @@ struct Named {
 struct Letter {
     #[command(flatten)]
     named: Named,
-    /// The number in the first column of `dead-letters`
+    /// Dead letter id, from the first column of `dead-letters`
     #[arg(allow_negative_numbers = false)]
     letter: u64,
 }
@@ -88,7 +89,7 @@ struct Letter {
 struct Letters {
     #[command(flatten)]
     named: Named,
-    /// Show those behind this one
+    /// List only dead letters after this id
     #[arg(long, value_name = "LETTER")]
     after: Option<i64>,
 }

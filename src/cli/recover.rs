@@ -26,13 +26,13 @@ pub(crate) struct Arguments {
     /// Settings file of the surviving node
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Data directory of another survivor, which is only read; each shard takes the longest log. May be repeated
+    /// Data directory of another survivor, read-only; each shard takes the longest log. Repeatable
     #[arg(long, value_name = "DIR")]
     from: Vec<PathBuf>,
-    /// Also use a replica that no longer voted in its shard, and may be far behind
+    /// Also use a replica that was no longer a voter, and may be far behind
     #[arg(long)]
     accept_stale: bool,
-    /// Carry the recovery out; without this, only the plan is printed
+    /// Apply the recovery; without this, only print the plan
     #[arg(long)]
     yes: bool,
 }

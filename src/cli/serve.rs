@@ -13,10 +13,10 @@ use crate::{journal, telemetry};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Settings file in TOML; without it the embedded defaults hold
+    /// Settings file in TOML; without it, only the defaults and the environment apply
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The data directory was put back from a volume snapshot: do not vote before catching up
+    /// The data directory was restored from a volume snapshot: do not vote before catching up
     #[arg(long)]
     restored: bool,
     /// Drop the journal's index and rebuild it from the log

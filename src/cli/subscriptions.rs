@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::table::table;
 use super::{output, refusal};
-use crate::cli::client::{self, AskError};
+use crate::cli::client::{self, AskError, NodeUrl};
 
 /// What is percent-encoded in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
@@ -24,57 +24,75 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
-    /// Any node of the cluster
-    #[arg(long, global = true, default_value = "http://127.0.0.1:8080")]
-    url: String,
-    /// Print the node's answer instead of words
+    #[command(flatten)]
+    node: NodeUrl,
+    /// Print the node's response as JSON
     #[arg(long, global = true)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show every subscription: its state, lag, breaker and parked aggregates
+    /// List the subscriptions with their state, lag, circuit breaker and parked aggregates
     List,
     /// Show one subscription
-    Show { name: String },
+    Show {
+        /// Name of the subscription
+        name: String,
+    },
     /// Create a subscription
     Create {
+        /// Name of the subscription
         name: String,
         /// The publication to deliver
         #[arg(long)]
         publication: String,
-        /// A sink of the nodes' settings; without it, consumers pull
+        /// A sink from the nodes' settings; omit it for a pull subscription
         #[arg(long)]
         sink: Option<String>,
-        /// `now`, `start`, or positions such as 0:17,3:908
+        /// Where to start: `now`, `start`, or positions such as 0:17,3:908
         #[arg(long, default_value = "now")]
         start: String,
     },
     /// Delete a subscription with its checkpoints and dead letters
-    Delete { name: String },
-    /// Stop delivering; nothing is lost
-    Pause { name: String },
-    /// Deliver again
-    Resume { name: String },
-    /// Move the checkpoints, and forget the dead letters of those shards
+    Delete {
+        /// Name of the subscription
+        name: String,
+    },
+    /// Pause delivery; no message is lost
+    Pause {
+        /// Name of the subscription
+        name: String,
+    },
+    /// Resume delivery
+    Resume {
+        /// Name of the subscription
+        name: String,
+    },
+    /// Move the checkpoints, and delete the dead letters of those shards
     Seek {
+        /// Name of the subscription
         name: String,
         /// `now`, `start`, or positions such as 0:17,3:908
         to: String,
     },
-    /// Show the parked aggregates, and why they are parked
-    DeadLetters { name: String },
-    /// Deliver a parked aggregate again
-    Retry {
+    /// List the parked aggregates and their errors
+    DeadLetters {
+        /// Name of the subscription
         name: String,
-        /// The first column of `dead-letters`
+    },
+    /// Retry delivery for a parked aggregate
+    Retry {
+        /// Name of the subscription
+        name: String,
+        /// Dead letter id, from the first column of `dead-letters`
         letter: String,
     },
-    /// Deliver a parked aggregate without the message that failed
+    /// Skip the failed message, and deliver the parked aggregate's later ones
     Skip {
+        /// Name of the subscription
         name: String,
-        /// The first column of `dead-letters`
+        /// Dead letter id, from the first column of `dead-letters`
         letter: String,
     },
 }
@@ -84,7 +102,7 @@ impl Arguments {
         let answer = match self.ask() {
             Ok(answer) => answer,
             Err(error) => {
-                let asked = refusal::Asked::Subscriptions(&self.url);
+                let asked = refusal::Asked::Subscriptions(&self.node.url);
                 return refusal::show(&error, asked, self.json);
             }
         };
@@ -93,15 +111,15 @@ impl Arguments {
             Ok(answer) => output::result(self.words(&answer).as_bytes()),
             Err(error) => output::failed(&format_args!(
                 "{} sent an answer that this program cannot read: {error}",
-                self.url
+                self.node.url
             )),
         }
     }
 
     fn ask(&self) -> Result<Vec<u8>, AskError> {
-        let get = |segments: &[&str]| client::get(&self.url, &path(segments), REQUEST_TIMEOUT);
+        let get = |segments: &[&str]| client::get(&self.node.url, &path(segments), REQUEST_TIMEOUT);
         let post = |segments: &[&str], body: &str| {
-            client::post(&self.url, &path(segments), body, REQUEST_TIMEOUT)
+            client::post(&self.node.url, &path(segments), body, REQUEST_TIMEOUT)
         };
         match &self.command {
             Command::List => get(&[]),
@@ -114,13 +132,15 @@ impl Arguments {
             } => {
                 let body = json!({"publication": publication, "sink": sink, "start": start});
                 client::put(
-                    &self.url,
+                    &self.node.url,
                     &path(&[name]),
                     &body.to_string(),
                     REQUEST_TIMEOUT,
                 )
             }
-            Command::Delete { name } => client::delete(&self.url, &path(&[name]), REQUEST_TIMEOUT),
+            Command::Delete { name } => {
+                client::delete(&self.node.url, &path(&[name]), REQUEST_TIMEOUT)
+            }
             Command::Pause { name } => post(&[name, "pause"], ""),
             Command::Resume { name } => post(&[name, "resume"], ""),
             Command::Seek { name, to } => post(&[name, "seek"], &json!({"to": to}).to_string()),

@@ -35,7 +35,7 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct New {
-    /// The principal: it is stored with the events and stands for {subject}
+    /// The principal, which is stored with events and replaces {subject} in permissions
     #[arg(long, value_name = "NAME", default_value = "unnamed", value_parser = name)]
     name: String,
     /// A role of the policy file; repeat it or separate several with commas
@@ -46,7 +46,7 @@ struct New {
         value_delimiter = ','
     )]
     roles: Vec<String>,
-    /// When it stops working: a date, or a time such as 2030-01-01T00:00:00Z
+    /// Expiry: a date, or a time such as 2030-01-01T00:00:00Z
     #[arg(long, value_name = "TIME", value_parser = expiry)]
     expires: Option<Timestamp>,
     /// The policy file to append the block to; without it, the block goes to standard error

@@ -30,16 +30,16 @@ const BAR_WIDTH: u64 = 30;
          could not be completed.\nThe directory must not be in use; nothing in it is changed."
 )]
 pub(crate) struct Arguments {
-    /// Data directory of a node that does not run, or a copy of one
+    /// Data directory of a stopped node, or a copy of one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Look at N aggregates only, the same ones each time
+    /// Check only N aggregates, the same ones on every run
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     sample: Option<u64>,
-    /// Threads; one for each core unless given
+    /// Number of threads; defaults to one per core
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     threads: usize,
-    /// Print one JSON object instead of lines
+    /// Print the report as JSON
     #[arg(long)]
     json: bool,
 }

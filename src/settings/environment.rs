@@ -127,8 +127,8 @@ fn key_meant_by(variable: &str, schema: &Schema, keys: &[String]) -> Option<Stri
     let written = written.strip_prefix("phalanx")?;
     let spells = |key: &&String| {
         let name = key.rsplit('.').next().unwrap_or(key);
-        // Docker's links inject `PHALANX_NAME`.
-        letters(key) == written || (letters(name) == written && name != "name")
+        // Docker's links inject `PHALANX_NAME`, and `PHALANX_URL` belongs to the command line.
+        letters(key) == written || (letters(name) == written && !matches!(name, "name" | "url"))
     };
     let spelt: Vec<String> = keys.iter().filter(spells).cloned().collect();
     let rest = variable.get("phalanx".len()..)?.trim_start_matches('_');

@@ -6,4 +6,5 @@ mod log;
 mod new;
 mod projections;
 mod settings;
+mod url;
 mod verify;

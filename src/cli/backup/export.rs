@@ -13,7 +13,7 @@ use phalanx_actors::replay::ports::JournalError;
 
 use super::offline::{self, Stopped, TargetArguments};
 use crate::backup::{BackupError, Cut, Store};
-use crate::cli::client::{self, AskError, Page};
+use crate::cli::client::{self, AskError, NodeUrl, Page};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::cli::{output, refusal};
 use crate::http::{ExportError, Exporter};
@@ -33,13 +33,12 @@ const CHUNK_BYTES: usize = 256 << 10;
     after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments."
 )]
 pub(crate) struct Arguments {
-    /// A running node, unless --from or --data-dir is given
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
-    url: String,
-    /// Read a backup: file:///directory or s3://bucket/prefix
+    #[command(flatten)]
+    node: NodeUrl,
+    /// Read a backup instead of a node: file:///directory or s3://bucket/prefix
     #[arg(long, value_name = "URL", conflicts_with_all = ["url", "data_dir"])]
     from: Option<String>,
-    /// A node's settings, for the S3 keys of --from
+    /// Settings file, for the S3 credentials of --from
     #[arg(long, short, value_name = "FILE", requires = "from")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -47,7 +46,7 @@ pub(crate) struct Arguments {
     /// Read the data directory of a stopped node
     #[arg(long, value_name = "DIR", conflicts_with = "url")]
     data_dir: Option<PathBuf>,
-    /// Only this aggregate type; may be repeated
+    /// Export only this aggregate type; repeatable
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
 }
@@ -87,7 +86,7 @@ impl Arguments {
                 Err(code) => return code,
             }
         } else {
-            from_node(&self.url, &wanted, &mut out).map_err(Stopped::Failed)
+            from_node(&self.node.url, &wanted, &mut out).map_err(Stopped::Failed)
         };
         out.finish();
         match done {
@@ -98,7 +97,7 @@ impl Arguments {
                 ExitCode::SUCCESS
             }
             Err(Stopped::Failed(Failed::Ask(error))) => {
-                refusal::show(&error, refusal::Asked::Node(&self.url), false)
+                refusal::show(&error, refusal::Asked::Node(&self.node.url), false)
             }
             Err(error) => output::failed(&error),
         }

@@ -20,16 +20,16 @@ const READ_BYTES: usize = 1 << 20;
     after_help = "Exit codes: 0 imported, 1 failed and nothing was left behind, 2 wrong arguments or settings."
 )]
 pub(crate) struct Arguments {
-    /// CloudEvents in JSON, one to a line; `-` reads standard input
+    /// CloudEvents in JSON, one per line; `-` reads standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Settings of the new node, for its id, cluster name and shard count
+    /// Settings file of the new node, for its id, cluster name and shard count
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The empty directory to fill; by default node.data_dir
+    /// Empty directory to import into; defaults to node.data_dir
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Print one JSON object instead of lines
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }

@@ -18,13 +18,13 @@ use crate::settings::Settings;
 /// Which state of a backup is meant.
 #[derive(Debug, Args)]
 pub(super) struct TargetArguments {
-    /// The state at this time, in RFC 3339; without it or --point, the newest
+    /// Use the state at this time (RFC 3339); without --to or --point, the latest state
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "point")]
     to: Option<Timestamp>,
-    /// The state at this named point
+    /// Use the state at this named point
     #[arg(long, value_name = "NAME")]
     point: Option<String>,
-    /// The timeline to read, if several fit
+    /// Timeline to read, if several match
     #[arg(long, value_name = "N")]
     pub(super) timeline: Option<u64>,
 }

@@ -17,10 +17,10 @@ use crate::settings::values::store_address::StoreAddress;
     after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings."
 )]
 pub(crate) struct Arguments {
-    /// The backup: file:///directory or s3://bucket/prefix; by default backup.url
+    /// Backup location: file:///directory or s3://bucket/prefix; defaults to backup.url
     #[arg(long, value_name = "URL")]
     from: Option<String>,
-    /// Settings of the node to restore; its node.data_dir must be empty
+    /// Settings file of the node to restore; its node.data_dir must be empty
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
     /// Change the number of shards
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     shards: Option<u32>,
-    /// Print one JSON object instead of lines
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }

@@ -12,18 +12,25 @@ use crate::cli::output::{self, printable};
 
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// The backup: file:///directory or s3://bucket/prefix; by default backup.url
+    /// Backup location: file:///directory or s3://bucket/prefix; defaults to backup.url
     #[arg(long, value_name = "URL")]
     from: Option<String>,
-    /// A node's settings, for S3 keys and backup.url
+    /// Settings file, for the S3 credentials and backup.url
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Only this timeline
+    /// Check only this timeline
     #[arg(long, value_name = "N")]
     timeline: Option<u64>,
-    /// Print JSON instead of lines
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    // Replaces the `--url` of `backup`, which would be ignored here while another backup is checked.
+    #[arg(id = "url", long = "url", hide = true, value_parser = refuse_url)]
+    _url: Option<String>,
+}
+
+fn refuse_url(_: &str) -> Result<String, &'static str> {
+    Err("this command needs no node; name the backup with --from")
 }
 
 impl Arguments {

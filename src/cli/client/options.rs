@@ -23,7 +23,7 @@ pub(crate) struct ClientOptions {
     #[arg(long, global = true, value_name = "FILE", env = "PHALANX_TOKEN_FILE")]
     #[arg(value_hint = ValueHint::FilePath)]
     token_file: Option<OsString>,
-    /// CA of the node's HTTPS certificate, in PEM; without it, the system's CAs
+    /// CA of the node's HTTPS certificate, in PEM; defaults to the system's CAs
     #[arg(
         long,
         alias = "ca-file",

@@ -20,7 +20,7 @@ use crate::node::NodeBuilder;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Port of the console, 0 for any; without it, 8080 if that is free
+    /// Port of the console, 0 for any free port; defaults to 8080 if that is free
     #[arg(long)]
     port: Option<u16>,
 }

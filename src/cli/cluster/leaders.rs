@@ -38,9 +38,9 @@ pub(crate) struct Undrain {
 
 #[derive(Debug, Args)]
 pub(crate) struct Transfer {
-    /// The number of the shard
+    /// Shard number
     shard: u32,
-    /// The `node.id` of the member that is to lead it
+    /// The `node.id` of the new leader
     #[arg(long, value_name = "ID")]
     to: NodeId,
     #[command(flatten)]
@@ -49,10 +49,9 @@ pub(crate) struct Transfer {
 
 #[derive(Debug, Args)]
 struct Asked {
-    /// Any member of the cluster
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(from_global)]
     url: String,
-    /// Print the answer as JSON
+    /// Print the node's response as JSON
     #[arg(long)]
     json: bool,
 }

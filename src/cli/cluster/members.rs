@@ -20,6 +20,7 @@ use crate::net::NodeId;
 use crate::net::status::{
     ClusterView, MemberChange, MemberRole, MemberState, MemberView, MembershipStatus,
 };
+use crate::util::duration;
 
 /// How often the cluster is asked how far it is.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -32,15 +33,15 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct Join {
     #[command(flatten)]
     whom: Whom,
-    /// Its `node.id`: never used before in this cluster
+    /// The new node's `node.id`, which this cluster must never have used
     #[arg(long)]
     id: NodeId,
-    /// Where it listens for members (`cluster.advertise` or `cluster.listen` of its config file)
+    /// The new node's cluster address: its `cluster.advertise` or `cluster.listen`
     #[arg(long, value_name = "HOST:PORT")]
     address: String,
-    /// Stop waiting once the cluster has had no connection to it, or it none to the cluster, for so long
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    patience: u64,
+    /// Stop waiting once the node has been disconnected, in either direction, for this long
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse_argument)]
+    patience: Duration,
 }
 
 #[derive(Debug, Args)]
@@ -54,13 +55,12 @@ pub(crate) struct Leave {
 
 #[derive(Debug, Args)]
 struct Whom {
-    /// Any member of the cluster
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(from_global)]
     url: String,
-    /// Do not wait until copies of shards have moved
+    /// Do not wait for replicas to move
     #[arg(long)]
     no_wait: bool,
-    /// Print the answer as JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -106,7 +106,7 @@ impl Join {
         let is_connected = matches!(member.state, MemberState::This | MemberState::Connected);
         if is_connected && member.reason.is_none() || has > had {
             reached.set((Instant::now(), has));
-        } else if words.is_some() && since.elapsed().as_secs() >= self.patience {
+        } else if words.is_some() && since.elapsed() >= self.patience {
             let reason = member.reason.unwrap_or_default();
             return Err(WaitError::Absent { id, reason });
         }

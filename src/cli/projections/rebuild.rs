@@ -24,7 +24,7 @@ const BAR_WIDTH: usize = 30;
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(super) named: Named,
-    /// Wait until the new rows answer, also if a rebuild is running already
+    /// Wait until the new rows serve queries, even if a rebuild is already running
     #[arg(long)]
     wait: bool,
 }

@@ -402,6 +402,11 @@ fn version_and_help_go_to_standard_output() {
     ] {
         assert!(stdout(&help).contains(word), "{word}");
     }
+    let cluster = stdout(&run(&["cluster", "--help"]));
+    assert!(
+        cluster.contains("status") && !cluster.contains("tour"),
+        "{cluster}"
+    );
 }
 
 #[test]
@@ -557,6 +562,7 @@ fn a_variable_that_is_almost_an_override_gets_a_warning() {
         "PHALANX_NAME",
         "PHALANX_LOG",
         "PHALANX_SEED",
+        "PHALANX_URL",
         // Passed on under the right name.
         "PHALANX_DATA_DIR",
         DATA_DIR,
