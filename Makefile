@@ -1,7 +1,7 @@
 # Everything that a newcomer needs: `make run`, `make test`. `make help` lists the rest.
 #
-# One cargo profile (release) serves them all, so RocksDB, which takes about nine minutes on two
-# cores, is compiled once. CARGO_TARGET_DIR is respected.
+# One cargo profile (release) serves them all, so they share the compiled dependencies. RocksDB comes prebuilt
+# where config/setup-rocksdb can get it. CARGO_TARGET_DIR is respected.
 
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
@@ -24,7 +24,7 @@ help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
 
 .PHONY: setup
-setup: ## Check for (and on Debian as root install) what RocksDB needs to compile
+setup: ## Check for (and on Debian as root install) the build's tools; get a prebuilt RocksDB
 	@.ci/setup
 
 .PHONY: build
@@ -36,8 +36,6 @@ dist: PROFILE := dist
 dist: export ROCKSDB_COMPILE := 1
 dist: setup ## Pack a stripped node as a tarball and a .deb, in target/packages
 	$(CARGO) build --locked --profile $(PROFILE) --bin phalanx
-	@needs=$$(readelf --dynamic $(PHALANX)) && case "$$needs" in *librocksdb*) \
-		echo "$(PHALANX) needs a shared librocksdb, so it would not run on other machines" >&2; exit 1 ;; esac
 	.ci/dist $(PHALANX) $(TARGET)/packages
 
 .PHONY: run
@@ -67,11 +65,14 @@ soak: setup ## Simulate many more clusters: make soak SEEDS=20000 FIRST=1
 		--test simulation no_seed_breaks_a_promise -- --exact --nocapture
 
 # Builds the commit FROM beside this one and replaces a cluster of it node by node under load.
+# A commit without build.rs gets ours, to find a prebuilt RocksDB; one with another RocksDB compiles its own.
 FROM ?= HEAD~1
 OLDER := $(TARGET)/older
 .PHONY: upgrade
 upgrade: setup ## Rolling upgrade of three nodes from an older build: make upgrade FROM=<commit>
 	rm -rf $(OLDER) && git worktree prune && git worktree add --detach $(OLDER) $(FROM)
+	[ -e $(OLDER)/build.rs ] || cp build.rs $(OLDER)
+	grep -qxF "$$(sed -n '/^name = "librocksdb-sys"/{n;p;}' Cargo.lock)" $(OLDER)/Cargo.lock || export ROCKSDB_COMPILE=1; \
 	CARGO_BUILD_BUILD_DIR=$(or $(CARGO_BUILD_BUILD_DIR),$(abspath $(TARGET))) $(CARGO) build --release \
 		--manifest-path $(OLDER)/Cargo.toml --target-dir $(TARGET)/test --features phalanx/failpoints --bin phalanx
 	cp $(TARGET)/test/release/phalanx $(TARGET)/phalanx-older && git worktree remove --force $(OLDER)
@@ -96,13 +97,17 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/lint-scripts
 	.ci/pekko
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --workspace --document-private-items
+	$(CARGO) clippy --release --no-default-features -- -D warnings
+	@# There are no examples. Asking for them gives the dependencies the features of the first clippy, so they are reused.
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --document-private-items --features phalanx/failpoints \
+		--workspace --exclude phalanx-harness --lib --bin phalanx-peers --examples
+	.ci/fuzz
 
 .PHONY: audit
 audit: ## Check the dependencies against today's RustSec advisories; needs a network
 	.ci/deny advisories
 
-# As a user would: outside the checkout and without our Cargo.lock, so RocksDB is compiled once more.
+# As a user would: outside the checkout and without our Cargo.lock, so every dependency is compiled once more.
 # NEW_ARGS chooses the source of the crates, e.g. NEW_ARGS="--git file://$PWD".
 NEW_ARGS ?= --path $(CURDIR)
 .PHONY: example

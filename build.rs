@@ -1,10 +1,11 @@
-//! Lets executables find a prebuilt RocksDB at run time.
+//! Checks the directory of a prebuilt RocksDB, and lets executables find it at run time.
 //!
 //! With `ROCKSDB_LIB_DIR` set, `librocksdb-sys` links the shared library in that directory instead of compiling its own
 //! copy, but does not record where it is. Cargo passes linker arguments only to a package's own executables, so every
-//! package that links RocksDB needs this script.
+//! package that links RocksDB needs such a script.
 
 use std::env;
+use std::path::Path;
 
 fn main() {
     for variable in ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE"] {
@@ -12,10 +13,25 @@ fn main() {
     }
     let bundled = env::var("ROCKSDB_COMPILE")
         .is_ok_and(|value| value == "1" || value.eq_ignore_ascii_case("true"));
-    if let (false, Ok(directory)) = (bundled, env::var("ROCKSDB_LIB_DIR")) {
-        // Not `-Wl,`, which would split the path at a comma.
-        for argument in ["-Xlinker", "-rpath", "-Xlinker", &directory] {
-            println!("cargo::rustc-link-arg={argument}");
-        }
+    let (false, Ok(directory)) = (bundled, env::var("ROCKSDB_LIB_DIR")) else {
+        return;
+    };
+    if Path::new(&directory).is_relative() {
+        println!("cargo::error=ROCKSDB_LIB_DIR must be an absolute path, not '{directory}'");
+        return;
+    }
+    let candidates = ["so", "dylib", "a"].map(|kind| format!("{directory}/librocksdb.{kind}"));
+    let Some(library) = candidates.iter().find(|file| Path::new(file).exists()) else {
+        println!(
+            "cargo::error=there is no librocksdb.so in {directory}: correct ROCKSDB_LIB_DIR, or install \
+             it again with `make setup` (in a project of `phalanx new`: `./setup-rocksdb`)"
+        );
+        return;
+    };
+    // Reports a deleted library at the next build, rather than when the program fails to start.
+    println!("cargo::rerun-if-changed={library}");
+    // Not `-Wl,`, which would split the path at a comma.
+    for argument in ["-Xlinker", "-rpath", "-Xlinker", &directory] {
+        println!("cargo::rustc-link-arg={argument}");
     }
 }

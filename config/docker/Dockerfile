@@ -4,7 +4,8 @@ FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
 WORKDIR /source
 COPY . .
-# The caches keep RocksDB from being compiled again after each change.
+# The image has no shared RocksDB. The caches keep it from being compiled again after each change.
+ENV ROCKSDB_COMPILE=1
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     cargo build --locked --profile dist --bin phalanx && strip -o /phalanx target/dist/phalanx

@@ -2,20 +2,23 @@
 
 mod project;
 
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, Stdio};
 use std::{fs, io};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 
-use self::project::{Name, Source};
+use self::project::{Name, SETUP_SCRIPT, Source};
 use super::output;
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Without an option, the project depends on the checkout that this program was \
-                  built from."
+                  built from. If micromamba or conda is installed, a prebuilt RocksDB is \
+                  downloaded to ~/.cache/phalanx; ROCKSDB_COMPILE=1 prevents that."
 )]
 pub(crate) struct Arguments {
     /// The name of the package and of its new directory
@@ -58,10 +61,15 @@ impl Arguments {
             .and_then(|source| create(name, &source).map(|()| source));
         match created {
             Ok(source) => {
+                let setup = if set_up_rocksdb(name) {
+                    String::new()
+                } else {
+                    format!("./{SETUP_SCRIPT}\n  ")
+                };
                 let text = format!(
                     "Created {name}, which depends on Phalanx with {source}. Next:\n\n  \
                      cd {name}\n  \
-                     cargo test\n  \
+                     {setup}cargo test\n  \
                      cargo run --features server -- serve --config node.toml\n"
                 );
                 output::result(text.as_bytes())
@@ -110,8 +118,16 @@ fn create(name: &Name, source: &Source) -> Result<(), NewError> {
     })?;
     for (file, text) in project::files(name, source) {
         let path = root.join(file);
+        let mode = if file == SETUP_SCRIPT { 0o777 } else { 0o666 };
         let written = fs::create_dir_all(path.parent().unwrap_or(&root))
-            .and_then(|()| fs::write(&path, text));
+            .and_then(|()| {
+                fs::File::options()
+                    .write(true)
+                    .create_new(true)
+                    .mode(mode)
+                    .open(&path)
+            })
+            .and_then(|mut file| file.write_all(text.as_bytes()));
         if let Err(source) = written {
             // The write error is the one to report.
             fs::remove_dir_all(&root).ok();
@@ -119,4 +135,14 @@ fn create(name: &Name, source: &Source) -> Result<(), NewError> {
         }
     }
     Ok(())
+}
+
+/// Runs the new project's setup script, which explains its own failures. The project is complete without it.
+fn set_up_rocksdb(name: &Name) -> bool {
+    Command::new("sh")
+        .arg(format!("./{SETUP_SCRIPT}"))
+        .current_dir(name.to_string())
+        .stdin(Stdio::null())
+        .status()
+        .is_ok_and(|status| status.success())
 }

@@ -28,5 +28,6 @@ mod reads;
 mod released;
 mod streams;
 mod third_party;
+mod tooling;
 mod traces;
 mod views;

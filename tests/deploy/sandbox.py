@@ -4,6 +4,7 @@ The caller must be in network, mount and process namespaces of its own, whose en
 """
 
 import os
+import re
 import shlex
 import subprocess
 from dataclasses import dataclass
@@ -28,6 +29,9 @@ class Sandbox:
     def __init__(self, work: Path, binary: str) -> None:
         assert os.getpid() == 1, "not in namespaces of its own"
         self.work, self.binary = work, binary
+        # A binary that uses a prebuilt RocksDB needs its directory too.
+        shared = re.findall(r"=> (/.*)/librocksdb\.", subprocess.check_output(["ldd", binary], text=True))
+        self.libraries = {directory: (Path(directory), True) for directory in shared}
         self.addresses: dict[str, str] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.starts = 0
@@ -67,8 +71,9 @@ class Sandbox:
 
     def _enter(self, container: Container, command: list[str]) -> list[str]:
         binds = "".join(
-            f"mkdir -p .{target}; mount --bind -o {'ro' if read_only else 'rw'} {shlex.quote(str(source))} .{target}\n"
-            for target, (source, read_only) in container.mounts.items()
+            f"mkdir -p .{shlex.quote(target)}\n"
+            f"mount --bind -o {'ro' if read_only else 'rw'} {shlex.quote(str(source))} .{shlex.quote(target)}\n"
+            for target, (source, read_only) in (container.mounts | self.libraries).items()
         )
         script = f"""
             mount -t tmpfs -o mode=755 tmpfs "$1/root"; cd "$1/root"

@@ -6,11 +6,20 @@
 use std::fmt;
 use std::str::FromStr;
 
-const TEMPLATE: [(&str, &str); 8] = [
+/// The script that installs a prebuilt RocksDB. Phalanx's own build uses the same one.
+pub(super) const SETUP_SCRIPT: &str = "setup-rocksdb";
+
+const TEMPLATE: [(&str, &str); 11] = [
+    (
+        ".cargo/config.toml",
+        include_str!("template/cargo-config.toml.in"),
+    ),
     (".gitignore", include_str!("template/gitignore.in")),
     ("Cargo.toml", include_str!("template/Cargo.toml.in")),
     ("README.md", include_str!("template/README.md.in")),
+    ("build.rs", include_str!("template/build.rs.in")),
     ("node.toml", include_str!("template/node.toml.in")),
+    (SETUP_SCRIPT, include_str!("../../../config/setup-rocksdb")),
     ("src/lib.rs", include_str!("template/src/lib.rs.in")),
     ("src/main.rs", include_str!("template/src/main.rs.in")),
     (

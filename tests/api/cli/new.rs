@@ -10,7 +10,8 @@ use toml_edit::DocumentMut;
 fn new(directory: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(harness::node::binary());
     command.current_dir(directory).arg("new").args(arguments);
-    command.output().unwrap()
+    // Nothing is downloaded. `crate::tooling` tests the setup of RocksDB.
+    command.env("ROCKSDB_COMPILE", "1").output().unwrap()
 }
 
 /// The files below `root` with their texts, except what building and running a project leaves.
@@ -19,7 +20,10 @@ fn files(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         let relative = path.strip_prefix(root).unwrap();
-        if matches!(relative.to_str(), Some("target" | "data" | "Cargo.lock")) {
+        if matches!(
+            relative.to_str(),
+            Some("target" | "data" | "Cargo.lock" | ".cargo/rocksdb.toml")
+        ) {
             continue;
         }
         if path.is_dir() {

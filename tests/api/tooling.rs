@@ -1,0 +1,29 @@
+//! The scripts that build and check Phalanx, run on tiny projects and with stand-ins for the slow programs.
+
+mod rocksdb;
+mod skips;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::third_party::generated_clients::tools::run;
+
+/// A file of the repository.
+fn source(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+fn write(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// Writes a shell script.
+///
+/// A child process writes it. If this one did, another test's fork could hold it open, and starting it would fail.
+fn write_script(path: &Path, body: &str) {
+    let text = path.with_extension("text");
+    write(&text, &format!("#!/bin/sh\n{body}\n"));
+    run(Command::new("install").arg(text).arg(path));
+}

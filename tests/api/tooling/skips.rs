@@ -1,0 +1,79 @@
+//! `.ci/run` fails on a skip that is not listed, while `.ci/test` only counts skips.
+
+use std::process::Command;
+
+use harness::backup::Ran;
+use harness::temp_dir;
+
+use super::{run, source, write, write_script};
+
+/// Runs a script of `.ci` in a checkout whose tests and whose `make check` are these shell commands.
+fn ci(script: &str, tests: &str, check: &str) -> Ran {
+    let directory = temp_dir();
+    let root = directory.path();
+    run(Command::new("cp").arg("-R").arg(source(".ci")).arg(root));
+    write(&root.join(".cargo/rocksdb.toml"), "");
+    write(
+        &root.join("Makefile"),
+        &format!("test:\n\t@.ci/test\ncheck:\n\t@{check}\n"),
+    );
+    write_script(&root.join(".ci/setup"), "");
+    let cargo = format!("[ \"$*\" = 'tests --no-fail-fast' ] || exit 0\n{tests}");
+    write_script(&root.join("bin/cargo"), &cargo);
+    let mut command = Command::new(root.join(".ci").join(script));
+    command
+        .env_clear()
+        .env(
+            "PATH",
+            format!("{}/bin:{}", root.display(), std::env::var("PATH").unwrap()),
+        )
+        .env("CARGO_TARGET_DIR", root.join("target"));
+    Ran::of(command)
+}
+
+const REFUSAL: &str = "allowed-skips does not allow that:\n";
+
+#[test]
+fn a_run_passes_with_no_skips_or_listed_ones() {
+    ci("run", "true", "true").ok();
+    ci(
+        "run",
+        "echo 'SKIPPED: failovers: the machine stood still' >&2",
+        "true",
+    )
+    .ok();
+}
+
+#[test]
+fn a_run_fails_on_an_unlisted_skip_of_a_test_or_a_check() {
+    let skip = "SKIPPED: the proxy: no nginx";
+    let expected = format!("{REFUSAL}{skip}\n");
+    ci("run", &format!("echo '{skip}' >&2"), "true").fails(1, &expected);
+    ci(
+        "run",
+        &format!("printf 'test \\377 ... {skip}\\nok\\n'"),
+        "true",
+    )
+    .fails(1, &expected);
+    ci("run", "true", &format!("echo '{skip}' >&2")).fails(1, &expected);
+    ci(
+        "run",
+        "echo 'SKIPPED: a: the machine stood still, and has no nginx'",
+        "true",
+    )
+    .fails(1, REFUSAL);
+}
+
+#[test]
+fn a_run_fails_when_a_step_fails() {
+    ci("run", "exit 101", "true").fails(2, "Error 101");
+    ci("run", "true", "exit 7").fails(2, "Error 7");
+}
+
+#[test]
+fn the_tests_alone_pass_and_count_their_skips() {
+    let tests = "echo 'SKIPPED: a: no nginx' >&2; echo 'test b ... SKIPPED: b: no root'";
+    let summary = "tests skipped on this machine: 2\nSKIPPED: a: no nginx\nSKIPPED: b: no root\n";
+    let printed = ci("test", tests, "true").ok();
+    assert!(printed.ends_with(summary), "{printed}");
+}
