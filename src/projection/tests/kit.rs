@@ -97,9 +97,7 @@ impl World {
                 ..Self::new()
             }),
             Err(why) => {
-                use std::io::Write as _;
-                let mut stderr = std::io::stderr().lock();
-                drop(writeln!(stderr, "SKIPPED: {test} on PostgreSQL: {why}"));
+                harness::skipped(&format!("{test} on PostgreSQL"), &why);
                 None
             }
         }

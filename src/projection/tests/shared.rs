@@ -186,10 +186,7 @@ async fn sessions_that_are_cut_off_over_and_over_leave_rows_and_totals_exact() {
 async fn a_server_that_is_away_is_waited_for_and_queries_say_so_at_once() {
     let server: &'static Postgres = match Postgres::start() {
         Ok(server) => Box::leak(Box::new(server)),
-        Err(_) => {
-            assert!(World::on_postgres("a server that is away").is_none());
-            return;
-        }
+        Err(why) => return harness::skipped("a server that is away", &why),
     };
     let database = server.database();
     server.down();
@@ -571,10 +568,7 @@ fn certificate() -> [String; 3] {
 async fn connections_are_encrypted_and_servers_verified_as_the_address_says() {
     let server: &'static Postgres = match Postgres::start() {
         Ok(server) => Box::leak(Box::new(server)),
-        Err(_) => {
-            assert!(World::on_postgres("TLS to PostgreSQL").is_none());
-            return;
-        }
+        Err(why) => return harness::skipped("TLS to PostgreSQL", &why),
     };
     let mut world = World::new();
     world.open("a-1", "ada", "EUR");

@@ -145,6 +145,11 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     let (since, said) = (cut.elapsed(), lag());
     if site.calm.held(cut, Instant::now()) {
         assert!(said >= since, "{said:?}, and cut off for {since:?}");
+    } else {
+        skipped(
+            "the lag of a node that is cut off",
+            "the machine stood still",
+        );
     }
     assert!(!said.is_zero());
     site.mend();

@@ -39,9 +39,8 @@ use rand::rngs::StdRng;
 
 /// Prints a line that is seen even when the test runner captures the output of passing tests.
 pub fn report(line: &str) {
-    let mut stderr = std::io::stderr().lock();
-    // A closed standard error is no reason to fail a test.
-    drop(writeln!(stderr, "{line}"));
+    // One write, so that the runner's output cannot split the line. A closed standard error is no reason to fail a test.
+    drop(std::io::stderr().write_all(format!("{line}\n").as_bytes()));
 }
 
 /// Prints one figure in a form that a summary can collect.
@@ -50,8 +49,10 @@ pub fn measured(what: &str, value: impl std::fmt::Display) {
 }
 
 /// Says that a test did not run, and why. One line a test, so that a summary can count the lines.
+///
+/// `.ci/run` fails on it, unless `.ci/allowed-skips` lists it.
 pub fn skipped(test: &str, why: &str) {
-    report(&format!("SKIPPED: {test}: {why}"));
+    report(&format!("SKIPPED: {test}: {why}").replace('\n', " "));
 }
 
 /// Whether this process may mount file systems.

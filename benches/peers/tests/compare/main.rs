@@ -4,13 +4,13 @@
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and says aloud what it skips"
+    reason = "a test fails by panicking"
 )]
 
 mod interrupted;
 mod variants;
 
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -43,6 +43,8 @@ fn open_directory() -> tempfile::TempDir {
         .unwrap()
 }
 
+/// Not `eprintln!`, which the test runner captures.
 fn skipped(what: &str, why: &str) {
-    println!("SKIPPED: {what}: {why}");
+    let line = format!("SKIPPED: {what}: {why}\n");
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
