@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod coherence;
 mod example;
 mod golden_events;
 mod layers;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
-use openraft::impls::leader_id_std::LeaderId;
+use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 use openraft::{BasicNode, LogId, Membership, RaftTypeConfig, StoredMembership};
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::record::Record;
@@ -47,12 +47,15 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-pub(crate) type Committed = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
-pub(crate) type RaftEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
+// Concrete types, not openraft's aliases such as `VoteOf<TypeConfig>`. Those are associated types, and a
+// `From` impl for one conflicts with every blanket `From` impl in a user's crate (E0119).
+pub(crate) type Committed = CommittedLeaderId<u64>;
+pub(crate) type RaftEntry =
+    openraft::Entry<Committed, EntryPayload<CommandBatch, NodeId, BasicNode>>;
 pub(crate) type RaftLogId = LogId<Committed>;
 pub(crate) type RaftMembership = Membership<NodeId, BasicNode>;
 pub(crate) type RaftStoredMembership = StoredMembership<Committed, NodeId, BasicNode>;
-pub(crate) type RaftVote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub(crate) type RaftVote = openraft::Vote<LeaderId<u64, NodeId>>;
 
 /// What one log entry carries: the records of a batch of commands. Cheap to clone.
 #[derive(Debug, Clone)]
