@@ -138,7 +138,9 @@ where
     cli.client.install();
     match cli.command {
         Command::New(arguments) => arguments.run(),
-        Command::Serve(arguments) => arguments.run(|settings| serve(node(), settings)),
+        Command::Serve(arguments) => {
+            arguments.run(|loaded| serve(node().extra_settings(loaded.extra), loaded.settings))
+        }
         Command::Demo(arguments) => arguments.run(node()),
         Command::CheckConfig(arguments) => arguments.run(&node()),
         Command::Verify(arguments) => arguments.run(node()),
@@ -173,19 +175,19 @@ mod tests {
     fn serve_gets_the_settings_and_decides_the_exit_code() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("node.toml");
-        std::fs::write(&file, "[node]\nid = 7\n").unwrap();
+        std::fs::write(&file, "[node]\nid = 7\n[actors]\ntest_limit = 3\n").unwrap();
         let mut seen = None;
 
         let code = run_with(
             ["phalanx", "serve", "--config", file.to_str().unwrap()],
             NodeBuilder::default,
-            |_, settings| {
-                seen = Some(settings.node.id);
+            |node, settings| {
+                seen = Some((settings.node.id, node.extra.actors.test_limit));
                 ExitCode::from(9)
             },
         );
 
-        assert_eq!(seen, Some(7));
+        assert_eq!(seen, Some((7, 3)));
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::from(9)));
     }
 }

@@ -9,6 +9,7 @@
 mod check;
 mod environment;
 mod error;
+mod extra;
 mod file;
 mod load;
 mod origin;
@@ -24,6 +25,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::error::{Problem, ProblemKind, SettingsError};
+pub use self::extra::ExtraSettings;
 pub use self::load::{Entry, LoadedSettings};
 pub use self::origin::Origin;
 pub(crate) use self::rules::{MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url};
@@ -47,6 +49,8 @@ pub use self::values::public_url::PublicUrl;
 /// All settings of one node, with one field per section of the file.
 ///
 /// `Settings::default()` holds the built-in defaults; `config/node.toml` lists and explains them.
+///
+/// This struct gains no more fields; further keys are in [`ExtraSettings`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::{output, settings};
-use crate::settings::Settings;
+use crate::settings::LoadedSettings;
 use crate::util::failpoints;
 use crate::{journal, telemetry};
 
@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(self, serve: impl FnOnce(Settings) -> ExitCode) -> ExitCode {
+    pub(super) fn run(self, serve: impl FnOnce(LoadedSettings) -> ExitCode) -> ExitCode {
         let _armed = match failpoints::arm() {
             Ok(armed) => armed,
             Err(error) => return output::unusable(&error),
@@ -50,7 +50,7 @@ impl Arguments {
             let data_dir = data_dir.display();
             return output::failed(&format_args!("failed to prepare {data_dir}: {error}"));
         }
-        serve(loaded.settings)
+        serve(loaded)
     }
 
     /// Records the flags in the data directory, where they outlast a crash.

@@ -12,11 +12,11 @@ use crate::backup::Store;
 use crate::net::otlp;
 use crate::net::tls::{HttpsCertificate, TlsFiles};
 use crate::outbox::Sinks;
-use crate::settings::{LoadedSettings, Settings, SettingsError};
+use crate::settings::{LoadedSettings, SettingsError};
 
 /// Loads the settings and looks whether the certificates, the policy and the key files can be used.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
-    let loaded = Settings::load(file)?;
+    let loaded = LoadedSettings::load(file)?;
     let files = TlsFiles::of(&loaded.settings.transport.tls);
     let mut found = files.map(|files| files.problems()).unwrap_or_default();
     found.extend(HttpsCertificate::load(&loaded.settings.http).err());

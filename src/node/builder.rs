@@ -37,9 +37,9 @@ use crate::net::handshake::PROTOCOL_MAX;
 use crate::net::otlp;
 use crate::outbox::Sinks;
 use crate::projection::ProjectionDeps;
-use crate::settings::Settings;
 use crate::settings::values::public_url::PublicUrl;
 use crate::settings::values::roles::Role;
+use crate::settings::{ExtraSettings, Settings};
 use crate::telemetry::metrics;
 
 /// How a node ended that was asked to.
@@ -62,6 +62,7 @@ pub struct NodeBuilder {
     refused_projection: Option<ProjectionError>,
     publications: PublicationRegistry,
     refused_publication: Option<PublicationError>,
+    pub(crate) extra: ExtraSettings,
 }
 
 impl NodeBuilder {
@@ -104,6 +105,14 @@ impl NodeBuilder {
         if let Err(error) = self.publications.register::<P>() {
             self.refused_publication.get_or_insert(error);
         }
+        self
+    }
+
+    /// Sets the keys that [`Settings`] has no field for; the node does not start with invalid ones.
+    /// [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
+    #[must_use]
+    pub fn extra_settings(mut self, extra: ExtraSettings) -> Self {
+        self.extra = extra;
         self
     }
 
@@ -252,8 +261,10 @@ impl NodeBuilder {
             types,
             projections,
             publications,
+            extra,
             ..
         } = self.checked()?;
+        extra.validate().map_err(unusable)?;
         let mut sinks = Sinks::new(&settings.sinks).map_err(unusable)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use figment::error::Kind;
 use figment::value::{Dict, Value};
 
-use super::Settings;
 use super::error::{Problem, ProblemKind};
+use super::extra;
 use super::origin::Origin;
 use super::rules;
 use super::schema::{ANY_NAME, HIDDEN, SECRET, Schema, Sort, join};
@@ -106,7 +106,7 @@ impl Layer {
             }
             (Value::Dict(..), Node::Leaf(_) | Node::List(_)) => "a section",
             (_, Node::Leaf(value)) => {
-                if let Err(error) = Value::from(wrap(value.clone())).deserialize::<Settings>() {
+                if let Err(error) = extra::from_values(wrap(value.clone())) {
                     self.refuse(&key, origin, bad_value(&key, &value, &error, schema));
                     return None;
                 }
@@ -134,8 +134,8 @@ impl Layer {
                 self.refuse(key, origin.clone(), ProblemKind::WrongShape { expected });
                 return None;
             };
-            let alone = Value::from(wrap(vec![value.clone()].into()));
-            if let Err(error) = alone.deserialize::<Settings>() {
+            let alone = wrap(vec![value.clone()].into());
+            if let Err(error) = extra::from_values(alone) {
                 let kind = bad_value(key, &value, &error, schema);
                 self.refuse(key, origin.clone(), kind);
                 return None;
@@ -238,7 +238,8 @@ fn bad_value(key: &str, value: &Value, error: &figment::Error, schema: &Schema) 
     }
 }
 
-fn merge(into: &mut Dict, from: Dict) {
+/// Sections are merged; any other value of `from` replaces that of `into`.
+pub(super) fn merge(into: &mut Dict, from: Dict) {
     for (name, value) in from {
         match (into.get_mut(&name), value) {
             (Some(Value::Dict(_, old)), Value::Dict(_, new)) => merge(old, new),

@@ -7,23 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use figment::Figment;
-use figment::providers::Serialized;
 use figment::value::{Dict, Value};
 
-use super::check::Layer;
+use super::check::{self, Layer};
 use super::error::{Problem, ProblemKind, SettingsError};
 use super::origin::Origin;
 use super::rules::{self, Violation};
 use super::schema::{self, SECRET, Schema};
 use super::values::store_address::StoreAddress;
-use super::{Settings, environment, file, paths, tree};
+use super::{ExtraSettings, Settings, environment, extra, file, paths, tree};
 
 /// Validated settings, with the origin of each value.
 #[derive(Debug, Clone)]
 pub struct LoadedSettings {
     /// The validated settings.
     pub settings: Settings,
+    /// The keys that [`Settings`] has no field for.
+    pub extra: ExtraSettings,
     origins: BTreeMap<String, Origin>,
     values: Dict,
     warnings: Vec<String>,
@@ -49,6 +49,43 @@ impl Entry {
 }
 
 impl LoadedSettings {
+    /// Loads the defaults, then the file if one is given, then this process's environment; later sources
+    /// override earlier ones.
+    ///
+    /// Pass `extra` to [`NodeBuilder::extra_settings`](crate::node::NodeBuilder::extra_settings), and
+    /// `settings` to its `run` or `start`.
+    ///
+    /// # Errors
+    /// The file is missing, unreadable or not TOML; or [`SettingsError::Invalid`] with every
+    /// unknown key, bad value and broken rule.
+    pub fn load(path: Option<&Path>) -> Result<Self, SettingsError> {
+        Self::load_with(path, std::env::vars_os())
+    }
+
+    /// The same as [`Self::load`] with the given variables in place of those of the process.
+    ///
+    /// # Errors
+    /// The same as [`Self::load`].
+    pub fn load_with(
+        path: Option<&Path>,
+        variables: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, SettingsError> {
+        let schema = Schema::new()?;
+        let mut from_file = Layer::default();
+        if let Some(path) = path {
+            from_file.add(file::read(path)?, &schema);
+        }
+        let variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
+        let from_environment = environment::read(variables.iter().cloned(), &schema);
+        let home = variables.iter().find(|(name, _)| name == "HOME");
+        let home = home.map(|(_, home)| Path::new(home));
+        merge(
+            from_file,
+            from_environment,
+            home.filter(|home| home.is_absolute()),
+        )
+    }
+
     /// Where the value of a key came from; [`Origin::Default`] for a key that nothing set.
     #[must_use]
     pub fn origin(&self, key: &str) -> Origin {
@@ -104,12 +141,11 @@ impl LoadedSettings {
 }
 
 impl Settings {
-    /// Loads the defaults, then the file if one is given, then this process's environment; later sources
-    /// override earlier ones.
+    /// Like [`LoadedSettings::load`], for a program that passes on only the field `settings`.
     ///
     /// # Errors
-    /// The file is missing, unreadable or not TOML; or [`SettingsError::Invalid`] with every
-    /// unknown key, bad value and broken rule.
+    /// As there, and when a key of [`ExtraSettings`] differs from its default, because the node would
+    /// ignore it.
     pub fn load(path: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
         Self::load_with(path, std::env::vars_os())
     }
@@ -122,20 +158,22 @@ impl Settings {
         path: Option<&Path>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<LoadedSettings, SettingsError> {
-        let schema = Schema::new()?;
-        let mut from_file = Layer::default();
-        if let Some(path) = path {
-            from_file.add(file::read(path)?, &schema);
-        }
-        let variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
-        let from_environment = environment::read(variables.iter().cloned(), &schema);
-        let home = variables.iter().find(|(name, _)| name == "HOME");
-        let home = home.map(|(_, home)| Path::new(home));
-        merge(
-            from_file,
-            from_environment,
-            home.filter(|home| home.is_absolute()),
-        )
+        let loaded = LoadedSettings::load_with(path, variables)?;
+        let wanted = schema::to_dict(&loaded.settings, &loaded.extra)?;
+        let passed_on = schema::to_dict(&loaded.settings, &ExtraSettings::default())?;
+        let mut problems = Vec::new();
+        schema::collect_values(&wanted, "", &mut |key, value| {
+            if schema::value_at(&passed_on, &key) != Some(value) {
+                let rule = format!(
+                    "`{key}` would be ignored: the program must call `LoadedSettings::load` and \
+                     `NodeBuilder::extra_settings`"
+                );
+                problems.push(Violation::new(&[&key], rule).into_problem(|key| loaded.origin(key)));
+            }
+        });
+        in_order(&mut problems);
+        refuse_if_any(problems)?;
+        Ok(loaded)
     }
 
     /// Validates settings that were built in code. Loaded settings are already valid.
@@ -143,12 +181,20 @@ impl Settings {
     /// # Errors
     /// [`SettingsError::Invalid`] with every broken rule.
     pub fn validate(&self) -> Result<(), SettingsError> {
-        let problems: Vec<Problem> = rules::violations(self)
-            .into_iter()
-            .map(|violation| violation.into_problem(|_| Origin::Program))
-            .collect();
-        refuse_if_any(problems)
+        refuse_in_program(rules::violations(self))
     }
+}
+
+impl ExtraSettings {
+    /// Checks the rules on values that a program set itself.
+    pub(crate) fn validate(&self) -> Result<(), SettingsError> {
+        refuse_in_program(rules::extra_violations(self))
+    }
+}
+
+fn refuse_in_program(violations: Vec<Violation>) -> Result<(), SettingsError> {
+    let problem = |violation: Violation| violation.into_problem(|_| Origin::Program);
+    refuse_if_any(violations.into_iter().map(problem).collect())
 }
 
 fn merge(
@@ -156,11 +202,11 @@ fn merge(
     environment: Layer,
     home: Option<&Path>,
 ) -> Result<LoadedSettings, SettingsError> {
-    let mut settings: Settings = Figment::from(Serialized::defaults(Settings::default()))
-        .merge(Serialized::defaults(file.values))
-        .merge(Serialized::defaults(environment.values))
-        .extract()
-        .map_err(|error| SettingsError::BrokenDefaults(Box::new(error)))?;
+    let mut values = schema::to_dict(&Settings::default(), &ExtraSettings::default())?;
+    check::merge(&mut values, file.values);
+    check::merge(&mut values, environment.values);
+    let (mut settings, extra) =
+        extra::from_values(values).map_err(SettingsError::BrokenDefaults)?;
 
     let mut origins = file.origins;
     for key in environment.origins.keys() {
@@ -206,6 +252,7 @@ fn merge(
         }
     }
     violations.extend(rules::violations(&settings));
+    violations.extend(rules::extra_violations(&extra));
     problems.extend(
         violations
             .into_iter()
@@ -219,10 +266,11 @@ fn merge(
         .peers
         .retain(|peer| peer.id != settings.node.id);
 
-    let mut values = schema::to_dict(&settings)?;
+    let mut values = schema::to_dict(&settings, &extra)?;
     hide(&mut values);
     Ok(LoadedSettings {
         settings,
+        extra,
         origins,
         values,
         warnings,

@@ -18,14 +18,15 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use figment::value::{Num, Value};
+use serde::Serialize;
 
-use super::Settings;
-use super::schema::{self, collect_values};
+use super::schema::collect_values;
 use super::values::principal_header::principal_header;
 use super::values::public_url::PublicUrl;
 use super::values::roles::Role;
 use super::values::store_address::StoreAddress;
 use super::values::web_origin::{WebOrigin, parse_host};
+use super::{ExtraSettings, Settings};
 
 /// A broken rule and the keys it is about, the most likely culprit first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +120,10 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("projections.check_interval_s", 0, 31_536_000),
     ("projections.max_wait_ms", 0, 600_000),
     ("tracing.sample_one_in", 0, 1_000_000),
+    #[cfg(test)]
+    ("actors.test_limit", 1, 9),
+    #[cfg(test)]
+    ("test_section.test_limit", 1, 9),
 ];
 
 /// The least and most value of a key that is a whole number.
@@ -149,8 +154,15 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     found
 }
 
-fn ranges(settings: &Settings, found: &mut Vec<Violation>) {
-    let Ok(values) = schema::to_dict(settings) else {
+/// The same for the extra settings.
+pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
+    let mut found = Vec::new();
+    ranges(extra, &mut found);
+    found
+}
+
+fn ranges(part: &impl Serialize, found: &mut Vec<Violation>) {
+    let Ok(values) = super::extra::to_dict(part) else {
         // Only a path that is not text cannot be written as a value, and `texts` refuses it.
         return;
     };

@@ -8,7 +8,7 @@ use figment::value::{Dict, Value};
 use super::error::SettingsError;
 use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
-use super::{Settings, SinkSettings, tree};
+use super::{ExtraSettings, Settings, SinkSettings, extra, tree};
 
 /// What the name of a variable starts with when it overrides a key.
 pub(crate) const VARIABLE_PREFIX: &str = "PHALANX__";
@@ -53,9 +53,10 @@ impl Schema {
         example
             .sinks
             .insert(ANY_NAME.to_owned(), SinkSettings::example());
+        let extra = ExtraSettings::default();
         Ok(Self {
-            defaults: to_dict(&defaults)?,
-            example: to_dict(&example)?,
+            defaults: to_dict(&defaults, &extra)?,
+            example: to_dict(&example, &extra)?,
         })
     }
 
@@ -140,10 +141,8 @@ pub(crate) fn join(section: &str, name: &str) -> String {
 }
 
 /// The settings as nested values.
-pub(crate) fn to_dict(settings: &Settings) -> Result<Dict, SettingsError> {
-    Value::serialize(settings)
-        .map_err(|error| SettingsError::BrokenDefaults(Box::new(error)))
-        .map(|value| value.into_dict().unwrap_or_default())
+pub(crate) fn to_dict(settings: &Settings, extra: &ExtraSettings) -> Result<Dict, SettingsError> {
+    extra::to_values(settings, extra).map_err(SettingsError::BrokenDefaults)
 }
 
 fn collect_names(dict: &Dict, path: &str, names: &mut Vec<(String, Sort)>) {

@@ -13,6 +13,11 @@ fn shipped() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("config/node.toml")
 }
 
+/// The keys of `extra/tests.rs` exist in unit tests only.
+fn is_shipped(key: &str) -> bool {
+    !key.ends_with(".test_limit")
+}
+
 /// The comment above each key of the shipped file, joined to one line.
 fn comments() -> Vec<(String, String)> {
     let text = std::fs::read_to_string(shipped()).unwrap();
@@ -36,14 +41,16 @@ fn comments() -> Vec<(String, String)> {
 
 #[test]
 fn the_shipped_file_is_the_embedded_defaults() {
-    let loaded = Settings::load_with(Some(&shipped()), []).unwrap();
+    let loaded = LoadedSettings::load_with(Some(&shipped()), []).unwrap();
 
     assert_eq!(loaded.settings, Settings::default());
+    assert_eq!(loaded.extra, ExtraSettings::default());
 }
 
 #[test]
 fn the_embedded_defaults_keep_every_rule() {
     Settings::default().validate().unwrap();
+    ExtraSettings::default().validate().unwrap();
 }
 
 #[test]
@@ -55,6 +62,7 @@ fn the_shipped_file_sets_every_key_but_the_lists_of_blocks() {
         .into_iter()
         .filter(|entry| entry.origin == Origin::Default)
         .map(|entry| entry.key)
+        .filter(|key| is_shipped(key))
         .collect();
     assert_eq!(unset, ["auth.issuers", "cluster.peers"]);
 }
@@ -65,6 +73,7 @@ fn the_shipped_file_explains_every_key_with_its_default_and_its_range() {
     let comments = comments();
     let explained: BTreeSet<&str> = comments.iter().map(|(key, _)| key.as_str()).collect();
     let mut known: BTreeSet<String> = schema.keys().into_iter().collect();
+    known.retain(|key| is_shipped(key));
     assert!(known.remove("cluster.peers"));
     assert!(known.remove("auth.issuers"));
     assert_eq!(explained, known.iter().map(String::as_str).collect());

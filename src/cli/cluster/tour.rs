@@ -15,7 +15,7 @@ use super::REQUEST_TIMEOUT;
 use super::local::{LocalCluster, LocalError, say};
 use crate::cli::client::{AskError, get, post};
 use crate::cli::output;
-use crate::settings::{Settings, SettingsError};
+use crate::settings::{LoadedSettings, SettingsError};
 
 /// How long a command may take after a leader has died.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -69,7 +69,7 @@ fn tour(config: &Path, cluster: &LocalCluster) -> Result<(), TourError> {
         let file = config.join(format!("node-{number}.toml"));
         let url = format!(
             "http://{}",
-            Settings::load(Some(&file))?.settings.http.listen
+            LoadedSettings::load(Some(&file))?.settings.http.listen
         );
         let process = cluster.start(number, &url, &mut cluster.command(number, &file)?)?;
         say(&format!("  node {number}: process {process}, {url}"));
@@ -113,7 +113,7 @@ impl From<SettingsError> for TourError {
 /// that somebody needs, would answer in its place until it has failed.
 fn is_free(config: &Path, number: usize) -> Result<(), TourError> {
     let file = config.join(format!("node-{number}.toml"));
-    let settings = Settings::load(Some(&file))?.settings;
+    let settings = LoadedSettings::load(Some(&file))?.settings;
     for (setting, address) in [
         ("http.listen", settings.http.listen.to_string()),
         ("cluster.listen", settings.cluster.listen.to_string()),

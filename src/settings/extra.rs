@@ -1,0 +1,67 @@
+//! Settings that the released structs have no field for, and how they share sections with them.
+//!
+//! Invariant: each key belongs to either [`Settings`] or [`ExtraSettings`], never to both.
+
+use figment::value::{Dict, Value};
+use serde::{Deserialize, Serialize};
+
+use super::Settings;
+
+/// The settings that [`Settings`] has no field for.
+///
+/// Programs may write `Settings` and most of its sections as complete literals, so those cannot grow.
+/// Further keys are fields of this type, under the names that they have in the file. Get it from
+/// [`LoadedSettings::load`](super::LoadedSettings::load), or change the default, and pass it to
+/// [`NodeBuilder::extra_settings`](crate::node::NodeBuilder::extra_settings).
+// No `deny_unknown_fields`, here or in a section: it is read from values that hold the keys of `Settings` too.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtraSettings {
+    #[cfg(test)]
+    pub(crate) actors: tests::Section,
+    #[cfg(test)]
+    pub(crate) test_section: tests::Section,
+}
+
+/// The values of both, nested as in the file.
+pub(super) fn to_values(
+    settings: &Settings,
+    extra: &ExtraSettings,
+) -> Result<Dict, Box<figment::Error>> {
+    let mut values = to_dict(settings)?;
+    super::check::merge(&mut values, to_dict(extra)?);
+    Ok(values)
+}
+
+/// The reverse of [`to_values`]; a key that is left out has its default.
+pub(super) fn from_values(
+    mut values: Dict,
+) -> Result<(Settings, ExtraSettings), Box<figment::Error>> {
+    let extra = Value::from(values.clone()).deserialize()?;
+    remove_keys(&mut values, &to_dict(&ExtraSettings::default())?);
+    Ok((Value::from(values).deserialize()?, extra))
+}
+
+pub(super) fn to_dict(part: &impl Serialize) -> Result<Dict, Box<figment::Error>> {
+    Ok(Value::serialize(part)?.into_dict().unwrap_or_default())
+}
+
+/// Removes the keys of `unwanted`, and the sections that this leaves empty.
+fn remove_keys(values: &mut Dict, unwanted: &Dict) {
+    for (name, unwanted) in unwanted {
+        if let (Some(Value::Dict(_, section)), Value::Dict(_, keys)) =
+            (values.get_mut(name), unwanted)
+            && !keys.is_empty()
+        {
+            remove_keys(section, keys);
+            if !section.is_empty() {
+                continue;
+            }
+        }
+        values.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! Unit tests see two more keys: `actors.test_limit` in a released section, and
+//! `test_section.test_limit` in a new one.
+
+use super::*;
+use crate::node::NodeBuilder;
+use crate::settings::schema::collect_values;
+use crate::settings::{LoadedSettings, Origin, SettingsError};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Section {
+    pub(crate) test_limit: u32,
+}
+
+impl Default for Section {
+    fn default() -> Self {
+        Self { test_limit: 8 }
+    }
+}
+
+fn with_file<T>(text: &str, read: impl FnOnce(Option<&std::path::Path>) -> T) -> T {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    read(Some(file.path()))
+}
+
+fn load(text: &str, variables: &[(&str, &str)]) -> Result<LoadedSettings, SettingsError> {
+    let variables = variables
+        .iter()
+        .map(|(name, value)| (name.into(), value.into()));
+    with_file(text, |file| LoadedSettings::load_with(file, variables))
+}
+
+#[test]
+fn no_key_belongs_to_both() {
+    let keys = |values: Dict| {
+        let mut keys = Vec::new();
+        collect_values(&values, "", &mut |key, _| keys.push(key));
+        keys
+    };
+    let released = keys(to_dict(&Settings::default()).unwrap());
+
+    for key in keys(to_dict(&ExtraSettings::default()).unwrap()) {
+        assert!(!released.contains(&key), "{key}");
+    }
+}
+
+#[test]
+fn extra_keys_are_loaded_and_reported_like_released_ones() {
+    let text = "[actors]\ntest_limit = 3\nmax_resident = 99\n[test_section]\ntest_limit = 4\n";
+    let variable = "PHALANX__TEST_SECTION__TEST_LIMIT";
+
+    let loaded = load(text, &[(variable, "5")]).unwrap();
+
+    assert_eq!(loaded.settings.actors.max_resident, 99);
+    assert_eq!(loaded.extra.actors.test_limit, 3);
+    assert_eq!(loaded.extra.test_section.test_limit, 5);
+    let mut entries = loaded.entries();
+    entries.retain(|entry| entry.key.ends_with(".test_limit"));
+    let values: Vec<String> = entries.iter().map(|entry| entry.toml()).collect();
+    assert_eq!(values, ["3", "5"]);
+    assert!(matches!(entries[0].origin, Origin::File { line: 2, .. }));
+    let variable = variable.to_owned();
+    assert_eq!(entries[1].origin, Origin::Environment { variable });
+    assert_eq!(load("", &[]).unwrap().extra, ExtraSettings::default());
+}
+
+#[test]
+fn mistakes_in_extra_keys_are_named() {
+    for (text, expected) in [
+        ("[actors]\ntest_limt = 3", "`actors.test_limit`"),
+        ("[test_section]\nlimit = 3", "`test_section.test_limit`"),
+        ("[actors]\ntest_limit = \"x\"", "a whole number from 1 to 9"),
+        ("[actors]\ntest_limit = 10", "= 10 must be from 1 to 9"),
+    ] {
+        let error = load(text, &[]).unwrap_err();
+
+        assert_eq!(error.problems().len(), 1, "{error}");
+        let message = error.to_string();
+        assert!(message.contains(expected), "{message}");
+        assert!(message.contains(":2"), "{message}");
+    }
+}
+
+#[test]
+fn the_released_loader_refuses_a_value_that_its_caller_would_drop() {
+    let load = |text| with_file(text, |file| Settings::load_with(file, []));
+
+    load("[actors]\ntest_limit = 8").unwrap();
+    let error = load("[actors]\ntest_limit = 3").unwrap_err();
+
+    assert_eq!(error.problems()[0].key, "actors.test_limit");
+    assert!(
+        error.to_string().contains("LoadedSettings::load"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_node_refuses_invalid_extra_settings_from_code() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut settings = Settings::default();
+    settings.node.data_dir = directory.path().join("node");
+    settings.http.listen.set_port(0);
+    settings.cluster.listen.set_port(0);
+    let mut extra = ExtraSettings::default();
+    extra.actors.test_limit = 10;
+
+    let builder = NodeBuilder::default().samples().extra_settings(extra);
+    let error = Box::pin(builder.start(settings)).await.unwrap_err();
+
+    let expected = "`actors.test_limit` = 10 must be from 1 to 9";
+    assert!(error.to_string().contains(expected), "{error}");
+}
