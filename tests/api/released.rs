@@ -1,15 +1,21 @@
 //! What a release stored opens whole: each `tests/fixtures/format-<n>` holds a data directory that a release
-//! wrote, and the answers that it gave.
+//! wrote, and the answers that it gave. From format 2 on it also holds a backup and unfinished work.
+
+mod unfinished;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use harness::backup::{self, Ran};
 use harness::client::{self, expect_success};
 use harness::http::{Request, Response};
 use harness::node::{Node, NodeSetup, binary};
 use harness::{temp_dir, wait};
 use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const FORMATS_WITH_WORK: [&str; 1] = ["2"];
 
 const AGGREGATES: [(&str, &str); 5] = [
     ("account", "a-1"),
@@ -19,12 +25,16 @@ const AGGREGATES: [(&str, &str); 5] = [
     ("workshop_day", "north@2026-11-21"),
 ];
 
-const VIEWS: [&str; 5] = [
+/// A fixture has the rows of the first so many; append only.
+const VIEWS: [&str; 8] = [
     "accounts",
     "account_totals",
     "orders",
     "prescriptions",
     "maintenance_jobs",
+    "transfers",
+    "standing_orders",
+    "customers",
 ];
 
 /// The commands of a fixture. Those of a recorded fixture never change.
@@ -98,8 +108,8 @@ fn aggregates(node: &Node) -> Vec<Value> {
     read.collect()
 }
 
-/// The rows of all views, once they lag no more.
-fn views(node: &Node) -> Vec<Value> {
+/// The rows of the first views, once they lag no more.
+fn views(node: &Node, count: usize) -> Vec<Value> {
     let rows = |view: &&str| {
         wait::until("a view has caught up", Duration::from_secs(60), || {
             let page = node.send(&Request::get(&format!("/v1/views/{view}")));
@@ -107,27 +117,51 @@ fn views(node: &Node) -> Vec<Value> {
             (page["lag"]["events"] == 0).then(|| page["rows"].take())
         })
     };
-    VIEWS.iter().map(rows).collect()
+    VIEWS[..count].iter().map(rows).collect()
 }
 
-fn tar(mode: &str, archive: &Path, directory: &Path) {
+fn tar(mode: &str, archive: &Path, directory: &Path, members: &[&str]) {
     let mut tar = Command::new("tar");
     tar.arg(mode).arg(archive).arg("-C").arg(directory);
-    assert!(tar.arg("data").status().expect("tar runs").success());
+    assert!(tar.args(members).status().expect("tar runs").success());
 }
 
-#[test]
-fn a_data_directory_of_format_1_opens_whole() {
-    let answers = std::fs::read(fixture("1").join("answers.json")).expect("the fixture");
-    let answers: Value = serde_json::from_slice(&answers).expect("JSON");
+/// Unpacks these archives of a fixture into a new directory, and reads its answers.
+fn unpack(format: &str, archives: &[&str]) -> (TempDir, Value) {
     let directory = temp_dir();
-    tar("-xzf", &fixture("1").join("data.tar.gz"), directory.path());
-    let setup = setup(directory.path());
-    let mut node = setup.start();
+    for name in archives {
+        let archive = fixture(format).join(format!("{name}.tar.gz"));
+        tar("-xzf", &archive, directory.path(), &[name]);
+    }
+    let answers = std::fs::read(fixture(format).join("answers.json")).expect("the fixture");
+    (directory, serde_json::from_slice(&answers).expect("JSON"))
+}
 
-    assert_eq!(json!(aggregates(&node)), answers["aggregates"]);
-    assert_eq!(json!(views(&node)), answers["views"]);
-    assert!(!node.log().contains("building it again"), "{}", node.log());
+/// Asserts that an answer is the recorded one, except for members that it has gained since.
+#[track_caller]
+fn assert_keeps(answer: &Value, recorded: &Value, path: &str) {
+    match (answer, recorded) {
+        (Value::Object(answer), Value::Object(recorded)) => {
+            for (name, recorded) in recorded {
+                let path = format!("{path}.{name}");
+                let answer = answer.get(name).unwrap_or_else(|| panic!("no {path}"));
+                assert_keeps(answer, recorded, &path);
+            }
+        }
+        (Value::Array(answer), Value::Array(recorded)) if answer.len() == recorded.len() => {
+            for (index, (answer, recorded)) in answer.iter().zip(recorded).enumerate() {
+                assert_keeps(answer, recorded, &format!("{path}[{index}]"));
+            }
+        }
+        _ => assert_eq!(answer, recorded, "{path}"),
+    }
+}
+
+/// Asserts the recorded states, histories and rows, that retries are replays, and that a stream goes on.
+fn assert_whole(node: &Node, answers: &Value) {
+    assert_eq!(json!(aggregates(node)), answers["aggregates"]);
+    let recorded_views = answers["views"].as_array().expect("a list").len();
+    assert_eq!(json!(views(node, recorded_views)), answers["views"]);
     for (number, request) in commands().iter().enumerate() {
         let bare = format!("key-{number}");
         let spelled = |key: &str| request.clone().without("Idempotency-Key").key(key);
@@ -137,40 +171,110 @@ fn a_data_directory_of_format_1_opens_whole() {
             assert_eq!(replay.header("Idempotent-Replay"), Some("true"));
         }
     }
+    if let Some(recorded) = answers.get("unfinished") {
+        let http = &mut node.client();
+        assert_keeps(&unfinished::answers(http), recorded, "unfinished");
+        unfinished::finish(http);
+    }
     let next = expect_success(&mut node.client(), &client::deposit("a-1", 1));
     assert_eq!(next.json()["sequence_number"], 6);
+}
 
+fn stop_and_verify(mut node: Node, setup: &NodeSetup) {
     node.stop();
     let mut verify = Command::new(binary());
     verify.args(["verify", "--data-dir"]).arg(&setup.data_dir);
-    let verified = verify.output().expect("the binary can be started");
-    assert!(verified.status.success(), "{verified:?}");
+    Ran::of(verify).ok();
 }
 
-/// Half of the commands end up in RocksDB's tables and half in its log, as after a crash. The node's clock is
-/// set to the year 2100, so that its idempotency keys do not expire.
+#[test]
+fn a_data_directory_of_format_1_opens_whole() {
+    let (directory, answers) = unpack("1", &["data"]);
+    let setup = setup(directory.path());
+    let node = setup.start();
+
+    assert_whole(&node, &answers);
+    assert!(!node.log().contains("building it again"), "{}", node.log());
+    stop_and_verify(node, &setup);
+}
+
+#[test]
+fn a_later_data_directory_opens_whole_and_continues_its_work_and_its_backup() {
+    for format in FORMATS_WITH_WORK {
+        let (directory, answers) = unpack(format, &["data", "backup"]);
+        let url = backup::file_url(&directory.path().join("backup"));
+        let setup = setup(directory.path()).set("BACKUP__URL", &url);
+        let node = setup.start();
+
+        assert_whole(&node, &answers);
+        assert!(!node.log().contains("building it again"), "{}", node.log());
+        backup::point(&mut node.client(), "continued");
+        stop_and_verify(node, &setup);
+        let verified = Ran::of(setup.subcommand(&["backup", "verify"])).ok();
+        assert!(verified.contains("continued"), "{verified}");
+    }
+}
+
+#[test]
+fn a_released_backup_restores_whole_and_continues_its_work() {
+    for format in FORMATS_WITH_WORK {
+        let (directory, answers) = unpack(format, &["backup"]);
+        let url = backup::file_url(&directory.path().join("backup"));
+        let setup = setup(directory.path());
+        backup::restore(&setup, &url, &["--point", "recorded"]).ok();
+        let node = setup.start();
+
+        assert_whole(&node, &answers);
+        stop_and_verify(node, &setup);
+    }
+}
+
+/// The same node with a clock that starts at this time.
+fn at(setup: &NodeSetup, time: &str) -> NodeSetup {
+    setup
+        .clone()
+        .variable("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1")
+        .variable("FAKETIME", &format!("@{time}"))
+        .variable("DONT_FAKE_MONOTONIC", "1")
+}
+
+/// Half of the commands end up in RocksDB's tables and half in its log, as after a crash. They are sent in
+/// the year 2100, so that their idempotency keys do not expire.
 #[test]
 #[ignore = "records a fixture: PHALANX_OLDER=<binary> PHALANX_FORMAT=<n>, needs faketime"]
 fn record_a_fixture() {
     let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
     let directory = temp_dir();
+    let backup = directory.path().join("backup");
+    std::fs::create_dir(&backup).expect("a directory can be made");
     let setup = setup(directory.path())
         .built_as(&variable("PHALANX_OLDER"))
-        .variable("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1")
-        .variable("FAKETIME", "@2100-01-01 00:00:00")
-        .variable("DONT_FAKE_MONOTONIC", "1");
-    let (mut node, mut replies) = (setup.start(), Vec::new());
+        .set("BACKUP__URL", backup::file_url(&backup))
+        .set("JOURNAL__RESERVE_FREE_BYTES", 0);
+    unfinished::begin(&setup);
+    let (mut node, mut replies) = (at(&setup, "2100-01-01 00:00:00").start(), Vec::new());
     for (number, request) in commands().iter().enumerate() {
         if number == 8 {
             node.stop();
-            let later = setup.clone().variable("FAKETIME", "@2100-01-01 00:10:00");
-            node = later.start();
+            node = at(&setup, "2100-01-01 00:10:00").start();
         }
         replies.push(reply(&expect_success(&mut node.client(), request)));
     }
-    let answers =
-        json!({"replies": replies, "aggregates": aggregates(&node), "views": views(&node)});
+    backup::point(&mut node.client(), "recorded");
+    let answers = json!({
+        "replies": replies,
+        "aggregates": aggregates(&node),
+        "views": views(&node, VIEWS.len()),
+        "unfinished": unfinished::answers(&mut node.client()),
+    });
     node.kill();
+    // A killed process leaves libfaketime's shared memory behind.
+    for name in ["faketime_shm_", "sem.faketime_sem_"] {
+        drop(std::fs::remove_file(format!(
+            "/dev/shm/{name}{}",
+            node.process()
+        )));
+    }
     let fixture = fixture(&variable("PHALANX_FORMAT"));
     std::fs::create_dir_all(&fixture).expect("a directory can be made");
     std::fs::write(fixture.join("answers.json"), format!("{answers:#}\n")).expect("written");
@@ -183,5 +287,8 @@ fn record_a_fixture() {
             std::fs::remove_file(file.path()).expect("removed");
         }
     }
-    tar("-czf", &fixture.join("data.tar.gz"), directory.path());
+    for name in ["data", "backup"] {
+        let archive = fixture.join(format!("{name}.tar.gz"));
+        tar("-czf", &archive, directory.path(), &[name]);
+    }
 }
