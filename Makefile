@@ -95,6 +95,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/console check
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	.ci/lint-scripts
+	.ci/public-api
 	.ci/pekko
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	$(CARGO) clippy --release --no-default-features -- -D warnings

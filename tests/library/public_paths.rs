@@ -1,4 +1,5 @@
-//! Every public path of release 9347c4d still resolves. This file passes by compiling.
+//! Every public path of release 0.1.0 still resolves. This file passes by compiling.
+//! `tests/public_api` holds the paths, signatures and impls of every release.
 //!
 //! The list was generated from that release's rustdoc JSON: modules, types, traits, functions,
 //! constants and inherent items. Never remove a line; when an item moves, alias it in `compat.rs`.
@@ -903,4 +904,13 @@ fn released_paths_resolve() {
 
     actors_inherent_items::<Account, Accounts>();
     node_inherent_items::<Account, Accounts>();
+}
+
+/// rustdoc lists no auto traits for these hidden types, so `tests/public_api` cannot see them.
+#[test]
+fn hidden_types_keep_their_auto_traits() {
+    fn has_auto_traits<T: Send + Sync + Unpin>() {}
+
+    has_auto_traits::<phalanx::projection::ProjectionGround>();
+    has_auto_traits::<phalanx::projection::Projections>();
 }

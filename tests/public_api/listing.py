@@ -1,0 +1,337 @@
+"""Turns rustdoc's JSON into a listing: for each public item, the facts that other crates can rely on.
+
+A listing does not depend on where an item is defined or on what its parameters are called.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from typing import Any
+
+FORMAT_VERSION = 57  # Of Rust 1.95.
+
+Json = Any
+Listing = dict[str, set[str]]
+Ref = tuple[str, int]  # A crate, and the id of an item in its JSON.
+
+# Auto traits that follow private fields and that programs hardly ever name, and the compiler's own markers.
+IGNORED_TRAITS = {"Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"}
+# Modules of the standard library whose names say nothing more than those of their items.
+PLAIN_MODULES = {"boxed", "clone", "cmp", "convert", "default", "marker", "ops", "option", "result", "string", "vec"}
+# Stands for a private type. An impl that mentions one is of no use to other crates.
+PRIVATE = "<private>"
+
+
+def tagged(value: Json) -> tuple[str, Json]:
+    """The name and content of an enum's variant."""
+    return (value, None) if isinstance(value, str) else next(iter(value.items()))
+
+
+def angled(parts: list[str]) -> str:
+    return f"<{', '.join(parts)}>" if parts else ""
+
+
+class Api:
+    """The public items of some crates, which may re-export each other's."""
+
+    def __init__(self, documents: list[Json]) -> None:
+        self.crates = {doc["index"][str(doc["root"])]["name"]: doc for doc in documents}
+        self.definitions = {
+            (entry["kind"], *entry["path"]): (crate, int(id))
+            for crate, doc in self.crates.items()
+            for id, entry in doc["paths"].items()
+            if entry["crate_id"] == 0
+        }
+        self.paths: dict[Ref, set[str]] = defaultdict(set)
+        for crate, doc in self.crates.items():
+            self.visit(crate, (crate, doc["root"]), ())
+
+    def item(self, ref: Ref) -> Json:
+        """None for an item of a dependency."""
+        item = self.crates[ref[0]]["index"].get(str(ref[1]))
+        return item if item and item["crate_id"] == 0 else None
+
+    def summary(self, ref: Ref) -> Json:
+        return self.crates[ref[0]]["paths"].get(str(ref[1]))
+
+    def resolve(self, ref: Ref) -> Ref:
+        """The same item in the JSON of the crate that defines it, if that is one of ours."""
+        summary = self.summary(ref)
+        return self.definitions.get((summary["kind"], *summary["path"]), ref) if summary else ref
+
+    def exports(self, module: Ref, seen: tuple[Ref, ...] = ()) -> Iterator[tuple[str, Ref]]:
+        kind, inner = tagged(self.item(module)["inner"])
+        named: list[tuple[str, Ref]] = []
+        globbed: list[tuple[str, Ref]] = []
+        for id in inner["variants" if kind == "enum" else "items"]:
+            item = self.item((module[0], id))
+            use = item["inner"].get("use")
+            if use is None:
+                named.append((item["name"], (module[0], id)))
+                continue
+            target = self.resolve((module[0], use["id"]))
+            if not use["is_glob"]:
+                named.append((use["name"], target))
+            elif self.item(target) is None:
+                named.append(("*", target))
+            elif target not in seen:
+                globbed.extend(self.exports(target, (*seen, module)))
+        yield from named
+        names = {name for name, _ in named}
+        yield from (export for export in globbed if export[0] not in names)
+
+    def visit(self, path: str, ref: Ref, parents: tuple[Ref, ...]) -> None:
+        self.paths[ref].add(path)
+        item = self.item(ref)
+        if item and "module" in item["inner"] and ref not in parents:
+            for name, child in self.exports(ref):
+                self.visit(f"{path}::{name}", child, (*parents, ref))
+
+    def listing(self, known: Collection[str] = ()) -> Listing:
+        """An item goes by the path that `known` has for it, so that two listings can be compared."""
+        return Writer(self, known).listing()
+
+
+class Writer:
+    """Writes the facts of one item after another, in a syntax close to Rust's."""
+
+    def __init__(self, api: Api, known: Collection[str]) -> None:
+        self.api = api
+        self.known = known
+        self.crate = ""
+        self.self_type = "Self"
+        # Also receives the types that signatures mention but no path leads to.
+        self.queue = list(api.paths)
+
+    def listing(self) -> Listing:
+        listing: Listing = defaultdict(set)
+        for ref in self.queue:
+            self.crate, self.self_type = ref[0], "Self"
+            item = self.api.item(ref)
+            paths = self.api.paths.get(ref, set())
+            if item is None:
+                for path in paths:
+                    listing[path].add(f"use {self.name(ref)}")
+                continue
+            name = self.name(ref)
+            facts = {fact for fact in self.facts(item) if PRIVATE not in fact}
+            facts |= {f"also {path}" for path in paths - {name}}
+            listing[name] |= facts
+            # Two items of a release may have become one.
+            for path in paths:
+                if path != name and path in self.known:
+                    listing[path] |= facts
+        return listing
+
+    def name(self, ref: Ref) -> str:
+        item = self.api.item(ref)
+        if item is None:
+            summary = self.api.summary(ref)
+            if summary is None or summary["path"][0] in self.api.crates:
+                return PRIVATE
+            path: list[str] = summary["path"]
+            # The standard library moves items between its crates and inner modules.
+            if path[0] in ("std", "core", "alloc") and len(path) > 2:
+                return path[-1] if path[1] in PLAIN_MODULES else f"{path[1]}::{path[-1]}"
+            return "::".join(path)
+        if ref in self.api.paths:
+            return min(self.api.paths[ref], key=lambda path: (path not in self.known, path.count(":"), path))
+        if ref not in self.queue:
+            self.queue.append(ref)
+        return f"{ref[0]}::_::{item['name']}"
+
+    def items(self, ids: list[int | None]) -> list[Json]:
+        """Without the private ones."""
+        return [item for id in ids if id is not None and (item := self.api.item((self.crate, id)))]
+
+    def facts(self, item: Json) -> Iterator[str]:
+        kind, inner = tagged(item["inner"])
+        if kind not in ("struct", "enum", "union", "trait"):
+            yield from self.member(item, "")
+            return
+        yield kind + "".join(self.generics(inner["generics"]))
+        is_exhaustive = "non_exhaustive" not in item["attrs"]
+        if kind == "trait":
+            yield from self.trait(inner)
+        elif kind == "enum":
+            for variant in self.items(inner["variants"]):
+                yield from self.variant(variant)
+        else:
+            shape, fields, has_private = self.fields(inner.get("kind", {"plain": inner}))
+            is_exhaustive &= not has_private
+            yield from (f"field {field}" for field in fields)
+            if is_exhaustive and shape != "{}":
+                yield f"constructor {shape}".strip()
+        if is_exhaustive and kind != "trait":
+            yield "exhaustive"
+        for impl in self.items(inner["implementations" if kind == "trait" else "impls"]):
+            yield from self.impl(impl["inner"]["impl"], is_of_trait=kind == "trait")
+
+    def fields(self, kind: Json) -> tuple[str, list[str], bool]:
+        """The brackets of a struct or variant, its public fields, and whether it has private ones."""
+        _, inner = tagged(kind)
+        if inner is None:
+            return "", [], False
+        is_tuple = isinstance(inner, list)
+        fields = self.items(inner if is_tuple else inner["fields"])
+        texts = [f"{field['name']}: {self.type(field['inner']['struct_field'])}" for field in fields]
+        return ("()", texts, None in inner) if is_tuple else ("{}", texts, inner["has_stripped_fields"])
+
+    def variant(self, item: Json) -> Iterator[str]:
+        shape, fields, _ = self.fields(item["inner"]["variant"]["kind"])
+        if "non_exhaustive" in item["attrs"]:
+            yield f"variant {item['name']} {{..}}"
+            yield from (f"in {item['name']}, field {field}" for field in fields)
+        else:
+            yield f"variant {item['name']} {shape[:1]}{', '.join(sorted(fields))}{shape[1:]}".strip()
+
+    def trait(self, trait: Json) -> Iterator[str]:
+        yield f"supertraits {self.bounds(trait['bounds']) or 'none'}"
+        if trait["is_unsafe"]:
+            yield "required unsafe impl"
+        if trait["is_dyn_compatible"]:
+            yield "dyn compatible"
+        for item in self.items(trait["items"]):
+            yield from self.member(item, item["name"])
+            kind, inner = tagged(item["inner"])
+            has_default = inner[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[kind]]
+            if not has_default:
+                yield f"required {item['name']}"
+
+    def impl(self, impl: Json, is_of_trait: bool) -> Iterator[str]:
+        trait = impl["trait"]
+        if impl["blanket_impl"] or impl["is_negative"] or (trait and trait["path"] in IGNORED_TRAITS):
+            return
+        parameters, where = self.generics(impl["generics"])
+        self.self_type = target = self.type(impl["for"])
+        if trait is None:
+            scope = f"impl{parameters} {target}{where}: " if "<" in target else ""
+            for item in self.items(impl["items"]):
+                yield from (scope + fact for fact in self.member(item, item["name"]))
+        else:
+            is_own = not is_of_trait and "<" not in target and not (trait["args"] or parameters)
+            header = f"impl{parameters} {self.path(trait)}{'' if is_own else f' for {target}'}{where}"
+            yield header
+            for item in self.items(impl["items"]):
+                if "assoc_type" in item["inner"]:
+                    yield from (f"{header}: {fact}" for fact in self.member(item, item["name"]))
+        self.self_type = "Self"
+
+    def member(self, item: Json, name: str) -> Iterator[str]:
+        kind, inner = tagged(item["inner"])
+        name = f" {name}" if name else ""
+        match kind:
+            case "function":
+                parameters, where = self.generics(inner["generics"])
+                words = "".join(f"{word} " for word in ("async", "unsafe") if inner["header"][f"is_{word}"])
+                yield f"{words}fn{name}{parameters}{self.signature(inner['sig'])}{where}"
+                if inner["header"]["is_const"]:
+                    yield f"const fn{name}"
+            case "constant" | "assoc_const":
+                yield f"const{name}: {self.type(inner['type'])}"
+            case "static":
+                yield f"static: {self.type(inner['type'])}"
+            case "type_alias" | "assoc_type":
+                parameters, where = self.generics(inner["generics"])
+                bounds = f": {self.bounds(inner['bounds'])}" if inner.get("bounds") else ""
+                value = f" = {self.type(inner['type'])}" if inner["type"] else ""
+                yield f"type{name}{parameters}{bounds}{value}{where}"
+            case _:
+                yield kind
+
+    def signature(self, signature: Json) -> str:
+        inputs = [("self: " if name == "self" else "") + self.type(type) for name, type in signature["inputs"]]
+        text = ", ".join(inputs)
+        for short in ("", "&", "&mut "):
+            if inputs and inputs[0] == f"self: {short}{self.self_type}":
+                text = ", ".join([f"{short}self", *inputs[1:]])
+        return f"({text}){self.output(signature['output'])}"
+
+    def output(self, type: Json) -> str:
+        return f" -> {self.type(type)}" if type else ""
+
+    def generics(self, generics: Json) -> tuple[str, str]:
+        """The parameters, and all bounds as one sorted `where` clause."""
+        parameters = []
+        bounds: dict[str, list[Json]] = defaultdict(list)
+        for parameter in generics["params"]:
+            name, (kind, inner) = parameter["name"], tagged(parameter["kind"])
+            if kind == "lifetime":
+                parameters.append(name)
+                bounds[name] += [{"outlives": other} for other in inner["outlives"]]
+            elif kind == "const":
+                parameters.append(f"const {name}: {self.type(inner['type'])}")
+            elif not inner["is_synthetic"]:
+                parameters.append(f"{name} = {self.type(inner['default'])}" if inner["default"] else name)
+                bounds[name] += inner["bounds"]
+        for kind, inner in map(tagged, generics["where_predicates"]):
+            if kind == "bound_predicate":
+                bounds[self.type(inner["type"])] += inner["bounds"]
+            else:
+                bounds[inner["lifetime"]] += [{"outlives": other} for other in inner["outlives"]]
+        where = ", ".join(sorted(f"{name}: {self.bounds(some)}" for name, some in bounds.items() if some))
+        return angled(parameters), f" where {where}" if where else ""
+
+    def bounds(self, bounds: list[Json]) -> str:
+        texts = set()
+        for kind, inner in map(tagged, bounds):
+            if kind == "trait_bound":
+                texts.add(("?" if inner["modifier"] == "maybe" else "") + self.path(inner["trait"]))
+            elif kind == "use":
+                texts.add(f"use<{', '.join(tagged(captured)[1] for captured in inner)}>")
+            else:
+                texts.add(inner)
+        return " + ".join(sorted(texts))
+
+    def path(self, path: Json) -> str:
+        ref = self.api.resolve((self.crate, path["id"]))
+        item, arguments = self.api.item(ref), self.arguments(path["args"])
+        if item and "type_alias" in item["inner"] and not arguments:
+            outer, self.crate = self.crate, ref[0]
+            text = self.type(item["inner"]["type_alias"]["type"])
+            self.crate = outer
+            return text
+        return self.name(ref) + arguments
+
+    def arguments(self, arguments: Json) -> str:
+        if not arguments:
+            return ""
+        kind, inner = tagged(arguments)
+        if kind == "parenthesized":
+            return f"({', '.join(map(self.type, inner['inputs']))}){self.output(inner['output'])}"
+        parts = []
+        for kind, argument in map(tagged, inner["args"]):
+            parts.append(self.type(argument) if kind == "type" else argument["expr"] if kind == "const" else argument)
+        for constraint in inner["constraints"]:
+            kind, binding = tagged(constraint["binding"])
+            text = f" = {self.type(binding['type'])}" if kind == "equality" else f": {self.bounds(binding)}"
+            parts.append(constraint["name"] + text)
+        return angled([part for part in parts if part != "'_"])
+
+    def type(self, type: Json) -> str:
+        kind, inner = tagged(type)
+        match kind:
+            case "resolved_path":
+                return self.path(inner)
+            case "generic" | "primitive":
+                return self.self_type if inner == "Self" else str(inner)
+            case "tuple":
+                return f"({', '.join(map(self.type, inner))}{',' if len(inner) == 1 else ''})"
+            case "slice":
+                return f"[{self.type(inner)}]"
+            case "array":
+                return f"[{self.type(inner['type'])}; {inner['len']}]"
+            case "borrowed_ref":
+                lifetime = f"{inner['lifetime']} " if inner["lifetime"] not in (None, "'_") else ""
+                return f"&{lifetime}{'mut ' if inner['is_mutable'] else ''}{self.type(inner['type'])}"
+            case "raw_pointer":
+                return f"*{'mut' if inner['is_mutable'] else 'const'} {self.type(inner['type'])}"
+            case "function_pointer":
+                return f"fn{self.signature(inner['sig'])}"
+            case "impl_trait":
+                return f"impl {self.bounds(inner)}"
+            case "dyn_trait":
+                traits = sorted(self.path(bound["trait"]) for bound in inner["traits"])
+                return f"dyn {' + '.join(filter(None, [*traits, inner['lifetime']]))}"
+            case "qualified_path":
+                return f"{self.type(inner['self_type'])}::{inner['name']}{self.arguments(inner['args'])}"
+        raise ValueError(f"rustdoc wrote a type of the unknown kind {kind}")
