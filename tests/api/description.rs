@@ -2,4 +2,5 @@
 
 mod basics;
 mod details;
+mod released;
 mod schemas;

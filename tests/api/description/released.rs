@@ -1,0 +1,98 @@
+//! Clients were generated from the OpenAPI document of each release, so the present one must contain it.
+
+use harness::http::Request;
+use serde_json::{Value, json};
+
+use crate::cases::Fixture;
+
+/// `/openapi.json` of the sample node, without its text.
+const RELEASES: [&str; 1] = [include_str!("../../fixtures/openapi-0.2.0.json")];
+/// Constraints that were lifted on purpose.
+const LIFTED: [&str; 1] = ["/parameters/wait/schema/pattern"];
+
+/// Collects the places where `present` lacks something that `released` has, or requires more.
+fn compare(at: &str, released: &Value, present: &Value, breaks: &mut Vec<String>) {
+    match (released, present) {
+        (Value::Object(members), Value::Object(_)) => {
+            for (name, member) in members {
+                compare(&format!("{at}/{name}"), member, &present[name], breaks);
+            }
+            if at.starts_with("/paths")
+                && !members.contains_key("required")
+                && present["required"] == true
+            {
+                breaks.push(format!("{at} is now required"));
+            }
+        }
+        (Value::Array(before), Value::Array(now)) if at.ends_with("/parameters") => {
+            let name =
+                |parameter: &Value| parameter.get("name").unwrap_or(&parameter["$ref"]).clone();
+            for parameter in before {
+                let same = now.iter().find(|it| name(it) == name(parameter));
+                let at = format!("{at}/{}", name(parameter).as_str().unwrap());
+                compare(&at, parameter, same.unwrap_or(&Value::Null), breaks);
+            }
+            let added = now
+                .iter()
+                .filter(|it| before.iter().all(|old| name(old) != name(it)));
+            let required = added.filter(|it| it["required"] == true);
+            breaks.extend(required.map(|it| format!("{at} now requires {}", name(it))));
+        }
+        (Value::Array(before), Value::Array(now))
+            if at.ends_with("/enum") || at.ends_with("/required") =>
+        {
+            let has_all = before.iter().all(|it| now.contains(it));
+            if !has_all || (at.ends_with("/required") && now.len() > before.len()) {
+                breaks.push(format!("{at}: {released} became {present}"));
+            }
+        }
+        (Value::Array(before), Value::Array(_)) => {
+            for (index, item) in before.iter().enumerate() {
+                compare(&format!("{at}/{index}"), item, &present[index], breaks);
+            }
+        }
+        _ if released == present || LIFTED.iter().any(|end| at.ends_with(end)) => {}
+        _ => breaks.push(format!("{at}: {released} became {present}")),
+    }
+}
+
+fn breaks(released: &Value, present: &Value) -> Vec<String> {
+    let mut breaks = Vec::new();
+    compare("", released, present, &mut breaks);
+    breaks
+}
+
+#[test]
+fn the_document_keeps_every_released_operation_and_schema() {
+    let present = Fixture::new().send(&Request::get("/openapi.json")).json();
+    for released in RELEASES {
+        let breaks = breaks(&serde_json::from_str(released).unwrap(), &present);
+        assert!(breaks.is_empty(), "{breaks:#?}");
+    }
+}
+
+#[test]
+fn the_comparison_notices_a_break() {
+    let released: Value = serde_json::from_str(RELEASES[0]).unwrap();
+    let points = "/paths/~1v1~1backup~1points/post";
+    let body = format!("{points}/requestBody/content/application~1json/schema");
+    for (pointer, value) in [
+        (format!("{points}/operationId"), json!("createPoint")),
+        (format!("{points}/responses"), json!({})),
+        (
+            format!("{points}/parameters"),
+            json!([{"name": "x", "in": "query", "required": true}]),
+        ),
+        (format!("{body}/required"), json!(["name", "note"])),
+        (format!("{body}/properties/name/type"), json!("integer")),
+        ("/paths/~1v1~1audit/get/parameters".to_owned(), json!([])),
+        (
+            "/components/schemas/NullFilter/enum".to_owned(),
+            json!(["null"]),
+        ),
+    ] {
+        let mut changed = released.clone();
+        *changed.pointer_mut(&pointer).unwrap() = value;
+        assert!(!breaks(&released, &changed).is_empty(), "{pointer}");
+    }
+}
