@@ -30,6 +30,7 @@ pub(crate) use self::catalog::{Target, is_point_name};
 pub(crate) use self::cut::{Cut, Progress};
 pub(crate) use self::error::BackupError;
 pub(crate) use self::import::{Imported, import};
+pub(crate) use self::objects::Point;
 pub(crate) use self::restore::{RestoreOptions, Restored, restore};
 pub(crate) use self::service::{Backup, PointError};
 pub(crate) use self::status::{State, Status};

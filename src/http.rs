@@ -7,7 +7,7 @@
 //! status; every wait is bounded; header values and bodies never reach a log.
 //!
 //! ```text
-//! accept -> connection -> guard or frames (time limits) -> service -> command | state | history | ...
+//! accept -> connection -> guard or frames (time limits) -> service -> router -> layer (admission) -> handler
 //! ```
 
 mod api;
@@ -34,3 +34,8 @@ use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::Router;
 #[cfg(doc)]
 use crate::projection::Views;
+
+/// Every endpoint of a node.
+fn endpoints() -> Vec<api::Endpoint> {
+    api::endpoints().chain(docs::endpoints()).collect()
+}

@@ -18,6 +18,7 @@ use jiff::Timestamp;
 use phalanx_actors::format::codec::HEADER_LEN;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -86,10 +87,12 @@ pub(super) struct Head {
 }
 
 /// A named state of the cluster.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub(crate) struct Point {
     pub(crate) name: String,
     pub(crate) timeline: u64,
+    #[schemars(with = "String", extend("format" = "date-time"))]
     pub(crate) time: Timestamp,
     /// The last position of each shard.
     pub(crate) positions: Vec<u64>,

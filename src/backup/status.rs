@@ -1,30 +1,34 @@
 //! How far the backup is, as leaders report it and as operators see it.
 
 use phalanx_actors::names::ShardId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The answer of `GET /v1/backup`.
-#[derive(Debug, Serialize, Deserialize)]
+/// The state and lag of the backup.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub(crate) struct Status {
     pub(crate) state: State,
     pub(crate) url: Option<String>,
     pub(crate) timeline: u64,
     pub(crate) interval_s: u64,
-    /// `None` while the backup is off.
+    /// Unknown while the backup is off.
     pub(crate) lag: Option<Lag>,
     pub(crate) shards: Vec<ShardStatus>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 pub(crate) enum State {
     Off,
     Running,
     Failing,
 }
 
-/// What a loss of all disks would lose now.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+/// The events that would be lost with all disks.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub(crate) struct Lag {
     /// Committed events that are not known to be in the store.
     pub(crate) events: u64,
@@ -42,12 +46,13 @@ impl Lag {
 }
 
 /// One shard, according to its leader.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub(crate) struct ShardStatus {
     pub(crate) shard: ShardId,
     pub(crate) leader: u64,
     pub(crate) committed: u64,
-    /// The last position in the store; `None` until this leader has looked.
+    /// The last position in the store; unknown until this leader has read it.
     pub(crate) stored: Option<u64>,
     pub(crate) lag: Lag,
     pub(crate) error: Option<String>,

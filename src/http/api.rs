@@ -1,4 +1,4 @@
-//! The request handlers and the state that they share.
+//! The endpoints with their handlers, and the state that they share.
 
 pub(super) mod access;
 pub(super) mod admin;
@@ -7,6 +7,7 @@ pub(super) mod app;
 pub(super) mod body;
 pub(super) mod effects;
 pub(super) mod export;
+pub(super) mod extract;
 mod positions;
 pub(super) mod problem_reply;
 pub(super) mod query_proxy;
@@ -17,3 +18,34 @@ pub(super) mod streams;
 pub(super) mod subscriptions;
 pub(super) mod timeline;
 pub(super) mod views;
+
+pub(super) type Endpoint = super::routes::Endpoint<std::sync::Arc<app::App>>;
+
+/// The endpoints of every feature.
+pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
+    let features = [
+        access::endpoints(),
+        access::audit::endpoints(),
+        admin::backup::endpoints(),
+        admin::cluster::endpoints(),
+        admin::health::endpoints(),
+        admin::projections::endpoints(),
+        aggregates::command::endpoints(),
+        aggregates::compare::endpoints(),
+        aggregates::history::endpoints(),
+        aggregates::list::endpoints(),
+        aggregates::state::endpoints(),
+        aggregates::types::endpoints(),
+        effects::batch::endpoints(),
+        effects::pending::endpoints(),
+        effects::scheduled::endpoints(),
+        export::endpoints(),
+        streams::events::endpoints(),
+        streams::watch::endpoints(),
+        subscriptions::endpoints(),
+        subscriptions::publications::endpoints(),
+        views::endpoints(),
+        views::changes::endpoints(),
+    ];
+    features.into_iter().flatten()
+}

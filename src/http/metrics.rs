@@ -10,8 +10,6 @@ use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge};
 use metrics::{Unit, describe_histogram, gauge, histogram};
 
-use super::routes::Route;
-
 /// Requests answered, by `route` and `status`.
 pub const REQUESTS: &str = "phalanx_http_requests_total";
 /// Time from a complete head to the complete answer, by `route`.
@@ -45,8 +43,6 @@ pub(crate) struct HttpMetrics {
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
     pub(crate) streamed: Counter,
-    requests: Vec<[OnceLock<Counter>; STATUSES.len()]>,
-    durations: Vec<Histogram>,
 }
 
 impl HttpMetrics {
@@ -74,46 +70,50 @@ impl HttpMetrics {
         for outcome in ["stored", "logged"] {
             audit_entries(outcome).increment(0);
         }
-        let routes = Route::ALL.into_iter();
-        // Alerts watch these, and `increase()` misses the first event of a series that starts at 1.
-        for route in routes.clone() {
-            requests_counter(route, StatusCode::INTERNAL_SERVER_ERROR).increment(0);
-            if !route.allow().starts_with("GET") {
-                requests_counter(route, StatusCode::INSUFFICIENT_STORAGE).increment(0);
-            }
-        }
         Self {
             connections: gauge!(CONNECTIONS),
             connections_refused: counter!(CONNECTIONS_REFUSED),
             streamed: counter!(STREAMED),
-            requests: routes
-                .clone()
-                .map(|_| [const { OnceLock::new() }; STATUSES.len()])
-                .collect(),
-            durations: routes
-                .map(|route| histogram!(REQUEST_DURATION, "route" => route.template()))
-                .collect(),
-        }
-    }
-
-    /// Counts an answer.
-    pub(crate) fn answered(&self, route: Route, status: StatusCode, took: Duration) {
-        let slot = STATUSES.iter().position(|s| *s == status.as_u16());
-        let row = self.requests.get(route as usize);
-        if let Some(cell) = row.zip(slot).and_then(|(row, at)| row.get(at)) {
-            cell.get_or_init(|| requests_counter(route, status))
-                .increment(1);
-        } else {
-            requests_counter(route, status).increment(1);
-        }
-        if let Some(histogram) = self.durations.get(route as usize) {
-            histogram.record(took.as_secs_f64());
         }
     }
 }
 
-fn requests_counter(route: Route, status: StatusCode) -> Counter {
-    counter!(REQUESTS, "route" => route.template(), "status" => status.as_str().to_owned())
+/// The handles of one path.
+#[derive(Debug)]
+pub(crate) struct RouteMetrics {
+    template: &'static str,
+    requests: [OnceLock<Counter>; STATUSES.len()],
+    duration: Histogram,
+}
+
+impl RouteMetrics {
+    pub(crate) fn new(template: &'static str, can_write: bool) -> Self {
+        // Alerts watch these, and `increase()` misses the first event of a series that starts at 1.
+        requests_counter(template, StatusCode::INTERNAL_SERVER_ERROR).increment(0);
+        if can_write {
+            requests_counter(template, StatusCode::INSUFFICIENT_STORAGE).increment(0);
+        }
+        Self {
+            template,
+            requests: [const { OnceLock::new() }; STATUSES.len()],
+            duration: histogram!(REQUEST_DURATION, "route" => template),
+        }
+    }
+
+    /// Counts an answer.
+    pub(crate) fn answered(&self, status: StatusCode, took: Duration) {
+        let counter = || requests_counter(self.template, status);
+        let slot = STATUSES.iter().position(|s| *s == status.as_u16());
+        match slot.and_then(|at| self.requests.get(at)) {
+            Some(cell) => cell.get_or_init(counter).increment(1),
+            None => counter().increment(1),
+        }
+        self.duration.record(took.as_secs_f64());
+    }
+}
+
+fn requests_counter(template: &'static str, status: StatusCode) -> Counter {
+    counter!(REQUESTS, "route" => template, "status" => status.as_str().to_owned())
 }
 
 /// The counter of fresh reads for one reason.

@@ -5,20 +5,67 @@ pub(super) mod code;
 pub(super) mod problem;
 pub(super) mod render;
 
+use std::convert::Infallible;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::response::IntoResponse;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
+use hyper::body::{Body, Frame, SizeHint};
 use serde::Serialize;
 
 use self::code::Code;
 use self::problem::Problem;
 
 /// A complete response.
-pub(crate) type Reply = Response<Bytes>;
+pub(crate) type Reply = Response<Content>;
+
+/// A body in memory. Unlike `http_body_util::Full`, it can be read before it is sent.
+#[derive(Debug, Default)]
+pub(crate) struct Content(pub(crate) Bytes);
+
+impl Deref for Content {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Body for Content {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let bytes = std::mem::take(&mut self.get_mut().0);
+        Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(bytes))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.len() as u64)
+    }
+}
+
+/// The problem travels as an extension. The admission layer renders it, with the request's path and trace.
+impl IntoResponse for Box<Problem> {
+    fn into_response(self) -> axum::response::Response {
+        (self.code().describe().status, axum::Extension(self)).into_response()
+    }
+}
 
 /// A response without headers.
 pub(crate) fn reply(status: StatusCode, body: impl Into<Bytes>) -> Reply {
-    let mut response = Response::new(body.into());
+    let mut response = Response::new(Content(body.into()));
     *response.status_mut() = status;
     response
 }

@@ -107,15 +107,16 @@ impl NodeView {
 }
 
 /// `GET /v1/cluster`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
 pub struct ClusterView {
     /// The cluster's name.
     pub name: String,
-    /// The node that says so.
+    /// The reporting node.
     pub node: NodeId,
     /// The number of shards.
     pub shards: u32,
-    /// Copies of shards that are still to be moved, as far as this node can see.
+    /// Replicas that are still to be moved, as far as this node can see.
     #[serde(default)]
     pub pending_moves: u32,
     /// Every member, by id.
@@ -123,21 +124,23 @@ pub struct ClusterView {
 }
 
 /// A member as a node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct MemberView {
     /// The member.
+    #[schemars(range(min = 1))]
     pub id: NodeId,
     /// Where the others reach it.
     pub address: String,
-    /// Made when its data directory was formatted; unknown until it has said so.
+    /// The identity of its data directory; unknown until it has connected.
     pub incarnation: Option<String>,
-    /// How it is reached from the node that says so.
+    /// Its connection with the reporting node.
     pub state: MemberState,
     /// Why it is not connected, or why it cannot leave yet.
     pub reason: Option<String>,
-    /// `serving`, `joining`, `leaving`, `draining` or `unknown`.
+    /// Its membership state.
     pub role: MemberRole,
-    /// What it does for the cluster, as far as is known: see `node.roles` of the settings.
+    /// Its `node.roles`, as far as they are known.
     #[serde(default)]
     pub roles: Vec<Role>,
     /// Shards that it leads.
@@ -150,12 +153,13 @@ pub struct MemberView {
 }
 
 /// How a member is reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 pub enum MemberState {
-    /// It is the node that says so.
+    /// The reporting node itself.
     This,
-    /// It can be asked.
+    /// Connected.
     Connected,
     /// One of the two refuses the other.
     Refused,
@@ -164,24 +168,24 @@ pub enum MemberState {
 }
 
 /// What a member is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 pub enum MemberRole {
     /// It leads shards, or may.
     Serving,
-    /// It has been added and is getting its share of copies.
+    /// It has been added and is receiving its replicas.
     Joining,
-    /// Its copies are being rebuilt elsewhere; it is no member after that.
+    /// Its replicas are being rebuilt elsewhere; it is no member after that.
     Leaving,
-    /// It hands over what it leads and takes no further leadership until that is taken back or it is
-    /// restarted.
+    /// It hands over its leaders until the drain is cancelled or it restarts.
     Draining,
-    /// It cannot be asked.
+    /// It is not reachable.
     Unknown,
 }
 
-/// A leader was moved, or stands already where it should.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The result of a leader transfer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Moved {
     /// The shard.
     pub shard: u32,
@@ -193,12 +197,12 @@ pub struct Moved {
     pub term: u64,
 }
 
-/// What a drain achieved.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The result of a drain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Drained {
     /// The node.
     pub node: NodeId,
-    /// It takes no leadership that somebody else can have, until this is taken back or it is restarted.
+    /// Whether it leaves leadership to other members, until the drain is cancelled or it restarts.
     pub draining: bool,
     /// What it handed over.
     pub moved: Vec<Moved>,
@@ -206,12 +210,13 @@ pub struct Drained {
     pub kept: Vec<UndrainedShard>,
 }
 
-/// A drain was taken back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The result of cancelling a drain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Undrained {
     /// The node.
     pub node: NodeId,
-    /// It may lead again.
+    /// Always false: it may lead again.
+    #[schemars(extend("const" = false))]
     pub draining: bool,
     /// Whether it was draining before.
     pub was_draining: bool,
@@ -235,7 +240,8 @@ pub enum StaysDrained {
 }
 
 /// A shard that could not be handed over.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct UndrainedShard {
     /// The shard.
     pub shard: u32,
@@ -261,13 +267,13 @@ pub enum MembershipChangeOutcome {
 }
 
 /// A member that was asked to be added or removed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberChange {
     /// The member.
     pub id: NodeId,
     /// Where the others reach it; unknown for one that was removed.
     pub address: Option<String>,
-    /// How far it is in or out.
+    /// Its membership state.
     pub standing: MembershipStatus,
 }
 
@@ -345,15 +351,16 @@ pub enum MoveError {
 )]
 #[serde(rename_all = "snake_case")]
 #[serde(rename = "Standing")]
+#[schemars(inline)]
 pub enum MembershipStatus {
-    /// It is getting its share of copies.
+    /// It is receiving its replicas.
     #[default]
     Joining,
-    /// It has had it.
+    /// It has its replicas.
     Member,
-    /// Its copies are being rebuilt elsewhere.
+    /// Its replicas are being rebuilt elsewhere.
     Leaving,
-    /// It belongs to the cluster no more. No member is kept with it; answers use it.
+    /// It has left the cluster. Only responses have this value.
     Removed,
 }
 

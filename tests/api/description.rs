@@ -3,4 +3,5 @@
 mod basics;
 mod details;
 mod released;
+mod routes;
 mod schemas;

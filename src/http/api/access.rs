@@ -10,6 +10,7 @@ mod rows;
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::extract::State;
 use futures_util::StreamExt as _;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, VARY};
 use http::{HeaderMap, HeaderValue, Method, Response, request};
@@ -19,15 +20,40 @@ use serde_json::json;
 pub(crate) use self::rows::hide_foreign_row;
 use super::app::App;
 use crate::auth::{Caller, Denial, Need};
+use crate::http::api::Endpoint;
+use crate::http::api::extract::AppState;
 use crate::http::metrics::denials;
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, rendered};
-use crate::http::routes::{Permission, Route};
+use crate::http::routes::Rules;
+use crate::http::routes::operation::{Tag, array, nullable_string, object, query, string};
+use crate::http::routes::{NodeRole, Permission};
 
 const INVALID_TOKEN: &str = r#"Bearer realm="phalanx", error="invalid_token""#;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let fields = json!({"principal": nullable_string(), "roles": array(string()), "permissions": array(string())});
+    let permissions = "Also list what the roles allow; `*` without `[auth]`.";
+    vec![
+        Endpoint::get("/v1/whoami", whoami)
+            .access(Permission::Authenticated, NodeRole::Any)
+            .describe(
+                "whoAmI",
+                Tag::DESCRIPTION,
+                "Show the caller's principal and roles",
+            )
+            .parameters([query(
+                "permissions",
+                permissions,
+                json!({"type": "boolean"}),
+            )])
+            .reply_schema(200, "The caller.", object(&["principal", "roles"], fields))
+            .problems(&[400]),
+    ]
+}
 
 /// The verified caller of a request; `None` without `[auth]`.
 pub(crate) fn caller(parts: &request::Parts) -> Option<&Arc<Caller>> {
@@ -43,22 +69,22 @@ pub(crate) fn caller(parts: &request::Parts) -> Option<&Arc<Caller>> {
 pub(crate) async fn admit(
     app: &App,
     connection: &ConnectionState,
-    route: Route,
+    rules: &Rules,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
     let Some(authenticator) = &app.callers.authenticator else {
         return Ok(());
     };
-    if route.permission() == Permission::Public || parts.method == Method::OPTIONS {
+    if !rules.permission.needs_token() || parts.method == Method::OPTIONS {
         return Ok(());
     }
     let authenticated = match bearer_token(&parts.headers) {
         Some(token) => authenticator.authenticate(token).await,
         None => Err(Denial::NoToken),
     };
-    let caller = authenticated.map_err(|denial| unauthenticated(app, connection, route, denial))?;
+    let caller = authenticated.map_err(|denial| unauthenticated(app, connection, rules, denial))?;
     count(app, &caller)?;
-    authorize(app, &caller, route, parts)?;
+    authorize(app, &caller, rules, parts)?;
     parts.extensions.insert(caller);
     Ok(())
 }
@@ -138,29 +164,31 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 fn authorize(
     app: &App,
     caller: &Caller,
-    route: Route,
+    rules: &Rules,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
     // Decoded as the handlers do. What is not UTF-8 matches only `*`, and the handlers refuse it.
-    let [first, second, third] = route
+    let [first, second, third] = rules
         .parameters(parts.uri.path())
         .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
-    let need = match route.permission() {
-        Permission::Public | Permission::Authenticated => return Ok(()),
+    let need = match rules.permission {
+        Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
         Permission::Command => Need::Command(&first, &second, &third),
         Permission::PerCommand => Need::AnyCommand,
         Permission::State if asks_for_the_past(parts)? => Need::History(&first, Some(&*second)),
         Permission::Read | Permission::State => Need::Read(&first, &second),
         Permission::History => Need::History(&first, Some(&*second).filter(|id| !id.is_empty())),
-        Permission::View if caller.may(Need::View(&first)) => return Ok(()),
-        Permission::View => {
+        Permission::ViewPage | Permission::ViewRow | Permission::ViewChanges => {
+            if caller.may(Need::View(&first)) {
+                return Ok(());
+            }
             let view = first.into_owned();
-            return rows::restrict(app, caller, route, &view, parts);
+            return rows::restrict(app, caller, rules.permission, &view, parts);
         }
         Permission::Events => return check_events(app, caller, parts),
         Permission::Subscription => Need::Subscription(&first),
         Permission::Metrics => Need::Metrics,
-        Permission::Operate => Need::Operate,
+        Permission::Operate | Permission::OperateOnData => Need::Operate,
     };
     check(app, caller, need)
 }
@@ -202,12 +230,12 @@ fn forbidden(app: &App, principal: &str, need: Need<'_>) -> Box<Problem> {
 fn unauthenticated(
     app: &App,
     connection: &ConnectionState,
-    route: Route,
+    rules: &Rules,
     denial: Denial,
 ) -> Box<Problem> {
     denials("unauthenticated").increment(1);
     let from = connection.peer.get().map(|peer| peer.ip().to_string());
-    let (from, route) = (from.unwrap_or_default(), route.template());
+    let (from, route) = (from.unwrap_or_default(), rules.template);
     if app.unauthenticated_log.is_news(&format!("{from} {denial}")) {
         tracing::warn!(%from, route, reason = %denial, "refused an unauthenticated request");
     }
@@ -253,8 +281,7 @@ pub(crate) fn keep_private(parts: &request::Parts, reply: &mut Reply) {
     }
 }
 
-/// `GET /v1/whoami`.
-pub(crate) fn whoami(app: &App, parts: &request::Parts) -> Answered {
+async fn whoami(State(app): AppState, parts: request::Parts) -> Answered {
     let [permissions] = query::parse(parts.uri.query(), ["permissions"])?;
     let lists_permissions = match permissions.as_deref() {
         None | Some("false") => false,
@@ -264,11 +291,11 @@ pub(crate) fn whoami(app: &App, parts: &request::Parts) -> Answered {
             return Err(Box::new(Problem::query("permissions", detail)));
         }
     };
-    let roles = caller(parts).map(|caller| caller.role_names());
-    let principal = app.callers.principal(parts)?;
+    let roles = caller(&parts).map(|caller| caller.role_names());
+    let principal = app.callers.principal(&parts)?;
     let mut answer = json!({"principal": principal, "roles": roles.unwrap_or_default()});
     if lists_permissions {
-        answer["permissions"] = match caller(parts) {
+        answer["permissions"] = match caller(&parts) {
             Some(caller) => json!(caller.permissions()),
             None => json!(["*"]),
         };

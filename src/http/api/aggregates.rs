@@ -7,3 +7,36 @@ pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod state;
 pub(crate) mod types;
+
+use serde_json::{Value, json};
+
+use crate::http::routes::operation::{Response, header};
+
+/// The schema of `*`, or of a list of entity tags.
+fn entity_tags() -> Value {
+    let tag = "(W/)?\"[!#-~]*\"";
+    json!({"type": "string", "pattern": format!("^(\\*|{tag}( *, *{tag})*)$")})
+}
+
+/// The conditional headers of a read.
+fn read_conditions() -> [Value; 2] {
+    let strong = "412 unless the response has this `ETag`; a weak tag never matches.";
+    [
+        header(
+            "If-None-Match",
+            "304 if the response has this `ETag`.",
+            entity_tags(),
+        ),
+        header("If-Match", strong, entity_tags()),
+    ]
+}
+
+/// A response with the headers that identify an aggregate's version.
+fn versioned(status: u16, description: &'static str) -> Response {
+    Response::new(status, description)
+        .header("ETag", "The sequence number in quotes.")
+        .header(
+            "Phalanx-Position",
+            "The position, for `after=` of a later read.",
+        )
+}

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 
 use super::app::App;
-use crate::http::request::connection_state::{ConnectionState, LINGER_BYTES};
+use crate::http::request::connection_state::LINGER_BYTES;
 use crate::http::request::timer::LazyTimer;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
@@ -82,19 +82,6 @@ pub(crate) async fn read(
         .within(app.limits.body_timeout(), read)
         .await
         .unwrap_or_else(|_| Err(too_late()))
-}
-
-/// The same with the timer of the connection.
-///
-/// # Errors
-/// See [`read`].
-pub(crate) async fn read_for(
-    app: &App,
-    connection: &ConnectionState,
-    headers: &HeaderMap,
-    body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
-) -> Result<Bytes, Problem> {
-    read(app, headers, body, &mut connection.borrow_timer()).await
 }
 
 /// Reads on to the end of a body that nobody needs, so that the connection can be used again; tells

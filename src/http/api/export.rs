@@ -2,9 +2,11 @@
 //!
 //! Pages go through the shards in turn, each up to where it was when its first page was asked for.
 
+use axum::extract::State;
 use bytes::{BufMut as _, BytesMut};
+use http::Uri;
 use http::header::LINK;
-use http::{HeaderValue, StatusCode, request};
+use http::{HeaderValue, StatusCode};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::history::parts;
@@ -16,14 +18,47 @@ use super::aggregates::history::put_event;
 use super::app::App;
 use super::positions::require_reached;
 use super::streams::events::nothing_to_read;
+use crate::http::api::Endpoint;
+use crate::http::api::extract::AppState;
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, typed};
+use crate::http::routes::operation::{Response, Tag, at_least, query, string};
+use crate::http::routes::{NodeRole, Permission};
 
 /// Stored bytes that one page covers.
 const PAGE_BYTES: usize = 256 << 10;
 const MEDIA_TYPE: &str = "application/x-ndjson";
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let from_link = "From the link to the next page.";
+    vec![
+        Endpoint::get("/v1/export", page)
+            .access(Permission::Events, NodeRole::Events)
+            .describe(
+                "exportEvents",
+                Tag::EVENTS,
+                "Export all events, one CloudEvent per line",
+            )
+            .details("Follow `Link: <...>; rel=\"next\"` until a page has none.")
+            .parameters([
+                query(
+                    "aggregate_type",
+                    "Only these types, comma-separated.",
+                    string(),
+                ),
+                query("after", from_link, string()),
+                query("until", from_link, at_least(0)),
+            ])
+            // Without content: client generators drop a response of this media type.
+            .response(Response::new(
+                200,
+                "A page of `application/x-ndjson`, possibly empty.",
+            ))
+            .problems(&[400, 409, 500, 503]),
+    ]
+}
 
 /// Why events cannot be exported.
 #[derive(Debug, thiserror::Error)]
@@ -91,9 +126,9 @@ impl<'a> Exporter<'a> {
 }
 
 /// Answers with one page, which may be empty although more follow.
-pub(crate) async fn page(app: &App, request: &request::Parts) -> Answered {
+async fn page(State(app): AppState, uri: Uri) -> Answered {
     let names = ["aggregate_type", "after", "until"];
-    let [wanted, after, until] = query::parse(request.uri.query(), names)?;
+    let [wanted, after, until] = query::parse(uri.query(), names)?;
     let wanted = wanted.as_deref().unwrap_or_default();
     let exporter = Exporter::new(app.router.types(), wanted, app.public_url.as_str())
         .map_err(|error| Problem::query("aggregate_type", error.to_string()))?;
@@ -107,11 +142,11 @@ pub(crate) async fn page(app: &App, request: &request::Parts) -> Answered {
     })?;
     let (shard, within) = (after.shard, app.limits.answer_within());
     let deadline = Instant::now() + within;
-    require_reached(app, after, deadline).await?;
+    require_reached(&app, after, deadline).await?;
     let until = match until {
         Some(until) => {
             let number = query::number("until", &until, 0..=u64::MAX)?;
-            require_reached(app, Position { shard, number }, deadline).await?;
+            require_reached(&app, Position { shard, number }, deadline).await?;
             number
         }
         None => app
@@ -123,7 +158,7 @@ pub(crate) async fn page(app: &App, request: &request::Parts) -> Answered {
     let mut cursor = FeedCursor::after(shard, after.number);
     let mut lines = BytesMut::new();
     if after.number < until {
-        let records = read(app, &mut cursor, deadline).await?;
+        let records = read(&app, &mut cursor, deadline).await?;
         for record in records.iter().filter(|r| r.first_position <= until) {
             let put = exporter.put(&mut lines, shard, record);
             put.map_err(|error| Problem::new(Code::AggregateQuarantined, error.to_string()))?;

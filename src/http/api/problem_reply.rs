@@ -4,8 +4,8 @@ use http::request;
 
 use crate::http::request::headers;
 use crate::http::request::trace::new_trace_id;
-use crate::http::response::Reply;
 use crate::http::response::problem::Problem;
+use crate::http::response::{Content, Reply};
 
 /// Renders a problem with the request's trace id. `prefix` is the path of `http.public_url`.
 pub(crate) fn problem_reply_under(
@@ -18,5 +18,5 @@ pub(crate) fn problem_reply_under(
         Some(trace) => problem.render(prefix, path, trace.trace_id()),
         None => problem.render(prefix, path, &new_trace_id()),
     };
-    head.map(|()| body)
+    head.map(|()| Content(body))
 }

@@ -21,7 +21,7 @@ use crate::http::response::answers::timed_out;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, reply};
-use crate::http::routes::Route;
+use crate::http::routes::{NodeRole, Permission, Rules};
 use crate::settings::values::roles::Role;
 
 /// For how long a page of changes may wait for some, in milliseconds. Between nodes only.
@@ -42,9 +42,6 @@ pub(crate) const CLIENT_IS_ANSWERED_WITH: [&str; 5] = [
     "allow",
     "preference-applied",
 ];
-
-/// Time for another attempt of a dead letter, which takes in all that waits behind it.
-const DEAD_LETTER_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The largest answer: a page of rows ends soon after 4 MiB.
 pub(crate) const MAX_ANSWER: usize = 32 << 20;
@@ -72,59 +69,42 @@ pub(crate) fn is_handed_on(parts: &request::Parts) -> bool {
     parts.extensions.get::<HandedOn>().is_some()
 }
 
-fn is_of_projections(route: Route) -> bool {
-    matches!(
-        route,
-        Route::Projections
-            | Route::Projection
-            | Route::PauseProjection
-            | Route::ResumeProjection
-            | Route::RebuildProjection
-            | Route::DeadLetters
-            | Route::RetryLetter
-            | Route::SkipLetter
-    )
-}
-
-/// Whether a route is about read models.
-fn is_of_read_side(route: Route) -> bool {
-    matches!(route, Route::View | Route::ViewRow | Route::ViewChanges) || is_of_projections(route)
+/// Refuses a request from another member to an endpoint that is not about read models.
+pub(crate) fn check_forwardable(role: NodeRole) -> Result<(), Problem> {
+    match role {
+        NodeRole::Views | NodeRole::ViewChanges | NodeRole::Projections => Ok(()),
+        NodeRole::Any | NodeRole::Gateway | NodeRole::Events => {
+            let detail = "requests of this kind cannot be forwarded";
+            Err(Problem::new(Code::NotFound, detail))
+        }
+    }
 }
 
 /// Who is to be asked instead of this node, if anybody. Takes the parameter `node` of the routes of
 /// projections out of the query.
 ///
 /// # Errors
-/// 400 `invalid-query`; 404 for what must not be handed on.
+/// 400 `invalid-query`.
 pub(crate) fn addressee(
     app: &App,
     parts: &mut request::Parts,
-    route: Route,
+    role: NodeRole,
 ) -> Result<Option<QueryTarget>, Box<Problem>> {
-    let of_read_side = is_of_read_side(route);
-    if is_handed_on(parts) {
-        if of_read_side {
-            return Ok(None);
-        }
-        let detail = "requests of this kind cannot be forwarded";
-        return Err(Box::new(Problem::new(Code::NotFound, detail)));
-    }
-    let method = parts.method.as_str();
-    let answers = route.allow().split(", ").any(|allowed| allowed == method);
-    if !of_read_side || !answers || parts.method == Method::OPTIONS {
-        return Ok(None);
-    }
-    let named = if is_of_projections(route) {
-        take_node(parts)?
-    } else {
-        None
+    let named = match role {
+        NodeRole::Projections => take_node(parts)?,
+        _ => None,
     };
-    let lacks = app.views.is_none() && !app.roles.contains(&Role::Query);
     Ok(match named {
         Some(node) if node == app.node_id => None,
         Some(node) => Some(QueryTarget::Only(node)),
-        None => lacks.then_some(QueryTarget::Any),
+        None => any_other(app),
     })
+}
+
+/// Any other member, if this node keeps no read models.
+pub(crate) fn any_other(app: &App) -> Option<QueryTarget> {
+    let lacks = app.views.is_none() && !app.roles.contains(&Role::Query);
+    lacks.then_some(QueryTarget::Any)
 }
 
 /// Takes the parameter `node` out of the query.
@@ -162,20 +142,16 @@ fn take_node(parts: &mut request::Parts) -> Result<Option<u64>, Box<Problem>> {
 }
 
 /// A request as it travels.
-pub(crate) fn query_of(app: &App, parts: &request::Parts, route: Route) -> Query {
-    let within = match route {
-        Route::RetryLetter | Route::SkipLetter => DEAD_LETTER_RETRY_TIMEOUT,
-        _ => app.limits.answer_within(),
-    };
+pub(crate) fn query_of(app: &App, parts: &request::Parts) -> Query {
     let since = Instant::now();
     let target = parts.uri.path_and_query().map(PathAndQuery::as_str);
     Query {
         posts: parts.method == Method::POST,
         target: target.unwrap_or("/").to_owned(),
         headers: picked(&parts.headers, CLIENT_ASKS_WITH),
-        is_large: !matches!(route, Route::ViewRow),
+        is_large: true,
         since,
-        deadline: since + within,
+        deadline: since + app.limits.answer_within(),
     }
 }
 
@@ -183,10 +159,14 @@ pub(crate) fn query_of(app: &App, parts: &request::Parts, route: Route) -> Query
 pub(crate) async fn answer(
     app: &App,
     parts: &request::Parts,
-    route: Route,
+    rules: &Rules,
     whom: QueryTarget,
 ) -> Answered {
-    let query = query_of(app, parts, route);
+    let mut query = query_of(app, parts);
+    query.is_large = rules.permission != Permission::ViewRow;
+    if let Some(timeout) = rules.forward_timeout {
+        query.deadline = query.since + timeout;
+    }
     let (_, answer) = ask(app, &query, whom).await?;
     Ok(reply_of(answer))
 }

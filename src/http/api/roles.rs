@@ -8,30 +8,24 @@ use super::app::App;
 use crate::cluster::routing::removed;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::routes::Route;
+use crate::http::routes::NodeRole;
 use crate::settings::values::roles::Role;
 
 /// Refuses a request to a route that needs a role which this node has not, or events which come here no more.
 ///
 /// # Errors
 /// 503 `not-ready`, with the role if one is missing.
-pub(crate) fn check(app: &App, route: Route) -> Result<(), Box<Problem>> {
-    let views = matches!(
-        route,
-        Route::View | Route::ViewRow | Route::ViewChanges | Route::Events | Route::Export
-    );
-    // Commands and reads of a state hear the same from the router.
-    if (views || route == Route::Watch) && app.manager.is_removed() {
-        return Err(Box::new(removed().into()));
-    }
-    let types = matches!(
-        route,
-        Route::Types | Route::Type | Route::EventSchema | Route::Aggregates
-    );
+pub(crate) fn check(app: &App, needed: NodeRole) -> Result<(), Box<Problem>> {
     let has = |role: Role| app.roles.contains(&role);
-    let commands = matches!(route, Route::Batch | Route::Scheduled);
-    let needs_none = !(views || route.is_of_aggregate() || commands || types);
-    if needs_none || has(Role::Gateway) || views && has(Role::Query) {
+    let serves = match needed {
+        NodeRole::Any | NodeRole::Projections => true,
+        NodeRole::Gateway => has(Role::Gateway),
+        NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges => {
+            require_membership(app)?;
+            has(Role::Gateway) || has(Role::Query)
+        }
+    };
+    if serves {
         return Ok(());
     }
     let name = Role::Gateway.name();
@@ -42,4 +36,12 @@ pub(crate) fn check(app: &App, route: Route) -> Result<(), Box<Problem>> {
     Err(Box::new(
         Problem::new(Code::NotReady, detail).with("role", name),
     ))
+}
+
+/// Refuses a request on a node that was removed. Commands and reads of a state hear the same from the router.
+pub(crate) fn require_membership(app: &App) -> Result<(), Box<Problem>> {
+    if app.manager.is_removed() {
+        return Err(Box::new(removed().into()));
+    }
+    Ok(())
 }

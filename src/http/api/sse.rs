@@ -22,7 +22,7 @@ use http::{HeaderValue, Method, Response};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, Interval, interval_at};
 
-pub(crate) use self::options::{LastEventId, Options, is_polyfill_parameter};
+pub(crate) use self::options::{LastEventId, Options, is_polyfill_parameter, resume_parameters};
 use super::app::App;
 use crate::cluster::routing::Router;
 use crate::http::request::connection_state::{Answering, ConnectionState};

@@ -1,28 +1,33 @@
-//! `/v1/subscriptions` and `/v1/publications`: definitions, status, dead letters and pulls.
+//! `/v1/subscriptions`: definitions, status, dead letters and pulls.
 
+pub(crate) mod publications;
+
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::extract::State;
 use http::header::LOCATION;
-use http::{HeaderValue, Method, StatusCode, request};
-use phalanx_actors::format::variant;
+use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
-use phalanx_actors::runtime::publications::PublicationDefinition;
-use serde::de::DeserializeOwned;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use super::access;
 use super::app::App;
-use super::body;
 use super::segments::decode;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::{headers, query};
+use crate::http::api::Endpoint;
+use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
+use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered, typed};
-use crate::http::routes::Route;
+use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{
+    Tag, any_object, array, limit, nullable_string, object, query, reference, string,
+};
+use crate::http::routes::{NodeRole, Permission};
 use crate::outbox::{AckToken, Operations, OutboxError, Parked, Pull, Refusal, StartAt};
 
 /// A longer `wait` is cut to this.
@@ -31,28 +36,194 @@ const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
+/// The problems of every endpoint of the outbox.
+pub(crate) const PROBLEMS: &[u16] = &[400, 404, 408, 409, 413, 415, 500, 503, 504, 507];
 
-#[derive(Debug, Deserialize)]
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let subscription = || reference("Subscription");
+    let list_of = |name: &str, item| object(&[name], json!({name: array(reference(item))}));
+    let batch = json!({"events": array(reference("PublicEvent")), "ack_token": nullable_string()});
+    let switch = |path, paused, id, summary| {
+        Endpoint::post(path, move |app, name, query| {
+            set_paused(app, name, query, paused)
+        })
+        .access(Permission::Operate, NodeRole::Any)
+        .describe(id, Tag::SUBSCRIPTIONS, summary)
+        .reply_schema(200, "Its new state.", subscription())
+    };
+    let attempt = |path, skip, id, summary| {
+        Endpoint::post(path, move |app, names, query| {
+            retry(app, names, query, skip)
+        })
+        .access(Permission::Operate, NodeRole::Any)
+        .describe(id, Tag::SUBSCRIPTIONS, summary)
+        .reply_schema(200, "The dead letter.", reference("ParkedAggregate"))
+    };
+    let all = [
+        Endpoint::get("/v1/subscriptions", list)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "listSubscriptions",
+                Tag::SUBSCRIPTIONS,
+                "List the subscriptions",
+            )
+            .reply_schema(
+                200,
+                "All of them.",
+                list_of("subscriptions", "Subscription"),
+            ),
+        Endpoint::get("/v1/subscriptions/{subscription}", show)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "readSubscription",
+                Tag::SUBSCRIPTIONS,
+                "Show a subscription",
+            )
+            .reply_schema(200, "Its state and lag.", subscription()),
+        Endpoint::put("/v1/subscriptions/{subscription}", create)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "createSubscription",
+                Tag::SUBSCRIPTIONS,
+                "Create a subscription",
+            )
+            .body::<DefinitionBody>()
+            .reply_schema(200, "It exists already.", subscription())
+            .reply_schema(201, "Created.", subscription()),
+        Endpoint::delete("/v1/subscriptions/{subscription}", delete)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "deleteSubscription",
+                Tag::SUBSCRIPTIONS,
+                "Delete a subscription",
+            )
+            .reply_schema(200, "Deleted.", any_object()),
+        switch(
+            "/v1/subscriptions/{subscription}/pause",
+            true,
+            "pauseSubscription",
+            "Pause delivery",
+        ),
+        switch(
+            "/v1/subscriptions/{subscription}/resume",
+            false,
+            "resumeSubscription",
+            "Resume delivery",
+        ),
+        Endpoint::post("/v1/subscriptions/{subscription}/seek", seek)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "seekSubscription",
+                Tag::SUBSCRIPTIONS,
+                "Move the checkpoints",
+            )
+            .details("Drops the dead letters of the shards whose checkpoints move.")
+            .body::<SeekBody>()
+            .reply_schema(200, "Its new state.", subscription()),
+        Endpoint::get(
+            "/v1/subscriptions/{subscription}/dead-letters",
+            dead_letters,
+        )
+        .access(Permission::Operate, NodeRole::Any)
+        .describe(
+            "listParkedAggregates",
+            Tag::SUBSCRIPTIONS,
+            "List the dead letters",
+        )
+        .reply_schema(
+            200,
+            "The parked aggregates.",
+            list_of("dead_letters", "ParkedAggregate"),
+        ),
+        attempt(
+            "/v1/subscriptions/{subscription}/dead-letters/{letter}/retry",
+            false,
+            "retryParkedAggregate",
+            "Retry the delivery of a parked aggregate",
+        ),
+        attempt(
+            "/v1/subscriptions/{subscription}/dead-letters/{letter}/skip",
+            true,
+            "skipParkedMessage",
+            "Skip the failed message, and deliver its aggregate's later ones",
+        ),
+        Endpoint::post("/v1/subscriptions/{subscription}/pull", pull)
+            .access(Permission::Subscription, NodeRole::Any)
+            .describe("pullEvents", Tag::SUBSCRIPTIONS, "Lease the next batch")
+            .parameters([
+                query(
+                    "wait",
+                    "How long to wait for an event, such as `20s`; at most 60 s.",
+                    string(),
+                ),
+                limit(DEFAULT_LIMIT),
+                query(
+                    "lease",
+                    "How long the batch is leased; `30s` by default.",
+                    string(),
+                ),
+            ])
+            .reply_schema(
+                200,
+                "A batch, possibly empty.",
+                object(&["events", "ack_token"], batch),
+            ),
+        Endpoint::post("/v1/subscriptions/{subscription}/ack", acknowledge)
+            .access(Permission::Subscription, NodeRole::Any)
+            .describe(
+                "acknowledgeEvents",
+                Tag::SUBSCRIPTIONS,
+                "Acknowledge a batch",
+            )
+            .body::<AckBody>()
+            .reply_schema(200, "Acknowledged.", any_object()),
+    ];
+    all.map(|endpoint| endpoint.problems(PROBLEMS)).into()
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct DefinitionBody {
     publication: String,
+    /// Without a sink, consumers pull.
+    #[schemars(default, with = "String")]
     sink: Option<String>,
+    /// `now`, `start`, or comma-separated positions.
+    #[schemars(default, with = "String")]
     start: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
+impl RequestBody for DefinitionBody {
+    const EXPECTED: &str =
+        r#"{"publication": "<name>", "sink": "<optional name>", "start": "now"}"#;
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct SeekBody {
+    /// `now`, `start`, or comma-separated positions.
     #[serde(alias = "start", alias = "position")]
     to: String,
 }
 
-#[derive(Debug, Deserialize)]
+impl RequestBody for SeekBody {
+    const EXPECTED: &str = r#"{"to": "<now, start or positions>"}"#;
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct AckBody {
     ack_token: String,
+    /// The ids of events whose aggregates are to be parked.
     #[serde(default)]
     refused: Vec<String>,
+}
+
+impl RequestBody for AckBody {
+    const EXPECTED: &str = r#"{"ack_token": "<that of the pull>"}"#;
 }
 
 #[derive(Debug, Serialize)]
@@ -66,73 +237,83 @@ pub(crate) fn operations(app: &App) -> Result<&Operations, Problem> {
     outbox.ok_or_else(|| Problem::new(Code::NotFound, "this server runs without an outbox"))
 }
 
-/// Answers a route that [`Route::is_of_outbox`], with a method that the route allows.
-pub(crate) async fn answer(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    route: Route,
-    body: &mut Body,
-) -> Answered {
-    let outbox = operations(app)?;
-    let body = body::read_for(app, connection, &parts.headers, body).await?;
-    // Over HTTP/2, a connection that is silent for this long would be closed.
-    let _answering = (parts.version == http::Version::HTTP_2).then(|| connection.answering());
-    let [name, second, third] = route.parameters(parts.uri.path()).map(decode);
-    let [name, second, third] = [name, second, third].map(Option::unwrap_or_default);
-    if route == Route::Pull {
-        return pull(app, outbox, parts, &name).await;
-    }
-    let [] = query::parse(parts.uri.query(), [])?;
-    match route {
-        Route::Publications => {
-            let all: Vec<Value> = outbox
-                .publications()
-                .iter()
-                .map(|it| describe(it))
-                .collect();
-            rendered(&json!({"publications": all}))
-        }
-        Route::PublicEventSchema => schema(outbox, &name, &second, &third),
-        Route::Subscriptions => rendered(&json!({"subscriptions": outbox.list(None).await?})),
-        Route::Subscription if parts.method == Method::PUT => {
-            create(app, outbox, &name, fields(parts, &body)?).await
-        }
-        Route::Subscription if parts.method == Method::DELETE => {
-            outbox.get(&name).await?;
-            outbox.delete(&name).await?;
-            rendered(&json!({"name": name, "state": "deleted"}))
-        }
-        Route::PauseSubscription | Route::ResumeSubscription => {
-            let pauses = route == Route::PauseSubscription;
-            outbox.set_paused(&name, pauses).await?;
-            rendered(&outbox.get(&name).await?)
-        }
-        Route::SeekSubscription => {
-            let SeekBody { to } = fields(parts, &body)?;
-            outbox.seek(&name, &start_at(&to, "/to")?).await?;
-            rendered(&outbox.get(&name).await?)
-        }
-        Route::SubscriptionLetters => {
-            let letters = outbox.dead_letters(&name).await?;
-            rendered(&json!({"dead_letters": letters.iter().map(letter).collect::<Vec<_>>()}))
-        }
-        Route::RetrySubscriptionLetter | Route::SkipSubscriptionLetter => {
-            let skips = route == Route::SkipSubscriptionLetter;
-            rendered(&letter(&outbox.retry(&name, &second, skips).await?))
-        }
-        Route::Ack => {
-            let AckBody { ack_token, refused } = fields(parts, &body)?;
-            let token = AckToken::parse(&ack_token).ok_or(Refusal::StaleToken);
-            let token = token.map_err(OutboxError::from)?;
-            outbox.acknowledge(&name, token, refused).await?;
-            rendered(&json!({"acknowledged": true}))
-        }
-        _ => rendered(&outbox.get(&name).await?),
-    }
+/// A name that is not UTF-8 matches nothing.
+fn decoded(segment: &str) -> Cow<'_, str> {
+    decode(segment).unwrap_or_default()
 }
 
-async fn create(app: &App, outbox: &Operations, name: &str, body: DefinitionBody) -> Answered {
+async fn list(State(app): AppState, _: NoQuery) -> Answered {
+    rendered(&json!({"subscriptions": operations(&app)?.list(None).await?}))
+}
+
+async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    rendered(&operations(&app)?.get(&decoded(&name)).await?)
+}
+
+async fn delete(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
+    outbox.get(&name).await?;
+    outbox.delete(&name).await?;
+    rendered(&json!({"name": name, "state": "deleted"}))
+}
+
+async fn set_paused(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    _: NoQuery,
+    paused: bool,
+) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
+    outbox.set_paused(&name, paused).await?;
+    rendered(&outbox.get(&name).await?)
+}
+
+async fn seek(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    _: NoQuery,
+    JsonBody(SeekBody { to }): JsonBody<SeekBody>,
+) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
+    outbox.seek(&name, &start_at(&to, "/to")?).await?;
+    rendered(&outbox.get(&name).await?)
+}
+
+async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    let letters = operations(&app)?.dead_letters(&decoded(&name)).await?;
+    rendered(&json!({"dead_letters": letters.iter().map(letter).collect::<Vec<_>>()}))
+}
+
+async fn retry(
+    State(app): AppState,
+    Segments([name, id]): Segments<2>,
+    _: NoQuery,
+    skip: bool,
+) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
+    rendered(&letter(&outbox.retry(&name, &decoded(&id), skip).await?))
+}
+
+async fn acknowledge(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    _: NoQuery,
+    JsonBody(body): JsonBody<AckBody>,
+) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
+    let token = AckToken::parse(&body.ack_token).ok_or(Refusal::StaleToken);
+    let token = token.map_err(OutboxError::from)?;
+    outbox.acknowledge(&name, token, body.refused).await?;
+    rendered(&json!({"acknowledged": true}))
+}
+
+async fn create(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    _: NoQuery,
+    JsonBody(body): JsonBody<DefinitionBody>,
+) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
     let in_name = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     let begins_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     if name.len() > 64 || !begins_well || !name.bytes().all(in_name) {
@@ -141,9 +322,9 @@ async fn create(app: &App, outbox: &Operations, name: &str, body: DefinitionBody
         return Err(Box::new(Problem::new(Code::InvalidId, detail)));
     }
     let start = start_at(body.start.as_deref().unwrap_or("now"), "/start")?;
-    let created = outbox.create(name, body.publication, body.sink, &start);
+    let created = outbox.create(&name, body.publication, body.sink, &start);
     let is_created = created.await?;
-    let mut reply = rendered(&outbox.get(name).await?)?;
+    let mut reply = rendered(&outbox.get(&name).await?)?;
     if is_created {
         *reply.status_mut() = StatusCode::CREATED;
         let path = format!("{}/v1/subscriptions/{name}", app.public_url.path());
@@ -154,7 +335,12 @@ async fn create(app: &App, outbox: &Operations, name: &str, body: DefinitionBody
     Ok(reply)
 }
 
-async fn pull(app: &App, outbox: &Operations, parts: &request::Parts, name: &str) -> Answered {
+async fn pull(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    parts: request::Parts,
+) -> Answered {
+    let (outbox, name) = (operations(&app)?, decoded(&name));
     let [wait, limit, lease] = query::parse(parts.uri.query(), ["wait", "limit", "lease"])?;
     let wait = wait.map_or(Ok(Duration::ZERO), |text| query::duration("wait", &text))?;
     let lease = lease.map_or(Ok(DEFAULT_LEASE), |text| query::duration("lease", &text))?;
@@ -172,9 +358,10 @@ async fn pull(app: &App, outbox: &Operations, parts: &request::Parts, name: &str
     let stopping = async { drop(farewell.wait_for(|is_stopping| *is_stopping).await) };
     let pulled: Option<(Box<RawValue>, AckToken)> = tokio::select! {
         biased;
-        pulled = Box::pin(outbox.pull(name, pull)) => pulled?,
+        pulled = Box::pin(outbox.pull(&name, pull)) => pulled?,
         () = stopping => None,
     };
+    access::recheck(&app, &parts)?;
     match pulled {
         Some((events, token)) => rendered(&PulledBody {
             events,
@@ -205,13 +392,6 @@ fn start_at(text: &str, pointer: &'static str) -> Result<StartAt, Problem> {
     }
 }
 
-fn fields<T: DeserializeOwned>(parts: &request::Parts, body: &[u8]) -> Result<T, Problem> {
-    headers::check_media_type(&parts.headers)?;
-    variant::parse_object(body).map_err(|mismatch| {
-        Problem::new(Code::MalformedBody, mismatch.detail).with("pointer", mismatch.pointer)
-    })
-}
-
 fn letter(parked: &Parked) -> Value {
     json!({
         "id": parked.id,
@@ -224,34 +404,6 @@ fn letter(parked: &Parked) -> Value {
         "parked_at": parked.parked_at,
         "reason": parked.reason,
     })
-}
-
-fn describe(publication: &PublicationDefinition) -> Value {
-    let events = publication.events.iter();
-    let events = events
-        .map(|it| json!({"type": it.name, "description": it.description, "schema": it.schema}));
-    json!({
-        "name": publication.name,
-        "version": publication.version,
-        "description": publication.description,
-        "aggregate_types": publication.aggregate_types().collect::<Vec<_>>(),
-        "events": events.collect::<Vec<_>>(),
-    })
-}
-
-/// What the `dataschema` of a public event points to.
-fn schema(outbox: &Operations, publication: &str, event: &str, version: &str) -> Answered {
-    let publication = outbox.publications().get(publication);
-    let publication = publication.filter(|it| it.version.to_string() == version);
-    let event = publication.and_then(|it| it.events.iter().find(|it| it.name == event));
-    let Some(event) = event else {
-        let detail = "no publication has this event in this version; /v1/publications lists them";
-        return Err(Box::new(Problem::new(Code::NotFound, detail)));
-    };
-    let mut schema = event.schema.clone();
-    schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
-    let media_type = "application/schema+json";
-    Ok(typed(StatusCode::OK, media_type, schema.to_string()))
 }
 
 impl From<OutboxError> for Box<Problem> {

@@ -9,29 +9,101 @@ pub(crate) mod etag;
 use std::borrow::Cow;
 use std::time::Duration;
 
+use axum::extract::State;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
+use serde_json::Value;
 use serde_json::json;
 
 use super::app::App;
 use super::query_proxy::HandedOn;
 use super::segments::decode;
+use crate::http::api::Endpoint;
+use crate::http::api::extract::{AppState, Segments};
 use crate::http::api::positions::require_kept;
 use crate::http::request::headers::{PREFER, PREFERENCE_APPLIED};
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, typed};
+use crate::http::routes::operation::{
+    JSON, Response, Tag, array, cursor, header, limit, object, query, reference, slot, string,
+};
+use crate::http::routes::{NodeRole, Permission};
 use crate::projection::{Freshness, Lag, ViewError, Views};
 
 /// How long a view may take to reach `after` when the query does not say.
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let tagged = |status, description| {
+        Response::new(status, description).header("ETag", "A weak tag, for `If-None-Match`.")
+    };
+    let next = "Send it as `cursor` with the same query for the next page. A page with fewer rows than \
+        `limit` need not be the last.";
+    let page = object(
+        &["rows", "next_cursor", "lag"],
+        json!({
+            "rows": array(slot("row")),
+            "next_cursor": {"type": ["string", "null"], "description": next},
+            "lag": reference("Lag"),
+        }),
+    );
+    let sort = "Comma-separated columns; `-` before a column sorts it in descending order.";
+    vec![
+        Endpoint::get("/v1/views/{view}", list)
+            .access(Permission::ViewPage, NodeRole::Views)
+            .describe("listRows", Tag::VIEWS, "Read rows of a view")
+            .details(
+                "Filter with `column=value`, `column[gte|gt|lte|lt|ne]=value`, `column[in]=a,b,c` or \
+                 `column[is]=null|notnull`.",
+            )
+            .specialized_as("list")
+            .parameters([slot("filters"), query("sort", sort, string()), limit(50), cursor()])
+            .parameters(freshness_parameters())
+            .response(tagged(200, "A page of rows.").content(JSON, page))
+            .response(tagged(304, "The rows are unchanged."))
+            .problems(&[400, 404, 500, 503, 504]),
+        Endpoint::get("/v1/views/{view}/{key}", row)
+            .access(Permission::ViewRow, NodeRole::Views)
+            .describe("readRow", Tag::VIEWS, "Read one row by its key")
+            .specialized_as("row")
+            .parameters(freshness_parameters())
+            .response(tagged(200, "The row, with the view's lag.").content(JSON, slot("row")))
+            .response(tagged(304, "The row is unchanged."))
+            .problems(&[400, 404, 500, 503, 504]),
+    ]
+}
+
+fn freshness_parameters() -> [Value; 3] {
+    let positions = json!({"type": "string", "pattern": "^[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*$"});
+    let wait = "How long to wait for `after`, such as `2s`; then 504 `view-behind`. One second unless \
+        `Prefer` says otherwise.";
+    [
+        query(
+            "after",
+            "Reflect the events at these comma-separated positions.",
+            positions,
+        ),
+        // No `default`: generated clients would send it, and it would override `Prefer`.
+        query("wait", wait, string()),
+        header(
+            "Prefer",
+            "`wait=2`: the same as `wait`, in seconds.",
+            string(),
+        ),
+    ]
+}
+
 /// Answers with a page of rows.
-pub(crate) async fn list(app: &App, parts: &request::Parts, view: &str) -> Answered {
-    let (views, view) = find(app, view)?;
-    let (fresh, rest, applied) = freshness(app, parts)?;
-    check_positions(app, &fresh).await?;
+async fn list(
+    State(app): AppState,
+    Segments([view]): Segments<1>,
+    parts: request::Parts,
+) -> Answered {
+    let (views, view) = find(&app, &view)?;
+    let (fresh, rest, applied) = freshness(&app, &parts)?;
+    check_positions(&app, &fresh).await?;
     let limit = app.limits.request_timeout();
     let listed = tokio::time::timeout(limit, views.list(&view, &rest, &fresh)).await;
     let page = listed.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
@@ -46,16 +118,20 @@ pub(crate) async fn list(app: &App, parts: &request::Parts, view: &str) -> Answe
 }
 
 /// Answers with one row.
-pub(crate) async fn row(app: &App, parts: &request::Parts, view: &str, key: &str) -> Answered {
-    let (views, view) = find(app, view)?;
-    let (fresh, rest, applied) = freshness(app, parts)?;
-    check_positions(app, &fresh).await?;
+async fn row(
+    State(app): AppState,
+    Segments([view, key]): Segments<2>,
+    parts: request::Parts,
+) -> Answered {
+    let (views, view) = find(&app, &view)?;
+    let (fresh, rest, applied) = freshness(&app, &parts)?;
+    check_positions(&app, &fresh).await?;
     if let Some((name, _)) = rest.first() {
         let detail = format!("unknown query parameter `{name}`");
         return Err(Box::new(Problem::query(name, detail)));
     }
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
-    let key = decode(key).ok_or_else(no_text)?;
+    let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
     let found = tokio::time::timeout(limit, views.row(&view, &key, &fresh)).await;
     let found = found.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;

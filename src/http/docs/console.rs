@@ -2,10 +2,11 @@
 //!
 //! These files need no token, so they say nothing of the domain or the cluster.
 
+use axum::extract::State;
 use http::header::{CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, StatusCode};
 
-use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, Segments};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, typed};
@@ -65,7 +66,7 @@ const FILES: &[(&str, &str)] = embed![
 ];
 
 /// `GET /`.
-pub(crate) fn page(app: &App) -> Reply {
+pub(super) async fn page(State(app): AppState) -> Reply {
     let needs_token = app.callers.authenticator.is_some();
     let page = PAGE
         .replace("{node}", &app.node_id.to_string())
@@ -77,9 +78,9 @@ pub(crate) fn page(app: &App) -> Reply {
 }
 
 /// `GET /console/{folder}/{file}`.
-pub(crate) fn file(folder: &str, name: &str) -> Answered {
+pub(super) async fn file(Segments([folder, name]): Segments<2>) -> Answered {
     let mut files = FILES.iter();
-    let found = files.find(|(path, _)| path.split_once('/') == Some((folder, name)));
+    let found = files.find(|(path, _)| path.split_once('/') == Some((&*folder, &*name)));
     let missing = || Problem::new(Code::NotFound, "the console has no such file");
     let (_, content) = found.ok_or_else(missing)?;
     let media_type = match name.rsplit_once('.') {

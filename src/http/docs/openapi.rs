@@ -1,17 +1,12 @@
-//! Generates the OpenAPI 3.1 document from the route table and the registered aggregate types.
+//! Generates the OpenAPI 3.1 document from the declared endpoints, the aggregate types and the views.
 //!
-//! Every route appears under its template. Aggregate routes appear again for each type with that
-//! type's schemas, and view routes for each view. All members list the same routes, because each
-//! forwards the requests that it cannot serve itself.
+//! Every endpoint appears under its template. One that is `specialized_as` appears again for each type, command or
+//! view, with that one's schemas in its slots. All members list the same routes, because each forwards the requests
+//! that it cannot serve itself.
 
-mod access;
-mod backup;
-mod cluster;
-mod effects;
-mod listing;
-mod parts;
+mod operations;
+mod resources;
 mod schemas;
-mod subscriptions;
 mod variants;
 mod views;
 
@@ -19,18 +14,13 @@ use std::sync::Arc;
 
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use self::parts::{
-    add_origin_problems, answer, body, command_answers, command_parameters, components,
-    diff_answers, diff_parameters, events_answers, events_parameters, fixed_schemas, name_callers,
-    problems, resume_parameters, state_answers, state_parameters, stream_answers,
-    stream_parameters, watch_answers, what_if_answers, what_if_body, what_if_parameters,
-};
-use self::variants::TypeSchemas;
-use super::schema::{Components, folded, reference};
+use self::operations::{Renderer, problem_responses};
+use super::schema::{Components, folded};
+use crate::http::api::Endpoint;
 use crate::http::request::callers::Callers;
-use crate::http::routes::Route;
+use crate::http::routes::operation::{SLOT, Tag};
 use crate::settings::values::public_url::PublicUrl;
 
 /// Makes the document.
@@ -40,30 +30,34 @@ pub(crate) fn document(
     callers: &Callers,
     public_url: &PublicUrl,
 ) -> Value {
-    let mut schemas = fixed_schemas();
-    subscriptions::add_schemas(&mut schemas);
-    let mut paths = Map::new();
-    let mut tags = vec![
-        json!({"name": "aggregates", "description": "Commands, states and histories of any type."}),
-        json!({"name": "events", "description": "What happens, as it happens."}),
-        json!({"name": "views", "description": "Read models: rows that follow the events."}),
-        json!({"name": "subscriptions", "description": "Public events, delivered to other systems."}),
-        json!({"name": "description", "description": "What this node knows and what can go wrong."}),
-        json!({"name": "operation", "description": "Health and metrics."}),
-    ];
-    for route in Route::ALL.into_iter().filter(|route| *route != Route::None) {
-        paths.insert(route.template().to_owned(), general(route));
+    let endpoints = crate::http::endpoints();
+    let mut renderer = Renderer::new(callers);
+    let operations: Vec<Rendered<'_>> = endpoints
+        .iter()
+        .map(|it| Rendered(it, renderer.render(it)))
+        .collect();
+    // The fixed schemas come first, so that they keep their names.
+    let mut schemas = Components::default();
+    schemas::add(&mut schemas);
+    resources::add(&mut schemas);
+    renderer.add_schemas(&mut schemas);
+    let mut paths = json!({});
+    let general = [variants::general_slots(), views::general_slots()];
+    for Rendered(endpoint, operation) in &operations {
+        let method = endpoint.method.as_str().to_ascii_lowercase();
+        paths[endpoint.rules.template][method] = general.iter().fold(operation.clone(), filled);
     }
+    let mut tags: Vec<Tag> = Tag::ALL.into();
     for description in registry.iter() {
-        let tag = json!({"name": description.name, "description": description.description});
-        tags.push(tag);
-        add_type(description, &mut paths, &mut schemas);
+        tags.push(Tag(description.name, description.description));
+        add_type(description, &operations, &mut paths, &mut schemas);
     }
     for definition in views {
-        views::add(definition, &mut paths, &mut schemas);
+        add_view(definition, &operations, &mut paths, &mut schemas);
     }
-    name_callers(&mut paths, callers);
-    add_origin_problems(&mut paths);
+    let tags = tags
+        .iter()
+        .map(|Tag(name, description)| json!({"name": name, "description": description}));
     // `.` is relative to the document, so it also keeps a prefix that a proxy strips unannounced.
     let server = match public_url.path() {
         "" => ".",
@@ -75,437 +69,156 @@ pub(crate) fn document(
             "title": "Phalanx",
             "version": env!("CARGO_PKG_VERSION"),
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
-            "description": "Commands go to aggregates that live in memory; their events are on \
-                disk before a command is answered. Fresh reads of the same memory need a \
-                justification.",
+            "description": "Aggregates handle commands in memory and reply once their events are \
+                durable. A fresh read of an aggregate needs a justification; views answer other queries.",
         },
         "servers": [{"url": server}],
-        "tags": tags,
+        "tags": tags.collect::<Vec<_>>(),
         "paths": paths,
-        "components": components(schemas),
+        "components": {
+            "schemas": schemas.into_schemas(),
+            "parameters": {"id": {
+                "name": "id",
+                "in": "path",
+                "required": true,
+                "description": "The aggregate's id; neither `.` nor `..`.",
+                "schema": {"type": "string", "pattern": "^[A-Za-z0-9._~:@+|=-]{1,200}$"},
+                "example": "example-1",
+            }},
+            "responses": problem_responses(),
+        },
     });
     if callers.authenticator.is_some() {
-        access::require_tokens(&mut document);
+        document["security"] = json!([{"bearer": []}]);
+        document["components"]["securitySchemes"] = json!({"bearer": {
+            "type": "http",
+            "scheme": "bearer",
+            "description": "An API token of the policy file, or a JWT of a configured issuer.",
+        }});
     }
     document
 }
 
-/// The path item of a route, for any type.
-fn general(route: Route) -> Value {
-    let any = TypeSchemas::any();
-    match route {
-        Route::Command => {
-            let parameters = with(path(&["type", "id", "command"]), command_parameters());
-            json!({"post": {
-                "operationId": "sendCommand",
-                "tags": ["aggregates"],
-                "summary": "Send a command",
-                "description": "The reply is sent when the command's events are on disk.",
-                "parameters": parameters,
-                "requestBody": body(&reference("AnyObject")),
-                "responses": command_answers(&any),
-            }})
+/// An endpoint and its operation, whose slots are empty.
+struct Rendered<'a>(&'a Endpoint, Value);
+
+impl Rendered<'_> {
+    /// The suffix of its id, if it is specialized and has this path parameter.
+    fn suffix(&self, parameter: &str) -> Option<&'static str> {
+        let has_parameter = self.0.rules.template.contains(&format!("{{{parameter}}}"));
+        self.0.operation.specialized_as.filter(|_| has_parameter)
+    }
+
+    /// Lists it with values for some of its path parameters, and returns the new operation.
+    fn specialize<'p>(
+        &self,
+        values: &[(&str, &str)],
+        slots: &Value,
+        paths: &'p mut Value,
+    ) -> &'p mut Value {
+        let Self(endpoint, operation) = self;
+        let mut path = endpoint.rules.template.to_owned();
+        let mut operation = filled(operation.clone(), slots);
+        for (name, value) in values {
+            path = path.replace(&format!("{{{name}}}"), value);
+            if let Some(parameters) = operation["parameters"].as_array_mut() {
+                parameters.retain(|it| it["in"] != "path" || it["name"] != *name);
+            }
         }
-        Route::State => json!({"get": {
-            "operationId": "readState",
-            "tags": ["aggregates"],
-            "summary": "Read the state, fresh from memory or as it was",
-            "description": "A fresh read needs `after` or a justification; `at_sequence` and \
-                `as_of` do not.",
-            "parameters": with(path(&["type", "id"]), state_parameters(None)),
-            "responses": state_answers(&any.state),
-        }}),
-        Route::History => json!({"get": {
-            "operationId": "readHistory",
-            "tags": ["aggregates"],
-            "summary": "Read the history as CloudEvents",
-            "parameters": with(path(&["type", "id"]), events_parameters()),
-            "responses": events_answers(&any.cloud_event),
-        }}),
-        Route::Watch => json!({"get": {
-            "operationId": "watchState",
-            "tags": ["aggregates"],
-            "summary": "Follow the state of an aggregate",
-            "description": "A stream that does not end. The first message, `state`, has the state; \
-                each later one, `change`, names the events that have happened since and has the state \
-                after them. All of it is committed and folded from the journal, so it needs no \
-                justification. `id` is the sequence number; a comment every 15 seconds says that \
-                the stream lives.",
-            "parameters": with(path(&["type", "id"]), resume_parameters()),
-            "responses": watch_answers(),
-        }}),
-        Route::Diff => json!({"get": {
-            "operationId": "compareStates",
-            "tags": ["aggregates"],
-            "summary": "Compare the states at two sequence numbers",
-            "description": "Folded from the journal, so it needs no justification.",
-            "parameters": with(path(&["type", "id"]), diff_parameters()),
-            "responses": diff_answers(&any.state),
-        }}),
-        Route::WhatIf => json!({"post": {
-            "operationId": "askWhatIf",
-            "tags": ["aggregates"],
-            "summary": "Ask what the state would be with further events in its history",
-            "description": WHAT_IF,
-            "parameters": with(path(&["type", "id"]), what_if_parameters()),
-            "requestBody": body(&what_if_body(&any.inserted_event)),
-            "responses": what_if_answers(&any.state),
-        }}),
-        Route::Events => json!({"get": {
-            "operationId": "followEvents",
-            "tags": ["events"],
-            "summary": "Follow the committed events of all shards as CloudEvents",
-            "description": "A stream that does not end. Its `id` lines resume it without a gap or a \
-                repeat; a comment every 15 seconds says that it lives.",
-            "parameters": stream_parameters(),
-            "responses": stream_answers(),
-        }}),
-        Route::AggregateEffects => effects::of_aggregate(),
-        Route::Batch => effects::batch(),
-        Route::Scheduled => effects::scheduled(),
-        Route::Effects => effects::all(),
-        Route::PauseEffects => effects::action("pauseEffects", "Hold all effects back", &[]),
-        Route::ResumeEffects => effects::action("resumeEffects", "Deliver effects again", &[]),
-        Route::RetryEffect => effects::action("retryEffect", "Retry a parked effect", &["effect"]),
-        Route::DiscardEffect => {
-            effects::action("discardEffect", "Give a parked effect up", &["effect"])
-        }
-        Route::Aggregates => listing::list_aggregates(),
-        Route::WhoAmI => access::whoami(),
-        Route::Audit => access::audit(),
-        Route::Publications
-        | Route::PublicEventSchema
-        | Route::AsyncApi
-        | Route::Subscriptions
-        | Route::Subscription
-        | Route::PauseSubscription
-        | Route::ResumeSubscription
-        | Route::SeekSubscription
-        | Route::SubscriptionLetters
-        | Route::RetrySubscriptionLetter
-        | Route::SkipSubscriptionLetter
-        | Route::Pull
-        | Route::Ack => subscriptions::item(route),
-        Route::Export => backup::export(),
-        Route::Backup => backup::status(),
-        Route::BackupPoints => backup::points(),
-        Route::Transfer => cluster::transfer(),
-        Route::Nodes => cluster::add_node(),
-        Route::Node => cluster::remove_node(),
-        Route::Drain => cluster::drain(),
-        Route::Cluster => cluster::members(),
-        Route::View
-        | Route::ViewRow
-        | Route::ViewChanges
-        | Route::Projections
-        | Route::Projection
-        | Route::PauseProjection
-        | Route::ResumeProjection
-        | Route::RebuildProjection
-        | Route::DeadLetters
-        | Route::RetryLetter
-        | Route::SkipLetter => views::general(route),
-        Route::Types
-        | Route::Type
-        | Route::EventSchema
-        | Route::Shards
-        | Route::Live
-        | Route::Ready
-        | Route::Started
-        | Route::Metrics
-        | Route::OpenApi
-        | Route::Docs
-        | Route::Problems
-        | Route::Problem
-        | Route::Console
-        | Route::ConsoleFile
-        | Route::None => simple(route),
+        let listed = &mut paths[path][endpoint.method.as_str().to_ascii_lowercase()];
+        *listed = operation;
+        listed
     }
 }
 
-/// What a route that only shows something is called.
-struct Shown {
-    id: &'static str,
-    tag: &'static str,
-    summary: &'static str,
-    media_type: &'static str,
-    parameters: Vec<Value>,
-    problems: &'static [&'static str],
-}
-
-/// The path item of a route that only shows something.
-fn simple(route: Route) -> Value {
-    let Some(shown) = shown(route) else {
-        return json!({});
-    };
-    let schema = match shown.media_type {
-        JSON | SCHEMA => reference("AnyObject"),
-        _ => json!({"type": "string"}),
-    };
-    let mut responses = problems(shown.problems);
-    responses.insert("200".to_owned(), answer("OK", shown.media_type, &schema));
-    json!({"get": {
-        "operationId": shown.id,
-        "tags": [shown.tag],
-        "summary": shown.summary,
-        "parameters": shown.parameters,
-        "responses": responses,
-    }})
-}
-
-fn shown(route: Route) -> Option<Shown> {
-    const ABOUT: &str = "description";
-    const RUN: &str = "operation";
-    let of = |id, tag, summary, media_type, parameters, problems| Shown {
-        id,
-        tag,
-        summary,
-        media_type,
-        parameters,
-        problems,
-    };
-    let health = |id, summary, problems| of(id, RUN, summary, JSON, verbose(), problems);
-    let page = |id, summary| of(id, ABOUT, summary, HTML, vec![], &[]);
-    Some(match route {
-        Route::Types => of(
-            "listTypes",
-            ABOUT,
-            "All aggregate types",
-            JSON,
-            vec![],
-            &["400"],
-        ),
-        Route::Type => {
-            let summary = "One aggregate type";
-            of(
-                "describeType",
-                ABOUT,
-                summary,
-                JSON,
-                path(&["type"]),
-                &["400", "404"],
-            )
-        }
-        Route::EventSchema => {
-            let parameters = path(&["type", "event", "version"]);
-            let summary = "The JSON Schema of an event's data";
-            of("eventSchema", ABOUT, summary, SCHEMA, parameters, &["404"])
-        }
-        Route::Shards => of(
-            "listShards",
-            RUN,
-            "Every shard: its voters, its leader, how far each copy is",
-            JSON,
-            vec![],
-            &["400"],
-        ),
-        Route::Live => health("live", "Is the process alive?", &["400"]),
-        Route::Ready => health("ready", "Can the node take requests?", &["400", "503"]),
-        Route::Started => health(
-            "started",
-            "Has the node started? Its copies may still have to catch up",
-            &["400", "503"],
-        ),
-        Route::Metrics => of(
-            "metrics",
-            RUN,
-            "Prometheus metrics",
-            "text/plain",
-            vec![],
-            &[],
-        ),
-        Route::OpenApi => of("openapi", ABOUT, "This document", JSON, vec![], &[]),
-        Route::Docs => page("docs", "This document for people"),
-        Route::Problems => page("listProblems", "All problem codes"),
-        Route::Problem => {
-            let parameters = path(&["code"]);
-            of(
-                "describeProblem",
-                ABOUT,
-                "One problem code",
-                HTML,
-                parameters,
-                &["404"],
-            )
-        }
-        Route::Console => page("console", "The console"),
-        Route::ConsoleFile => of(
-            "consoleFile",
-            ABOUT,
-            "A module or the style sheet of the console",
-            "text/javascript",
-            path(&["folder", "file"]),
-            &["404"],
-        ),
-        Route::Command
-        | Route::Aggregates
-        | Route::State
-        | Route::History
-        | Route::Watch
-        | Route::Diff
-        | Route::WhatIf
-        | Route::AggregateEffects
-        | Route::Batch
-        | Route::Scheduled
-        | Route::Effects
-        | Route::PauseEffects
-        | Route::ResumeEffects
-        | Route::RetryEffect
-        | Route::DiscardEffect
-        | Route::Events
-        | Route::Export
-        | Route::Backup
-        | Route::BackupPoints
-        | Route::WhoAmI
-        | Route::Audit
-        | Route::Transfer
-        | Route::Nodes
-        | Route::Node
-        | Route::Drain
-        | Route::Cluster
-        | Route::View
-        | Route::ViewRow
-        | Route::ViewChanges
-        | Route::Projections
-        | Route::Projection
-        | Route::PauseProjection
-        | Route::ResumeProjection
-        | Route::RebuildProjection
-        | Route::DeadLetters
-        | Route::RetryLetter
-        | Route::SkipLetter
-        | Route::Publications
-        | Route::PublicEventSchema
-        | Route::AsyncApi
-        | Route::Subscriptions
-        | Route::Subscription
-        | Route::PauseSubscription
-        | Route::ResumeSubscription
-        | Route::SeekSubscription
-        | Route::SubscriptionLetters
-        | Route::RetrySubscriptionLetter
-        | Route::SkipSubscriptionLetter
-        | Route::Pull
-        | Route::Ack
-        | Route::None => return None,
-    })
-}
-
-const WHAT_IF: &str = "Folds the history once more with these events inserted, each behind so many \
-    recorded ones (0: before all), and stores nothing. Facts that the aggregate derives from its \
-    state are derived again. Needs no justification.";
-const SCHEMA: &str = "application/schema+json";
-const JSON: &str = "application/json";
-const HTML: &str = "text/html";
-
-/// The paths of one type, with its own schemas.
 fn add_type(
     description: &TypeDescription,
-    paths: &mut Map<String, Value>,
+    operations: &[Rendered<'_>],
+    paths: &mut Value,
     schemas: &mut Components,
 ) {
     let name = description.name;
-    let at = format!("/v1/aggregates/{name}/{{id}}");
-    let own = TypeSchemas::add(description, schemas);
-    paths.insert(
-        at.clone(),
-        json!({"get": {
-            "operationId": format!("{name}.read"),
-            "tags": [name],
-            "summary": format!("Read the state of {name}"),
-            "parameters": with(path(&["id"]), state_parameters(Some(description))),
-            "responses": state_answers(&own.state),
-        }}),
-    );
-    paths.insert(
-        format!("{at}/events"),
-        json!({"get": {
-            "operationId": format!("{name}.history"),
-            "tags": [name],
-            "summary": format!("Read the history of {name}"),
-            "parameters": with(path(&["id"]), events_parameters()),
-            "responses": events_answers(&own.cloud_event),
-        }}),
-    );
-    paths.insert(
-        format!("{at}/watch"),
-        json!({"get": {
-            "operationId": format!("{name}.watch"),
-            "tags": [name],
-            "summary": format!("Follow the state of {name}"),
-            "parameters": with(path(&["id"]), resume_parameters()),
-            "responses": watch_answers(),
-        }}),
-    );
-    paths.insert(
-        format!("{at}/diff"),
-        json!({"get": {
-            "operationId": format!("{name}.diff"),
-            "tags": [name],
-            "summary": format!("Compare two states of {name}"),
-            "parameters": with(path(&["id"]), diff_parameters()),
-            "responses": diff_answers(&own.state),
-        }}),
-    );
-    paths.insert(
-        format!("{at}/what-if"),
-        json!({"post": {
-            "operationId": format!("{name}.whatIf"),
-            "tags": [name],
-            "summary": format!("Ask what the state of {name} would be"),
-            "description": WHAT_IF,
-            "parameters": with(path(&["id"]), what_if_parameters()),
-            "requestBody": body(&what_if_body(&own.inserted_event)),
-            "responses": what_if_answers(&own.state),
-        }}),
-    );
-    let commands = description.commands.iter().zip(&own.commands);
-    for (position, (command, fields)) in commands.enumerate() {
-        // Generators would give a command `Watch` and the route `watch` one function name.
-        let infix = match folded(&command.name).as_str() {
-            "read" | "history" | "watch" | "diff" | "whatif" => "command.",
-            _ => "",
+    let (mut slots, bodies) = variants::slots(description, schemas);
+    let (of_commands, others): (Vec<_>, Vec<_>) = operations
+        .iter()
+        .partition(|it| it.suffix("command").is_some());
+    let mut taken = Vec::new();
+    for rendered in others {
+        let Some(suffix) = rendered.suffix("type") else {
+            continue;
         };
-        paths.insert(
-            format!("{at}/commands/{}", command.name),
-            json!({"post": {
-                "operationId": format!("{name}.{infix}{}", command.name),
-                // `/docs` lists commands as they are declared: the first one usually creates.
-                "x-position": position,
-                "tags": [name],
-                "summary": command.name,
-                "description": command.description,
-                "parameters": with(path(&["id"]), command_parameters()),
-                "requestBody": body(fields),
-                "responses": command_answers(&own),
-            }}),
-        );
+        let operation = rendered.specialize(&[("type", name)], &slots, paths);
+        operation["operationId"] = format!("{name}.{suffix}").into();
+        operation["tags"] = json!([name]);
+        taken.push(folded(suffix));
+    }
+    for (position, (command, body)) in description.commands.iter().zip(bodies).enumerate() {
+        slots["command"] = body;
+        // Generators would give a command `Watch` and the route `watch` one function name.
+        let infix = if taken.contains(&folded(&command.name)) {
+            "command."
+        } else {
+            ""
+        };
+        for rendered in &of_commands {
+            let operation =
+                rendered.specialize(&[("type", name), ("command", &command.name)], &slots, paths);
+            operation["operationId"] = format!("{name}.{infix}{}", command.name).into();
+            operation["tags"] = json!([name]);
+            operation["summary"] = json!(command.name);
+            operation["description"] = json!(command.description);
+            // `/docs` lists commands as they are declared: the first one usually creates.
+            operation["x-position"] = position.into();
+        }
     }
 }
 
-fn path(names: &[&str]) -> Vec<Value> {
-    let parameter = |name: &&str| match *name {
-        "id" => json!({"$ref": "#/components/parameters/id"}),
-        name => json!({
-            "name": name, "in": "path", "required": true, "schema": {"type": "string"},
-        }),
+fn add_view(
+    definition: &ProjectionDefinition,
+    operations: &[Rendered<'_>],
+    paths: &mut Value,
+    schemas: &mut Components,
+) {
+    let Some(table) = definition.tables.first() else {
+        return;
     };
-    names.iter().map(parameter).collect()
+    let slots = views::slots(definition, table, schemas);
+    for rendered in operations {
+        let Some(suffix) = rendered.suffix("view") else {
+            continue;
+        };
+        let operation = rendered.specialize(&[("view", definition.name)], &slots, paths);
+        let details = rendered.0.operation.details.unwrap_or_default();
+        operation["operationId"] = format!("views.{}.{suffix}", definition.name).into();
+        operation["description"] = format!("{} {details}", definition.description)
+            .trim()
+            .into();
+    }
 }
 
-fn verbose() -> Vec<Value> {
-    vec![json!({
-        "name": "verbose",
-        "in": "query",
-        "description": "List the checks.",
-        "allowEmptyValue": true,
-        "schema": {"type": "string", "enum": ["", "true", "false"]},
-    })]
-}
-
-fn with(mut first: Vec<Value>, more: Vec<Value>) -> Vec<Value> {
-    first.extend(more);
-    first
+/// Replaces the slots that `slots` names. A list is spliced into the list around it, and null removes the member.
+fn filled(value: Value, slots: &Value) -> Value {
+    match value {
+        Value::Object(members) => {
+            if let Some(content) = members.get(SLOT).and_then(|name| slots.get(name.as_str()?)) {
+                return content.clone();
+            }
+            let members = members
+                .into_iter()
+                .map(|(name, member)| (name, filled(member, slots)));
+            members.filter(|(_, member)| !member.is_null()).collect()
+        }
+        Value::Array(items) => {
+            let spliced = items
+                .into_iter()
+                .flat_map(|item| match filled(item, slots) {
+                    Value::Array(more) => more,
+                    one => vec![one],
+                });
+            spliced.collect()
+        }
+        other => other,
+    }
 }
 
 #[cfg(test)]

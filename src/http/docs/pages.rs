@@ -5,11 +5,12 @@
 
 use std::fmt::Write;
 
+use axum::extract::State;
 use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, VARY};
-use http::{HeaderMap, HeaderValue, StatusCode, request};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
-use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, Segments};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, json as json_reply, typed};
@@ -24,7 +25,7 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 );
 
 /// The documentation: a viewer that reads `/openapi.json`.
-pub(crate) fn docs(app: &App) -> Reply {
+pub(super) async fn docs(State(app): AppState) -> Reply {
     html(drawn(DOCS, app.public_url.path()))
 }
 
@@ -36,9 +37,9 @@ fn drawn(page: &str, prefix: &str) -> String {
 }
 
 /// All problem codes.
-pub(crate) fn problems(app: &App, parts: &request::Parts) -> Reply {
+pub(super) async fn problems(State(app): AppState, headers: HeaderMap) -> Reply {
     let prefix = app.public_url.path();
-    if wants_json(&parts.headers) {
+    if wants_json(&headers) {
         let all: Vec<Value> = Code::ALL
             .iter()
             .map(|code| as_json(prefix, *code))
@@ -66,15 +67,19 @@ pub(crate) fn problems(app: &App, parts: &request::Parts) -> Reply {
 }
 
 /// One problem code.
-pub(crate) fn problem(app: &App, parts: &request::Parts, name: &str) -> Answered {
+pub(super) async fn problem(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    headers: HeaderMap,
+) -> Answered {
     let prefix = app.public_url.path();
-    let Some(code) = Code::from_name(name) else {
+    let Some(code) = Code::from_name(&name) else {
         return Err(Box::new(Problem::new(
             Code::NotFound,
             "no problem has this code; /problems lists them",
         )));
     };
-    if wants_json(&parts.headers) {
+    if wants_json(&headers) {
         return Ok(vary(json_reply(as_json(prefix, code).to_string())));
     }
     let text = code.describe();

@@ -5,22 +5,15 @@
 //! rewritten. Every nested object becomes a component too: client generators make a class of each,
 //! and handle recursion only between named classes.
 
-mod simplify;
+pub(super) mod simplify;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use percent_encoding::percent_decode_str;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use self::simplify::{simplified, subschemas};
-
-/// Where schemas stand in an OpenAPI document.
-const COMPONENTS: &str = "#/components/schemas/";
-
-/// A reference to the component of this name.
-pub(crate) fn reference(name: &str) -> Value {
-    json!({"$ref": format!("{COMPONENTS}{name}")})
-}
+use crate::http::routes::operation::{COMPONENTS, reference};
 
 /// The named schemas of a document.
 ///
@@ -197,6 +190,8 @@ fn is_object(schema: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
 
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::routes::Route;
+use crate::http::routes::Permission;
 use crate::settings::HttpSettings;
 use crate::settings::values::public_url::PublicUrl;
 use crate::settings::values::web_origin::{
@@ -71,9 +71,12 @@ impl BrowserPolicy {
     ///
     /// # Errors
     /// 421 `misdirected-request`, 403 `forbidden`.
-    pub(crate) fn check(&self, route: Route, parts: &request::Parts) -> Result<(), Box<Problem>> {
-        // Load balancers probe under whatever name they have for the node.
-        let is_probe = matches!(route, Route::Live | Route::Ready | Route::Started);
+    pub(crate) fn check(
+        &self,
+        permission: Permission,
+        parts: &request::Parts,
+    ) -> Result<(), Box<Problem>> {
+        let is_probe = permission == Permission::Probe;
         if !self.allowed_hosts.is_empty() && !is_probe && !self.has_known_host(parts) {
             let detail = "the host name of the request is not in http.allowed_hosts";
             return Err(Box::new(Problem::new(Code::MisdirectedRequest, detail)));

@@ -14,7 +14,7 @@ use super::browsers::BrowserPolicy;
 use crate::auth::{Authenticator, Caller, is_fit_for_principal};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::routes::Route;
+use crate::http::routes::Permission;
 use crate::net::tls::HttpsCertificate;
 use crate::settings::HttpSettings;
 use crate::settings::values::principal_header::principal_header;
@@ -110,32 +110,17 @@ impl Callers {
     ///
     /// # Errors
     /// 401 `unauthenticated`, 400 `invalid-header`.
-    pub(crate) fn check(&self, route: Route, headers: &HeaderMap) -> Result<(), Box<Problem>> {
-        if !self.required || !needs_principal(route) || self.read(headers)?.is_some() {
+    pub(crate) fn check(
+        &self,
+        permission: Permission,
+        headers: &HeaderMap,
+    ) -> Result<(), Box<Problem>> {
+        if !self.required || !permission.needs_principal() || self.read(headers)?.is_some() {
             return Ok(());
         }
         let detail = "the request has no principal header from a proxy (http.require_principal)";
         Err(Box::new(Problem::new(Code::Unauthenticated, detail)))
     }
-}
-
-/// Whether the route shows or changes what aggregates hold. The others describe the node or operate it.
-pub(crate) fn needs_principal(route: Route) -> bool {
-    let followers = matches!(
-        route,
-        Route::View
-            | Route::ViewRow
-            | Route::ViewChanges
-            | Route::Events
-            | Route::Export
-            | Route::Aggregates
-    );
-    route.is_of_aggregate()
-        || followers
-        || matches!(
-            route,
-            Route::Batch | Route::Scheduled | Route::Effects | Route::Pull | Route::Ack
-        )
 }
 
 #[cfg(test)]

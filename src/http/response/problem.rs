@@ -26,7 +26,7 @@ pub(crate) struct Problem {
     outcome: Outcome,
     retry_after: Option<Duration>,
     /// What would have been taken, in the header field that is for it.
-    takes: Option<(HeaderName, &'static str)>,
+    takes: Option<(HeaderName, HeaderValue)>,
     members: Map<String, Value>,
 }
 
@@ -60,10 +60,10 @@ impl Problem {
     }
 
     /// The path exists, the method does not.
-    pub(crate) fn method(allow: &'static str) -> Self {
+    pub(crate) fn method(allow: HeaderValue) -> Self {
         let mut problem = Self::new(
             Code::MethodNotAllowed,
-            format!("this route answers {allow}"),
+            format!("this route answers {}", allow.to_str().unwrap_or_default()),
         );
         problem.takes = Some((ALLOW, allow));
         problem
@@ -72,7 +72,7 @@ impl Problem {
     /// The body is of another kind than the route takes; the field and its value say what it takes.
     pub(crate) fn media(field: HeaderName, taken: &'static str, detail: &'static str) -> Self {
         let mut problem = Self::new(Code::UnsupportedMediaType, detail);
-        problem.takes = Some((field, taken));
+        problem.takes = Some((field, HeaderValue::from_static(taken)));
         problem
     }
 
@@ -86,7 +86,7 @@ impl Problem {
     /// Sets `WWW-Authenticate`.
     #[must_use]
     pub(crate) fn challenge(mut self, challenge: &'static str) -> Self {
-        self.takes = Some((WWW_AUTHENTICATE, challenge));
+        self.takes = Some((WWW_AUTHENTICATE, HeaderValue::from_static(challenge)));
         self
     }
 
@@ -137,7 +137,7 @@ impl Problem {
     #[cfg(test)]
     pub(crate) fn into_reply(self, instance: &str, trace_id: &str) -> super::Reply {
         let (head, body) = self.render("", instance, trace_id);
-        head.map(|()| body)
+        head.map(|()| super::Content(body))
     }
 
     /// Renders head and body for a request to `path`. `prefix` is the path of `http.public_url`.
@@ -179,7 +179,7 @@ impl Problem {
             headers.insert(WWW_AUTHENTICATE, challenge);
         }
         if let Some((field, taken)) = self.takes {
-            headers.insert(field, HeaderValue::from_static(taken));
+            headers.insert(field, taken);
         }
         (response, body.into())
     }

@@ -1,27 +1,32 @@
-//! The checks of a client's request before it is dispatched: its head, its origin and its token.
+//! The checks of a client's request before it is dispatched: its head, its origin, its token and the node's role.
 
 use http::header::HOST;
-use http::{HeaderName, HeaderValue, Version, request};
+use http::{HeaderName, HeaderValue, Method, Version, request};
 
 use crate::http::api::app::App;
-use crate::http::api::{access, timeline};
+use crate::http::api::{access, roles, timeline};
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::routes::Route;
+use crate::http::routes::Rules;
 
 /// What every request must pass first.
 pub(super) async fn admit(
     app: &App,
     connection: &ConnectionState,
-    route: Route,
+    rules: &Rules,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
     check_http2(app, parts)?;
-    app.callers.browsers.check(route, parts)?;
-    access::admit(app, connection, route, parts).await?;
-    timeline::check(app, &parts.headers)
+    app.callers.browsers.check(rules.permission, parts)?;
+    access::admit(app, connection, rules, parts).await?;
+    timeline::check(app, &parts.headers)?;
+    if parts.method == Method::OPTIONS {
+        return Ok(());
+    }
+    roles::check(app, rules.role)?;
+    app.callers.check(rules.permission, &parts.headers)
 }
 
 /// What the guard sees to for HTTP/1.1.

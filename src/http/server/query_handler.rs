@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use phalanx_actors::replay::ports::BoxFuture;
-use tower_service::Service as _;
 
 use super::service::Site;
 use crate::cluster::protocol::{QueryRequest, QueryResponse};
@@ -35,10 +34,7 @@ impl QueryHandler for SiteQueryHandler {
                 return Err("this node keeps no read models".to_owned());
             }
             let request = request_of(&question).map_err(|error| error.to_string())?;
-            let response = match site.router().call(request).await {
-                Ok(response) => response,
-                Err(never) => match never {},
-            };
+            let response = site.route(request).await;
             let (head, body) = response.into_parts();
             let body = axum::body::to_bytes(body, MAX_ANSWER).await;
             let inner = [PLACE_NAME, queries::ASK];

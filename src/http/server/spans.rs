@@ -4,7 +4,6 @@ use http::{HeaderValue, Method, StatusCode, Version, request};
 
 use crate::http::api::app::App;
 use crate::http::request::headers::{self, TRACEPARENT};
-use crate::http::routes::Route;
 use crate::telemetry::trace::{Span, SpanKind, TraceContext};
 
 /// Longer paths are cut, so that clients cannot make the queue of spans large.
@@ -22,9 +21,9 @@ static KNOWN_METHODS: [(Method, &str); 7] = [
 
 /// Starts the span of a request to the API, and makes it the request's `traceparent`, so that commands,
 /// forwarded queries and problems refer to it. Probes, metrics and pages get none.
-pub(super) fn start(app: &App, route: Route, parts: &mut request::Parts) -> Option<Span> {
+pub(super) fn start(app: &App, template: &'static str, parts: &mut request::Parts) -> Option<Span> {
     let tracer = app.router.tracer()?;
-    let template = Some(route.template()).filter(|template| template.starts_with("/v1/"))?;
+    let template = Some(template).filter(|template| template.starts_with("/v1/"))?;
     let parent = headers::trace(&parts.headers).and_then(|it| TraceContext::parse(it.as_str()));
     let known = KNOWN_METHODS.iter().find(|(it, _)| *it == parts.method);
     let method = known.map(|(_, name)| *name);

@@ -170,3 +170,39 @@ fn resuming_a_watch_shows_no_past_state_without_the_history_permission() {
     assert_eq!(resume("ada", 1), ("state".to_owned(), 260));
     assert_eq!(resume("ada", 250), ("change".to_owned(), 260));
 }
+
+/// A new endpoint that needs no permission must be added here.
+#[test]
+fn every_endpoint_needs_a_token_and_a_permission_unless_it_is_listed() {
+    let public = ["live", "ready", "started", "console", "consoleFile"];
+    let for_any_token = [
+        "whoAmI",
+        "listTypes",
+        "describeType",
+        "eventSchema",
+        "listPublications",
+        "readPublicEventSchema",
+        "readAsyncApi",
+        "openapi",
+        "docs",
+        "listProblems",
+        "describeProblem",
+    ];
+    let secured = Secured::new();
+    let document = secured.get("nobody", "/openapi.json").json();
+    for (path, item) in document["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            let id = operation["operationId"].as_str().unwrap();
+            let request = Request::new(&method.to_uppercase(), &path.replace(['{', '}'], ""));
+            let is_public = public.contains(&id);
+            assert_eq!(secured.node.send(&request).status != 401, is_public, "{id}");
+            assert_eq!(operation["security"] == json!([]), is_public, "{id}");
+            let is_open = is_public || for_any_token.contains(&id);
+            assert_eq!(
+                secured.send("nobody", request).status != 403,
+                is_open,
+                "{id}"
+            );
+        }
+    }
+}

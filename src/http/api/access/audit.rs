@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::extract::State;
+use http::Uri;
 use http::{StatusCode, request};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -17,14 +18,17 @@ use tokio::time::Instant;
 
 use super::caller;
 use crate::auth::audit::{self, AuditWriter, Entry};
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
-use crate::http::api::body;
+use crate::http::api::extract::AppState;
 use crate::http::metrics::audit_entries;
-use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::query;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
-use crate::http::routes::{Permission, Route};
+use crate::http::routes::operation::{
+    Tag, array, integer, limit, nullable_string, object, query, string,
+};
+use crate::http::routes::{NodeRole, Permission};
 use crate::util::Backoff;
 
 /// Entries that may wait for a quorum; further ones stay in the log only.
@@ -37,6 +41,52 @@ const ANSWER_DELAY: Duration = Duration::from_secs(2);
 const MAX_BODY_BYTES: usize = 4096;
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let entry = object(
+        &[
+            "number",
+            "time",
+            "principal",
+            "node",
+            "method",
+            "path",
+            "body",
+            "status",
+        ],
+        json!({
+            "number": integer(),
+            "time": {"type": "string", "format": "date-time"},
+            "principal": string(),
+            "node": {"type": "integer", "description": "The member that received the request."},
+            "method": string(),
+            "path": string(),
+            "body": {"description": "The request's JSON, up to 4 KiB, unless it was refused."},
+            "status": {
+                "type": ["integer", "null"],
+                "description": "The response status; null if the client disconnected first.",
+            },
+        }),
+    );
+    let page = json!({"entries": array(entry), "next_cursor": nullable_string()});
+    let cursor = "A `next_cursor`, or the `number` of the last entry seen.";
+    vec![
+        Endpoint::get("/v1/audit", list)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "readAudit",
+                Tag::OPERATION,
+                "Read the audit trail of operator actions",
+            )
+            .parameters([query("cursor", cursor, string()), limit(DEFAULT_LIMIT)])
+            .reply_schema(
+                200,
+                "Oldest first.",
+                object(&["entries", "next_cursor"], page),
+            )
+            .problems(&[400, 500, 503]),
+    ]
+}
 
 /// The node's way to the audit trail.
 #[derive(Debug)]
@@ -62,27 +112,17 @@ pub(crate) struct Action {
     query: Option<String>,
 }
 
-/// Begins the record of a request, if it is an operator action. The body is read and put back.
-///
-/// # Errors
-/// Those of reading the body.
-pub(crate) async fn begin(
+/// Begins the record of a request that changes something, if it is an operator action.
+pub(crate) fn begin(
     app: &Arc<App>,
-    connection: &ConnectionState,
-    route: Route,
+    permission: Permission,
     parts: &request::Parts,
-    body: &mut Body,
-) -> Result<Option<Box<Action>>, Box<Problem>> {
-    let method = parts.method.as_str();
-    let is_action = route.permission() == Permission::Operate
-        && !parts.method.is_safe()
-        && route.allow().split(", ").any(|allowed| allowed == method);
-    let Some(caller) = caller(parts).filter(|_| is_action) else {
-        return Ok(None);
-    };
-    let time = Timestamp::now().to_string();
-    let bytes = body::read_for(app, connection, &parts.headers, body).await?;
-    let text = std::str::from_utf8(&bytes).ok();
+    body: &[u8],
+) -> Option<Box<Action>> {
+    let is_action = matches!(permission, Permission::Operate | Permission::OperateOnData);
+    let caller = caller(parts).filter(|_| is_action)?;
+    let (time, method) = (Timestamp::now().to_string(), parts.method.as_str());
+    let text = std::str::from_utf8(body).ok();
     let text = text.filter(|text| (1..=MAX_BODY_BYTES).contains(&text.len()));
     let (principal, path) = (caller.principal(), parts.uri.path());
     tracing::info!(principal, method, path, "operator action");
@@ -95,12 +135,11 @@ pub(crate) async fn begin(
         body: text.map(str::to_owned),
         status: None,
     };
-    *body = Body::from(bytes);
-    Ok(Some(Box::new(Action {
+    Some(Box::new(Action {
         app: Arc::clone(app),
         entry: Some(entry),
         query: parts.uri.query().map(str::to_owned),
-    })))
+    }))
 }
 
 impl Action {
@@ -171,8 +210,8 @@ async fn store(app: Arc<App>, entry: Entry) {
 }
 
 /// Answers with a page of the trail, oldest entry first.
-pub(crate) async fn list(app: &App, parts: &request::Parts) -> Answered {
-    let [cursor, limit] = query::parse(parts.uri.query(), ["cursor", "limit"])?;
+async fn list(State(app): AppState, uri: Uri) -> Answered {
+    let [cursor, limit] = query::parse(uri.query(), ["cursor", "limit"])?;
     let most = i64::MAX.unsigned_abs();
     let after = cursor.map_or(Ok(0), |text| query::number("cursor", &text, 0..=most))?;
     let limit = limit.map_or(Ok(DEFAULT_LIMIT), |text| {

@@ -14,7 +14,7 @@ use crate::http::api::app::App;
 use crate::http::request::query;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply};
-use crate::http::routes::Route;
+use crate::http::routes::{Permission, Rules};
 use crate::projection::{Lag, ViewError};
 
 /// Narrows a request of a caller who may not read all rows of `view`.
@@ -24,14 +24,14 @@ use crate::projection::{Lag, ViewError};
 pub(super) fn restrict(
     app: &App,
     caller: &Caller,
-    route: Route,
+    permission: Permission,
     view: &str,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
     let subject = caller.principal();
     let refused = || forbidden(app, subject, Need::View(view));
     let mut columns = caller.row_filters(view);
-    if route == Route::ViewChanges {
+    if permission == Permission::ViewChanges {
         // Changes name keys and no other column.
         let key = app.view_keys.get(view);
         columns.retain(|column| key.is_some_and(|key| key.as_str() == *column));
@@ -39,7 +39,7 @@ pub(super) fn restrict(
     if columns.is_empty() {
         return Err(refused());
     }
-    if route == Route::ViewRow {
+    if permission == Permission::ViewRow {
         return Ok(());
     }
     let pairs = query::pairs(parts.uri.query())?;
@@ -66,11 +66,11 @@ pub(super) fn restrict(
 }
 
 /// Answers for somebody else's row as for one that does not exist.
-pub(crate) fn hide_foreign_row(parts: &request::Parts, reply: Reply) -> Answered {
+pub(crate) fn hide_foreign_row(rules: &Rules, parts: &request::Parts, reply: Reply) -> Answered {
     let Some(caller) = caller(parts) else {
         return Ok(reply);
     };
-    let [view, ..] = Route::ViewRow.parameters(parts.uri.path());
+    let [view] = rules.parameters(parts.uri.path());
     let view = percent_decode_str(view).decode_utf8_lossy();
     if reply.status() != StatusCode::OK || caller.may(Need::View(&view)) {
         return Ok(reply);

@@ -1,48 +1,76 @@
 //! `/v1/backup`: how far the backup is, and named points.
 
-use axum::body::Body;
-use http::{StatusCode, request};
+use axum::extract::State;
+use http::StatusCode;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::cluster::fields;
-use crate::backup::{Backup, PointError, is_point_name};
+use crate::backup::{Backup, Point, PointError, Status, is_point_name};
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::query;
+use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::Tag;
+use crate::http::routes::{NodeRole, Permission};
 
-#[derive(Debug, Deserialize)]
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/backup", status)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "readBackup",
+                Tag::OPERATION,
+                "Show the backup's state and lag",
+            )
+            .reply::<Status>(200, "In total and for each shard.")
+            .problems(&[400, 503]),
+        Endpoint::post("/v1/backup/points", make_point)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "makeBackupPoint",
+                Tag::OPERATION,
+                "Create a named restore point",
+            )
+            .details("`phalanx restore --point` restores it.")
+            .body::<NewPoint>()
+            .reply::<Point>(201, "Everything acknowledged earlier is in the store.")
+            .problems(&[409, 503, 504]),
+    ]
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct PointBody {
+#[schemars(inline)]
+struct NewPoint {
+    #[schemars(pattern("^[A-Za-z0-9][A-Za-z0-9._:-]{0,99}$"))]
     name: String,
 }
 
+impl RequestBody for NewPoint {
+    const EXPECTED: &str = r#"{"name": "<the point's name>"}"#;
+}
+
 /// Answers with what the leaders of all shards report.
-pub(crate) async fn status(app: &App, parts: &request::Parts) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let status = find(app)?.status(app.limits.answer_within()).await;
+async fn status(State(app): AppState, _: NoQuery) -> Answered {
+    let status = find(&app)?.status(app.limits.answer_within()).await;
     rendered(&status.map_err(Problem::from)?)
 }
 
 /// Makes a point, and answers once it can be restored.
-pub(crate) async fn make_point(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    body: &mut Body,
+async fn make_point(
+    State(app): AppState,
+    _: NoQuery,
+    JsonBody(NewPoint { name }): JsonBody<NewPoint>,
 ) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let expected = "{\"name\": \"<the point's name>\"}";
-    let PointBody { name } = fields(app, connection, parts, body, expected).await?;
     if !is_point_name(&name) {
         let detail =
             "a point's name is 1 to 100 of A-Z a-z 0-9 . _ : - and starts with a letter or digit";
         let problem = Problem::new(Code::MalformedBody, detail).with("pointer", "/name");
         return Err(Box::new(problem));
     }
-    let made = find(app)?.make_point(&name, app.limits.answer_within());
+    let made = find(&app)?.make_point(&name, app.limits.answer_within());
     let made = tokio::time::timeout(app.limits.request_timeout(), made).await;
     let made = made.map_err(|_| {
         let detail = "the store did not confirm the point in time; it may exist";

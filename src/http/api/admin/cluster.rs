@@ -4,83 +4,157 @@
 //! The handlers pass on the cluster manager's results; each of its errors maps to exactly one
 //! problem code.
 
-use axum::body::Body;
-use http::{StatusCode, request};
-use phalanx_actors::format::variant;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, State};
+use http::StatusCode;
+use http::request::Parts;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::cluster::manager::{ChangeError, UndrainError};
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
-use crate::http::api::body;
+use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody, parameters};
 use crate::http::api::segments::decode;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::{headers, query};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{Tag, any_object};
+use crate::http::routes::{NodeRole, Permission};
 use crate::net::NodeId;
-use crate::net::status::{MemberChange, MembershipStatus, MoveError, StaysDrained};
+use crate::net::status::{
+    ClusterView, Drained, MemberChange, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
+};
 use crate::settings::is_host_port;
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    const MOVING: &str = "Accepted; replicas are still moving.";
+    vec![
+        Endpoint::get("/v1/cluster", members)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("readCluster", Tag::OPERATION, "List the members")
+            .reply::<ClusterView>(200, "As this node sees them.")
+            .problems(&[400]),
+        Endpoint::get("/v1/shards", shards)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("listShards", Tag::OPERATION, "List the shards")
+            .reply_schema(200, "Each with its voters, leader and lag.", any_object())
+            .problems(&[400]),
+        Endpoint::post("/v1/shards/{shard}/transfer", transfer)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "transferShard",
+                Tag::OPERATION,
+                "Transfer a shard's leadership",
+            )
+            .details("Any node forwards the request to the shard's leader.")
+            .body::<TransferBody>()
+            .reply::<Moved>(200, "That member leads the shard.")
+            .problems(&[404, 409, 503, 504]),
+        Endpoint::post("/v1/nodes", add_node)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("addNode", Tag::OPERATION, "Add a node to the cluster")
+            .details(
+                "Start the node first, with `cluster.bootstrap = false`. Replicas then move to it; \
+                 `GET /v1/cluster` shows how many are left. Idempotent.",
+            )
+            .body::<NodeBody>()
+            .reply::<MemberChange>(200, "It is a member and has its replicas.")
+            .reply::<MemberChange>(202, MOVING)
+            .problems(&[409, 500, 503, 504, 507]),
+        Endpoint::delete("/v1/nodes/{node}", remove_node)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(
+                "removeNode",
+                Tag::OPERATION,
+                "Remove a member, running or not",
+            )
+            .details(
+                "`GET /v1/cluster` lists it until its replicas are rebuilt elsewhere. Idempotent.",
+            )
+            .reply::<MemberChange>(200, "It has left.")
+            .reply::<MemberChange>(202, MOVING)
+            .problems(&[400, 404, 409, 500, 503, 504, 507]),
+        Endpoint::post("/v1/nodes/{node}/drain", drain)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("drainNode", Tag::OPERATION, "Move all leaders off a member")
+            .details(
+                "Until the drain is cancelled or the member restarts, it leads only shards that no \
+                 other member can lead. It keeps serving requests. Idempotent.",
+            )
+            .reply::<Drained>(200, "The shards that moved, and those that could not.")
+            .problems(&[400, 404, 504]),
+        Endpoint::delete("/v1/nodes/{node}/drain", undrain)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("undrainNode", Tag::OPERATION, "Cancel a drain")
+            .details("The balancer then moves leaders back. Idempotent.")
+            .reply::<Undrained>(200, "The member may lead again.")
+            .problems(&[400, 404, 409, 503, 504]),
+    ]
+}
+
 /// Answers with the members.
-pub(crate) async fn members(app: &App, parts: &request::Parts) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn members(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&app.manager.cluster().await)
 }
 
 /// Answers with the shards.
-pub(crate) async fn shards(app: &App, parts: &request::Parts) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn shards(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&json!({ "shards": app.manager.shards().await }))
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct TransferBody {
+    /// The id of a member.
     to: NodeId,
 }
 
+impl RequestBody for TransferBody {
+    const EXPECTED: &str = r#"{"to": <id of a member>}"#;
+}
+
 /// Hands a shard to another voter.
-pub(crate) async fn transfer(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    shard: &str,
-    body: &mut Body,
+async fn transfer(
+    State(app): AppState,
+    ShardPath(shard): ShardPath,
+    _: NoQuery,
+    JsonBody(TransferBody { to }): JsonBody<TransferBody>,
 ) -> Answered {
-    let shard = number(shard).and_then(|shard| u32::try_from(shard).ok());
-    let shard = shard.ok_or_else(|| unknown_shard(app, "a shard is a whole number"))?;
-    let [] = query::parse(parts.uri.query(), [])?;
-    let expected = "{\"to\": <id of a member>}";
-    let TransferBody { to } = fields(app, connection, parts, body, expected).await?;
     match app.manager.transfer(shard, to).await {
         Ok(moved) => rendered(&moved),
         Err(error @ MoveError::NoMember { .. }) => {
-            Err(Box::new(not_moved(app, error).with("pointer", "/to")))
+            Err(Box::new(not_moved(&app, error).with("pointer", "/to")))
         }
-        Err(error) => Err(Box::new(not_moved(app, error))),
+        Err(error) => Err(Box::new(not_moved(&app, error))),
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct NodeBody {
+    /// Its `node.id`, never used before.
+    #[schemars(range(min = 1))]
     id: NodeId,
+    /// Where it listens for members, `host:port`.
     address: String,
 }
 
+impl RequestBody for NodeBody {
+    const EXPECTED: &str =
+        r#"{"id": <its node.id>, "address": "<host:port where it listens for members>"}"#;
+}
+
 /// Lets a node join.
-pub(crate) async fn add_node(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    body: &mut Body,
+async fn add_node(
+    State(app): AppState,
+    _: NoQuery,
+    JsonBody(NodeBody { id, address }): JsonBody<NodeBody>,
 ) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let expected =
-        "{\"id\": <its node.id>, \"address\": \"<host:port where it listens for members>\"}";
-    let NodeBody { id, address } = fields(app, connection, parts, body, expected).await?;
     let malformed = |pointer: &str, detail: &'static str| {
         Box::new(Problem::new(Code::MalformedBody, detail).with("pointer", pointer))
     };
@@ -92,14 +166,12 @@ pub(crate) async fn add_node(
                       and no wildcard";
         return Err(malformed("/address", detail));
     }
-    changed(app, app.manager.add_node(&app.router, id, address).await)
+    changed(&app, app.manager.add_node(&app.router, id, address).await)
 }
 
 /// Lets a member leave.
-pub(crate) async fn remove_node(app: &App, parts: &request::Parts, node: &str) -> Answered {
-    let node = node_id(app, node)?;
-    let [] = query::parse(parts.uri.query(), [])?;
-    changed(app, app.manager.remove_node(&app.router, node).await)
+async fn remove_node(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> Answered {
+    changed(&app, app.manager.remove_node(&app.router, node).await)
 }
 
 /// 202 while copies are still to be moved.
@@ -115,36 +187,16 @@ fn changed(app: &App, outcome: Result<MemberChange, ChangeError>) -> Answered {
     Ok(reply)
 }
 
-/// Reads a body of a few fields.
-pub(super) async fn fields<T: serde::de::DeserializeOwned>(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    body: &mut Body,
-    expected: &str,
-) -> Result<T, Box<Problem>> {
-    headers::check_media_type(&parts.headers)?;
-    let bytes = body::read_for(app, connection, &parts.headers, body).await?;
-    variant::parse_object(&bytes).map_err(|mismatch| {
-        let detail = format!("expected {expected}: {}", mismatch.detail);
-        Box::new(Problem::new(Code::MalformedBody, detail).with("pointer", mismatch.pointer))
-    })
-}
-
 /// Hands over everything that a member leads.
-pub(crate) async fn drain(app: &App, parts: &request::Parts, node: &str) -> Answered {
-    let node = node_id(app, node)?;
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn drain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> Answered {
     match app.manager.drain(node).await {
         Ok(drained) => rendered(&drained),
-        Err(error) => Err(Box::new(not_moved(app, error))),
+        Err(error) => Err(Box::new(not_moved(&app, error))),
     }
 }
 
 /// Lets a member that was drained lead again.
-pub(crate) async fn undrain(app: &App, parts: &request::Parts, node: &str) -> Answered {
-    let node = node_id(app, node)?;
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn undrain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> Answered {
     let error = match app.manager.undrain(node).await {
         Ok(undrained) => return rendered(&undrained),
         Err(error) => error,
@@ -154,7 +206,7 @@ pub(crate) async fn undrain(app: &App, parts: &request::Parts, node: &str) -> An
         Problem::new(Code::MembershipRefused, detail.clone()).with("rejection", rejection)
     };
     Err(Box::new(match error {
-        UndrainError::Move(error) => not_moved(app, error),
+        UndrainError::Move(error) => not_moved(&app, error),
         UndrainError::StaysDrained(StaysDrained::Leaving { .. }) => refused("leaving"),
         UndrainError::StaysDrained(StaysDrained::Stopping { .. }) => {
             Problem::new(Code::ShuttingDown, detail)
@@ -164,9 +216,36 @@ pub(crate) async fn undrain(app: &App, parts: &request::Parts, node: &str) -> An
 }
 
 /// The member that a path names.
-fn node_id(app: &App, segment: &str) -> Result<NodeId, Box<Problem>> {
-    let none = || Box::new(unknown_node(app, "the id of a member is a whole number"));
-    number(segment).ok_or_else(none)
+struct NodePath(NodeId);
+
+impl FromRequestParts<Arc<App>> for NodePath {
+    type Rejection = Box<Problem>;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        app: &Arc<App>,
+    ) -> Result<Self, Self::Rejection> {
+        let [node] = parameters(parts)?;
+        let none = || Box::new(unknown_node(app, "the id of a member is a whole number"));
+        number(node).map(Self).ok_or_else(none)
+    }
+}
+
+/// The shard that a path names.
+struct ShardPath(u32);
+
+impl FromRequestParts<Arc<App>> for ShardPath {
+    type Rejection = Box<Problem>;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        app: &Arc<App>,
+    ) -> Result<Self, Self::Rejection> {
+        let [shard] = parameters(parts)?;
+        let shard = number(shard).and_then(|shard| u32::try_from(shard).ok());
+        let none = || Box::new(unknown_shard(app, "a shard is a whole number"));
+        shard.map(Self).ok_or_else(none)
+    }
 }
 
 fn number(segment: &str) -> Option<u64> {

@@ -6,27 +6,63 @@
 
 use std::sync::atomic::Ordering;
 
-use http::{StatusCode, request};
+use axum::extract::State;
+use http::StatusCode;
+use http::Uri;
 use serde_json::{Value, json};
 
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
+use crate::http::api::extract::AppState;
 use crate::http::metrics::set_ready;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, json as json_reply, typed};
+use crate::http::routes::operation::{Response, Tag, any_object, query};
+use crate::http::routes::{NodeRole, Permission};
 use crate::telemetry::metrics::measure_process;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let values = json!({"type": "string", "enum": ["", "true", "false"]});
+    let mut verbose = query("verbose", "List the checks.", values);
+    verbose["allowEmptyValue"] = true.into();
+    vec![
+        Endpoint::get("/livez", live)
+            .access(Permission::Probe, NodeRole::Any)
+            .describe("live", Tag::OPERATION, "Liveness probe")
+            .parameters([verbose.clone()])
+            .reply_schema(200, "The process responds.", any_object())
+            .problems(&[400]),
+        Endpoint::get("/readyz", ready)
+            .access(Permission::Probe, NodeRole::Any)
+            .describe("ready", Tag::OPERATION, "Readiness probe")
+            .parameters([verbose.clone()])
+            .reply_schema(200, "The node can take requests.", any_object())
+            .problems(&[400, 503]),
+        Endpoint::get("/startupz", started)
+            .access(Permission::Probe, NodeRole::Any)
+            .describe("started", Tag::OPERATION, "Startup probe")
+            .parameters([verbose])
+            .reply_schema(200, "Started; replicas may still lag.", any_object())
+            .problems(&[400, 503]),
+        Endpoint::get("/metrics", metrics)
+            .access(Permission::Metrics, NodeRole::Any)
+            .describe("metrics", Tag::OPERATION, "Prometheus metrics")
+            .response(Response::text("text/plain", "The text format.")),
+    ]
+}
 
 type Checks = Vec<(String, Result<(), String>)>;
 
 /// Whether the process answers.
-pub(crate) fn live(parts: &request::Parts) -> Answered {
-    Ok(passed("live", verbose(parts).then(Vec::new)))
+async fn live(uri: Uri) -> Answered {
+    Ok(passed("live", verbose(&uri).then(Vec::new)))
 }
 
 /// Whether the node can take requests.
-pub(crate) fn ready(app: &App, parts: &request::Parts) -> Answered {
-    let verbose = verbose(parts);
-    let checks = readiness_checks(app);
+async fn ready(State(app): AppState, uri: Uri) -> Answered {
+    let verbose = verbose(&uri);
+    let checks = readiness_checks(&app);
     if checks.iter().all(|(_, result)| result.is_ok()) {
         app.started.store(true, Ordering::Relaxed);
         return Ok(passed("ready", verbose.then_some(checks)));
@@ -36,9 +72,9 @@ pub(crate) fn ready(app: &App, parts: &request::Parts) -> Answered {
 
 /// Whether the node has been ready once, or would be if its copies had caught up. That may take long, and a
 /// supervisor that loses patience would only prolong it.
-pub(crate) fn started(app: &App, parts: &request::Parts) -> Answered {
-    let verbose = verbose(parts);
-    let checks = checks(app);
+async fn started(State(app): AppState, uri: Uri) -> Answered {
+    let verbose = verbose(&uri);
+    let checks = checks(&app);
     let ready = checks.iter().all(|(_, result)| result.is_ok());
     if ready {
         app.started.store(true, Ordering::Relaxed);
@@ -54,8 +90,8 @@ pub(crate) fn started(app: &App, parts: &request::Parts) -> Answered {
 }
 
 /// All metrics in Prometheus' text format.
-pub(crate) fn metrics(app: &App) -> Reply {
-    let checks = readiness_checks(app);
+async fn metrics(State(app): AppState) -> Reply {
+    let checks = readiness_checks(&app);
     set_ready(checks.iter().all(|(_, result)| result.is_ok()));
     if let Some(outbox) = &app.outbox {
         outbox.measure();
@@ -79,8 +115,8 @@ fn readiness_checks(app: &App) -> Checks {
 
 /// Whether the checks are wanted. Nothing in a query is refused here: a probe that adds something of its own
 /// would take a healthy node out of service.
-fn verbose(parts: &request::Parts) -> bool {
-    let pairs = parts.uri.query().unwrap_or_default().split('&');
+fn verbose(uri: &Uri) -> bool {
+    let pairs = uri.query().unwrap_or_default().split('&');
     let mut values = pairs.filter_map(|pair| match pair.split_once('=') {
         None => (pair == "verbose").then_some(""),
         Some((name, value)) => (name == "verbose").then_some(value),

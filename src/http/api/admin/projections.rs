@@ -1,29 +1,153 @@
 //! `/v1/projections`: the status of a node's projections and the operations on them. Every response
 //! names the node that produced it.
 
-use http::request;
+use std::time::Duration;
+
+use axum::extract::State;
+use http::Uri;
 use serde::Serialize;
+use serde_json::Value;
 use serde_json::json;
 
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, NoQuery, Segments};
 use crate::http::api::segments::decode;
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{
+    Tag, array, at_least, integer, limit, object, query, reference, string,
+};
+use crate::http::routes::{NodeRole, Permission};
 use crate::projection::{OperationError, Views};
+
+/// A retry handles every event that waits behind the dead letter.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let letters = json!({"node": integer(), "dead_letters": array(reference("DeadLetter"))});
+    let after = json!({"type": "integer", "minimum": 0, "default": 0});
+    let action = |path, action, id, summary| {
+        Endpoint::post(path, move |app, name, query| act(app, name, query, action))
+            .access(Permission::Operate, NodeRole::Projections)
+            .describe(id, Tag::OPERATION, summary)
+            .details(
+                "Applies to one node with SQLite, and to all nodes that share a PostgreSQL database. \
+                 The response names the node.",
+            )
+            .parameters([node()])
+            .reply_schema(200, "The projection's new status.", reference("Projection"))
+            .problems(&[400, 404, 409, 500, 503, 504, 507])
+    };
+    let attempt = |path, skip, id, summary| {
+        Endpoint::post(path, move |app, names, query| {
+            retry(app, names, query, skip)
+        })
+        .access(Permission::Operate, NodeRole::Projections)
+        .describe(id, Tag::OPERATION, summary)
+        .forward_timeout(RETRY_TIMEOUT)
+        .parameters([node()])
+        .reply_schema(200, "The result.", reference("Retried"))
+        .problems(&[400, 404, 500, 503, 504, 507])
+    };
+    vec![
+        Endpoint::get("/v1/projections", all)
+            .access(Permission::Operate, NodeRole::Projections)
+            .describe("listProjections", Tag::OPERATION, "List the projections")
+            .parameters([node()])
+            .reply_schema(200, "Their status on one node.", list_schema())
+            .problems(&[400, 404, 503]),
+        Endpoint::get("/v1/projections/{projection}", one)
+            .access(Permission::Operate, NodeRole::Projections)
+            .describe("readProjection", Tag::OPERATION, "Show one projection")
+            .parameters([node()])
+            .reply_schema(200, "Its status on one node.", reference("Projection"))
+            .problems(&[400, 404, 503]),
+        action(
+            "/v1/projections/{projection}/pause",
+            Action::Pause,
+            "pauseProjection",
+            "Pause the projection; queries return stale rows",
+        ),
+        action(
+            "/v1/projections/{projection}/resume",
+            Action::Resume,
+            "resumeProjection",
+            "Resume a paused projection",
+        ),
+        action(
+            "/v1/projections/{projection}/rebuild",
+            Action::Rebuild,
+            "rebuildProjection",
+            "Rebuild the rows from the journal, and switch to them once they have caught up",
+        ),
+        Endpoint::get("/v1/projections/{projection}/dead-letters", dead_letters)
+            .access(Permission::Operate, NodeRole::Projections)
+            .describe("listDeadLetters", Tag::OPERATION, "List the dead letters")
+            .parameters([
+                node(),
+                limit(100),
+                query("after", "Only larger ids.", after),
+            ])
+            .reply_schema(
+                200,
+                "Events that failed.",
+                object(&["node", "dead_letters"], letters),
+            )
+            .problems(&[400, 404, 500, 503]),
+        attempt(
+            "/v1/projections/{projection}/dead-letters/{letter}/retry",
+            false,
+            "retryDeadLetter",
+            "Retry a dead letter and its aggregate's later events",
+        ),
+        attempt(
+            "/v1/projections/{projection}/dead-letters/{letter}/skip",
+            true,
+            "skipDeadLetter",
+            "Skip the failed event, and retry its aggregate's later events",
+        ),
+    ]
+}
+
+/// Admission takes this parameter out of the query.
+fn node() -> Value {
+    let description = "The member whose read models are meant. By default this node or, if it has none, \
+        a member that has.";
+    query("node", description, at_least(1))
+}
+
+fn list_schema() -> Value {
+    let standing = json!({
+        "state": {"type": "string", "enum": ["starting", "writing", "following", "away"]},
+        "writer": string(),
+        "reason": string(),
+    });
+    let store = json!({
+        "type": ["object", "null"],
+        "required": ["kind", "standing"],
+        "properties": {
+            "kind": {"type": "string", "enum": ["sqlite", "postgres"]},
+            "standing": object(&["state"], standing),
+        },
+    });
+    let fields =
+        json!({"node": integer(), "store": store, "projections": array(reference("Projection"))});
+    object(&["node", "store", "projections"], fields)
+}
 
 /// What can be done to a projection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
+enum Action {
     Pause,
     Resume,
     Rebuild,
 }
 
 /// Answers with all projections.
-pub(crate) fn all(app: &App, parts: &request::Parts) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn all(State(app): AppState, _: NoQuery) -> Answered {
     let statuses = app.views.as_ref().map(|views| {
         views.look();
         views.statuses()
@@ -42,53 +166,54 @@ pub(crate) fn all(app: &App, parts: &request::Parts) -> Answered {
 }
 
 /// Answers with one projection.
-pub(crate) fn one(app: &App, parts: &request::Parts, name: &str) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let views = find(app)?;
+async fn one(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    let views = find(&app)?;
     views.look();
-    show(app, views, &decoded(name)?)
+    show(&app, views, &decoded(&name)?)
 }
 
 /// Does something to a projection, and answers with it.
-pub(crate) async fn act(app: &App, parts: &request::Parts, name: &str, action: Action) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let views = find(app)?;
-    let name = decoded(name)?;
+async fn act(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    _: NoQuery,
+    action: Action,
+) -> Answered {
+    let views = find(&app)?;
+    let name = decoded(&name)?;
     match action {
         Action::Pause => views.set_paused(&name, true).await?,
         Action::Resume => views.set_paused(&name, false).await?,
         Action::Rebuild => views.rebuild(&name).await?,
     }
-    show(app, views, &name)
+    show(&app, views, &name)
 }
 
 /// Answers with what was set aside.
-pub(crate) async fn dead_letters(app: &App, parts: &request::Parts, name: &str) -> Answered {
-    let [limit, after] = query::parse(parts.uri.query(), ["limit", "after"])?;
+async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, uri: Uri) -> Answered {
+    let [limit, after] = query::parse(uri.query(), ["limit", "after"])?;
     let limit = limit.map(|limit| query::number("limit", &limit, 1..=1000));
     let limit = u32::try_from(limit.transpose()?.unwrap_or(100)).unwrap_or(100);
     let most = i64::MAX.unsigned_abs();
     let after = after.map(|after| query::number("after", &after, 0..=most));
     let after = i64::try_from(after.transpose()?.unwrap_or(0)).unwrap_or(i64::MAX);
-    let views = find(app)?;
-    let letters = views.dead_letters(&decoded(name)?, after, limit).await?;
+    let views = find(&app)?;
+    let letters = views.dead_letters(&decoded(&name)?, after, limit).await?;
     rendered(&json!({ "node": app.node_id, "dead_letters": letters }))
 }
 
 /// Attempts a dead letter, with or without the event that failed.
-pub(crate) async fn retry(
-    app: &App,
-    parts: &request::Parts,
-    name: &str,
-    letter: &str,
+async fn retry(
+    State(app): AppState,
+    Segments([name, letter]): Segments<2>,
+    _: NoQuery,
     skip: bool,
 ) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let views = find(app)?;
-    let letter = decode(letter).and_then(|letter| letter.parse().ok());
+    let views = find(&app)?;
+    let letter = decode(&letter).and_then(|letter| letter.parse().ok());
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
-    let retried = views.retry(&decoded(name)?, letter, skip).await?;
-    rendered(&OfNode::new(app, retried))
+    let retried = views.retry(&decoded(&name)?, letter, skip).await?;
+    rendered(&OfNode::new(&app, retried))
 }
 
 fn find(app: &App) -> Result<&Views, Box<Problem>> {

@@ -3,20 +3,29 @@
 //! Validates, in order, the type, id, command, query, headers and size. The command model
 //! interprets the fields.
 
+use std::error::Error;
 use std::time::Duration;
 
+use axum::Extension;
+use axum::extract::State;
+use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, LOCATION};
 use http::{HeaderValue, StatusCode, request};
-use hyper::body::Incoming;
+use hyper::body::Body;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
+use serde_json::Value;
+use serde_json::json;
 use tokio::time::Instant;
 
+use super::{entity_tags, versioned};
 use crate::cluster::effects::schedule::When;
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
 use crate::http::api::body;
 use crate::http::api::effects::{self, scheduled};
-use crate::http::api::segments::{decode, stream};
+use crate::http::api::extract::{AggregatePath, AppState, Connection, Segments};
+use crate::http::api::segments::decode;
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{
     CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
@@ -25,15 +34,104 @@ use crate::http::request::query;
 use crate::http::response::answers::{refusal, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, render, reply};
+use crate::http::response::{Answered, Content, Reply, render, reply};
+use crate::http::routes::operation::{JSON, Response, Tag, header, query, reference, slot, string};
+use crate::http::routes::{NodeRole, Permission};
 use crate::util::failpoints::crash_point;
 
-/// The parameters of the path, still percent-encoded.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Address<'p> {
-    pub(crate) aggregate_type: &'p str,
-    pub(crate) id: &'p str,
-    pub(crate) command: &'p str,
+pub(crate) const PATH: &str = "/v1/aggregates/{type}/{id}/commands/{command}";
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let accepted = |status, description| {
+        versioned(status, description)
+            .header(
+                "Idempotent-Replay",
+                "`true` on the stored reply of an earlier attempt.",
+            )
+            .content(JSON, slot("reply"))
+    };
+    // A schema here would change the type of every command's reply in generated clients.
+    let scheduled = Response::new(
+        202,
+        "Scheduled. The body is JSON with `schedule_id` and `due`.",
+    );
+    let refused = json!({"oneOf": [slot("rejection"), reference("Problem")]});
+    vec![
+        Endpoint::post(PATH, handler)
+            .access(Permission::Command, NodeRole::Gateway)
+            .describe("sendCommand", Tag::AGGREGATES, "Send a command")
+            .details("The reply is sent once the command's events are on a quorum's disks.")
+            .specialized_as("command")
+            .parameters(parameters())
+            .body_schema(slot("command"))
+            .response(accepted(200, "The events are stored, or none were needed."))
+            .response(accepted(201, "The aggregate is new.").header("Location", "The aggregate."))
+            .response(scheduled.header("Location", "The schedule."))
+            .response(
+                Response::new(422, "command-rejected, idempotency-key-reused")
+                    .content("application/problem+json", refused),
+            )
+            .problems(&[404, 412, 500, 503, 504, 507]),
+    ]
+}
+
+/// Headers have neither `const` nor `format`: Python generators drop an operation that has such a header.
+fn parameters() -> Vec<Value> {
+    vec![
+        query(
+            "dry_run",
+            "Decide and reply without storing anything. A reply with events then has no `ETag`.",
+            json!({"type": "boolean", "default": false}),
+        ),
+        header(
+            "Idempotency-Key",
+            "Makes a retry safe: the same key, command and JSON value return the stored reply. 1 to \
+             255 visible ASCII characters; a value in double quotes is the same key as its content.",
+            json!({"type": "string", "pattern": "^([!-~]{1,255}|\"([!-~]|\\\\[\"\\\\]){1,255}\")$"}),
+        ),
+        header(
+            "If-Match",
+            "Run only at this sequence number, as in `\"7\"`; `*`: only if the aggregate exists.",
+            entity_tags(),
+        ),
+        header(
+            "If-None-Match",
+            "`*`: run only if the aggregate does not exist.",
+            json!({"type": "string", "pattern": "^\\*$"}),
+        ),
+        header(
+            "Prefer",
+            "`return=representation`: include each event's data.",
+            string(),
+        ),
+        header(
+            "traceparent",
+            "W3C trace context; stored with the events.",
+            string(),
+        ),
+        header(
+            "Phalanx-Occurred-At",
+            "The business time: RFC 3339, from 1900 to 2199. Events show it as `occurredat`; their \
+             `time` is still that of the decision.",
+            string(),
+        ),
+        query(
+            "wait",
+            "Wait up to this long, such as `2s`, for the command's effects to finish. `settled` in the \
+             reply says whether they did.",
+            string(),
+        ),
+        query(
+            "at",
+            "Schedule the command for this RFC 3339 time.",
+            string(),
+        ),
+        query(
+            "delay",
+            "Schedule it after a delay, such as `10s` or `30d`.",
+            string(),
+        ),
+    ]
 }
 
 /// A command that is ready to be sent, once or more often.
@@ -105,16 +203,27 @@ impl Options {
     }
 }
 
-/// Answers a command.
+async fn handler(
+    State(app): AppState,
+    Extension(connection): Connection,
+    AggregatePath(stream): AggregatePath,
+    Segments([_, _, name]): Segments<3>,
+    parts: request::Parts,
+    mut body: axum::body::Body,
+) -> Answered {
+    answer(&app, &connection, &parts, stream, &name, &mut body).await
+}
+
+/// Answers a command, also on the fast path. `name` is still percent-encoded.
 pub(crate) async fn answer(
     app: &App,
     connection: &ConnectionState,
     parts: &request::Parts,
-    address: Address<'_>,
-    body: &mut Incoming,
+    stream: StreamName,
+    name: &str,
+    body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
 ) -> Answered {
-    let stream = stream(app, address.aggregate_type, address.id)?;
-    let name = command_name(app, &stream, address.command)?;
+    let name = command_name(app, &stream, name)?;
     let Options {
         dry_run,
         wait_until,
@@ -176,9 +285,8 @@ pub(crate) async fn answer(
         None => reply,
         Some(settled) => reply.map(|body| {
             let members = body.strip_suffix(b"}").unwrap_or(&body);
-            [members, format!(",\"settled\":{settled}}}").as_bytes()]
-                .concat()
-                .into()
+            let tail = format!(",\"settled\":{settled}}}");
+            Content([members, tail.as_bytes()].concat().into())
         }),
     })
 }

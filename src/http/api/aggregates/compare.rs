@@ -4,27 +4,115 @@
 //! Neither needs a justification, because both replay from the journal and never touch the actor.
 //! Nothing is stored. Invariant: applying the returned patch to the first state gives the second.
 
+use axum::Extension;
+use axum::extract::State;
+use http::Uri;
 use http::header::{ETAG, LINK};
-use http::{HeaderValue, StatusCode, request};
-use hyper::body::Incoming;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use phalanx_actors::format::json_patch::{Operation, diff as patch};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{Compared, Comparison, MAX_EVENTS_BETWEEN};
 use phalanx_actors::request::StateView;
 use serde::Serialize;
+use serde_json::Value;
+use serde_json::json;
 use serde_json::value::RawValue;
 
+use super::{entity_tags, read_conditions, versioned};
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
-use crate::http::api::body;
-use crate::http::api::segments::stream;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::headers::{POSITION, ReadHeaders, check_media_type};
+use crate::http::api::extract::{AggregatePath, AppState, Connection, JsonText, NoQuery};
+use crate::http::request::headers::{POSITION, ReadHeaders};
 use crate::http::request::query;
 use crate::http::request::timer::LazyTimer;
 use crate::http::response::answers::{not_found, not_reached, sequence_mismatch, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, json, reply};
+use crate::http::routes::operation::{
+    JSON, Tag, array, at_least, header, integer, object, query, reference, slot, string,
+};
+use crate::http::routes::{NodeRole, Permission};
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let required = |name, description| {
+        let mut parameter = query(name, description, at_least(1));
+        parameter["required"] = true.into();
+        parameter["example"] = 1.into();
+        parameter
+    };
+    let mut insert = array(slot("inserted_event"));
+    insert["maxItems"] = 1000.into();
+    insert["description"] = "Events with the same `after_sequence` keep this order.".into();
+    let mut question = object(&["insert"], json!({"insert": insert}));
+    question["additionalProperties"] = false.into();
+    let states = object(
+        &["actual", "hypothetical", "difference"],
+        json!({"actual": slot("state"), "hypothetical": slot("state"), "difference": reference("JsonPatch")}),
+    );
+    vec![
+        Endpoint::get("/v1/aggregates/{type}/{id}/diff", diff)
+            .access(Permission::History, NodeRole::Gateway)
+            .describe("compareStates", Tag::AGGREGATES, "Compare two past states")
+            .details("Replayed from the journal, so it needs no justification.")
+            .specialized_as("diff")
+            .parameters([
+                required("from", "The state after this many events."),
+                required("to", "The state after this many events; at least `from`."),
+            ])
+            .parameters(read_conditions())
+            .response(versioned(200, "Both states and their difference.").content(JSON, diff_schema()))
+            .response(versioned(304, "Still at this sequence number."))
+            .problems(&[400, 404, 412, 500, 503]),
+        Endpoint::post("/v1/aggregates/{type}/{id}/what-if", what_if)
+            .access(Permission::History, NodeRole::Gateway)
+            .describe("askWhatIf", Tag::AGGREGATES, "Replay with hypothetical events")
+            .details(
+                "Inserts each event after `after_sequence` recorded ones (0: before all), replays the \
+                 history and stores nothing. Facts that the aggregate derives from its state are \
+                 derived again. Needs no justification.",
+            )
+            .read_only()
+            .specialized_as("whatIf")
+            .parameters([
+                header("If-Match", "412 unless at this sequence number.", entity_tags()),
+                header("If-None-Match", "412 if at this sequence number.", entity_tags()),
+            ])
+            .body_schema(question)
+            .response(versioned(200, "The actual and the hypothetical state.").content(JSON, states))
+            .problems(&[404, 412, 422, 500, 503]),
+    ]
+}
+
+fn diff_schema() -> Value {
+    let moment =
+        json!({"sequence_number": integer(), "position": string(), "state": slot("state")});
+    let moment = object(&["sequence_number", "position", "state"], moment);
+    let event = json!({"type": string(), "sequence_number": integer()});
+    let mut events = array(object(&["type", "sequence_number"], event));
+    events["description"] = json!(format!(
+        "The events between the two: at most {MAX_EVENTS_BETWEEN}, plus the remaining parts of a split \
+         event. `Link` with `rel=\"next\"` leads to the rest."
+    ));
+    object(
+        &[
+            "aggregate_type",
+            "aggregate_id",
+            "from",
+            "to",
+            "difference",
+            "events",
+        ],
+        json!({
+            "aggregate_type": string(),
+            "aggregate_id": string(),
+            "from": moment,
+            "to": moment,
+            "difference": reference("JsonPatch"),
+            "events": events,
+        }),
+    )
+}
 
 /// The answer of `what-if`.
 #[derive(Serialize)]
@@ -60,24 +148,17 @@ struct Event<'a> {
 }
 
 /// Answers what the state is, and what it would be.
-pub(crate) async fn what_if(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    aggregate_type: &str,
-    id: &str,
-    body: &mut Incoming,
+async fn what_if(
+    State(app): AppState,
+    Extension(connection): Connection,
+    AggregatePath(stream): AggregatePath,
+    _: NoQuery,
+    headers: HeaderMap,
+    JsonText(body): JsonText,
 ) -> Answered {
-    let stream = stream(app, aggregate_type, id)?;
-    let [] = query::parse(parts.uri.query(), [])?;
-    check_media_type(&parts.headers)?;
-    let headers = ReadHeaders::read(&parts.headers)?;
+    let headers = ReadHeaders::read(&headers)?;
     let mut timer = connection.borrow_timer();
-    let body = body::read(app, &parts.headers, body, &mut timer).await;
-    let found = match body {
-        Ok(body) => compare(app, &mut timer, &stream, &Comparison::WhatIf(body)).await,
-        Err(problem) => Err(problem.into()),
-    };
+    let found = compare(&app, &mut timer, &stream, &Comparison::WhatIf(body)).await;
     let Compared { before, after, .. } = found?;
     // Only GET and HEAD answer 304 (RFC 9110, section 13.1.2).
     if is_unmodified(&headers, before.sequence_number)? {
@@ -92,19 +173,18 @@ pub(crate) async fn what_if(
 }
 
 /// Answers two states of the past, and what happened between them.
-pub(crate) async fn diff(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    aggregate_type: &str,
-    id: &str,
+async fn diff(
+    State(app): AppState,
+    Extension(connection): Connection,
+    AggregatePath(stream): AggregatePath,
+    uri: Uri,
+    headers: HeaderMap,
 ) -> Answered {
-    let stream = stream(app, aggregate_type, id)?;
-    let (from, to) = moments(parts.uri.query())?;
-    let headers = ReadHeaders::read(&parts.headers)?;
+    let (from, to) = moments(uri.query())?;
+    let headers = ReadHeaders::read(&headers)?;
     let mut timer = connection.borrow_timer();
     let between = Comparison::Between { from, to };
-    let found = compare(app, &mut timer, &stream, &between).await;
+    let found = compare(&app, &mut timer, &stream, &between).await;
     let Compared {
         before,
         after,

@@ -2,21 +2,27 @@
 //!
 //! Attribute values are strings, as the JSON event format requires for numbers over 32 bits.
 
+use axum::Extension;
+use axum::extract::State;
 use bytes::{BufMut, BytesMut};
+use http::Uri;
 use http::header::LINK;
-use http::{HeaderValue, StatusCode, request};
+use http::{HeaderValue, StatusCode};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent, parts};
+use serde_json::json;
 
 use crate::cluster::listing;
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
-use crate::http::api::segments::stream;
-use crate::http::request::connection_state::ConnectionState;
+use crate::http::api::extract::{AggregatePath, AppState, Connection};
 use crate::http::request::query;
 use crate::http::response::answers::{not_found, timed_out};
 use crate::http::response::problem::Problem;
 use crate::http::response::render::put_position;
 use crate::http::response::{Answered, typed};
+use crate::http::routes::operation::{Response, Tag, array, at_least, limit, query, slot};
+use crate::http::routes::{NodeRole, Permission};
 use crate::settings::values::public_url::id_in_url;
 
 /// The most events of one page.
@@ -25,17 +31,39 @@ const MAX_LIMIT: u64 = 1000;
 const DEFAULT_LIMIT: u64 = 100;
 const MEDIA_TYPE: &str = "application/cloudevents-batch+json";
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let from = "The first event: by default the oldest, or with `order=desc` the newest.";
+    let orders = json!({"type": "string", "enum": ["asc", "desc"]});
+    let page = Response::new(200, "Events in the order of their sequence numbers.")
+        .content(MEDIA_TYPE, array(slot("cloud_event")))
+        .header("Link", "`rel=\"next\"` when there is more.");
+    vec![
+        Endpoint::get("/v1/aggregates/{type}/{id}/events", answer)
+            .access(Permission::History, NodeRole::Gateway)
+            .describe(
+                "readHistory",
+                Tag::AGGREGATES,
+                "Read the history as CloudEvents",
+            )
+            .specialized_as("history")
+            .parameters([
+                query("from_sequence", from, at_least(1)),
+                query("order", "`desc` starts at the newest event.", orders),
+                limit(DEFAULT_LIMIT),
+            ])
+            .response(page)
+            .problems(&[400, 404, 500, 503]),
+    ]
+}
+
 /// Answers a page of the history.
-pub(crate) async fn answer(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    aggregate_type: &str,
-    id: &str,
+async fn answer(
+    State(app): AppState,
+    Extension(connection): Connection,
+    AggregatePath(stream): AggregatePath,
+    uri: Uri,
 ) -> Answered {
-    let stream = stream(app, aggregate_type, id)?;
-    let [from, limit, order] =
-        query::parse(parts.uri.query(), ["from_sequence", "limit", "order"])?;
+    let [from, limit, order] = query::parse(uri.query(), ["from_sequence", "limit", "order"])?;
     let descends = match order {
         Some(order) if order.eq_ignore_ascii_case("desc") => true,
         Some(order) if !order.eq_ignore_ascii_case("asc") => {
@@ -54,10 +82,10 @@ pub(crate) async fn answer(
     let mut timer = connection.borrow_timer();
     let time = app.limits.request_timeout();
     let read = if descends {
-        let read = Box::pin(read_back(app, &stream, from, limit));
+        let read = Box::pin(read_back(&app, &stream, from, limit));
         timer.within(time, read).await
     } else {
-        timer.within(time, read(app, &stream, from, count)).await
+        timer.within(time, read(&app, &stream, from, count)).await
     };
     let page = read.unwrap_or_else(|_| Err(timed_out(false, time)))?;
     let batch = batch(app.public_url.as_str(), &stream, &page.events, descends).freeze();

@@ -1,26 +1,56 @@
 //! `GET /v1/aggregates/{type}`: the aggregates of a type, by id prefix.
 
+use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::request;
+use http::Uri;
 use phalanx_actors::names::{StreamName, is_valid_id};
 use serde_json::{Value, json};
 
 use crate::cluster::listing::{self, Search};
-use crate::http::api::app::App;
-use crate::http::api::segments::type_name;
+use crate::http::api::Endpoint;
+use crate::http::api::extract::{AppState, TypePath};
 use crate::http::request::query;
 use crate::http::response::answers::timed_out;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{
+    Tag, array, cursor, integer, limit, nullable_string, object, query, string,
+};
+use crate::http::routes::{NodeRole, Permission};
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let aggregate = json!({"aggregate_id": string(), "sequence_number": integer()});
+    let aggregate = object(&["aggregate_id", "sequence_number"], aggregate);
+    let page = json!({"aggregates": array(aggregate), "next_cursor": nullable_string()});
+    let prefix = query("prefix", "Only ids with this prefix.", string());
+    vec![
+        Endpoint::get("/v1/aggregates/{type}", answer)
+            .access(Permission::History, NodeRole::Gateway)
+            .describe(
+                "listAggregates",
+                Tag::AGGREGATES,
+                "List aggregates by id prefix",
+            )
+            .details(
+                "Reads the journal's index, so it loads no aggregate and needs no justification.",
+            )
+            .parameters([prefix, limit(DEFAULT_LIMIT), cursor()])
+            .reply_schema(
+                200,
+                "A page, ordered by id.",
+                object(&["aggregates", "next_cursor"], page),
+            )
+            .problems(&[400, 404, 503, 504]),
+    ]
+}
+
 /// Answers with a page, in the byte order of the ids.
-pub(crate) async fn answer(app: &App, parts: &request::Parts, aggregate_type: &str) -> Answered {
-    let aggregate_type = type_name(app, aggregate_type)?;
-    let [prefix, limit, cursor] = query::parse(parts.uri.query(), ["prefix", "limit", "cursor"])?;
+async fn answer(State(app): AppState, TypePath(aggregate_type): TypePath, uri: Uri) -> Answered {
+    let [prefix, limit, cursor] = query::parse(uri.query(), ["prefix", "limit", "cursor"])?;
     let prefix = prefix.unwrap_or_default();
     // Ids may begin with these, although they are none.
     if !matches!(&*prefix, "" | "." | "..") && !is_valid_id(&prefix) {

@@ -3,16 +3,21 @@
 //! A fresh read needs a justification; a historical read does not, because it never touches the
 //! actor.
 
+use axum::Extension;
+use axum::extract::State;
 use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::At;
 use phalanx_actors::request::{Answer, StateView};
+use serde_json::json;
 use tokio::time::Instant;
 
+use super::{read_conditions, versioned};
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
+use crate::http::api::extract::{AggregatePath, AppState, Connection};
 use crate::http::api::positions::{require_kept, require_reached};
-use crate::http::api::segments::stream;
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{POSITION, ReadHeaders};
 use crate::http::request::query;
@@ -23,16 +28,91 @@ use crate::http::response::answers::{
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, render, reply};
+use crate::http::routes::operation::{
+    JSON, Tag, at_least, header, integer, object, query, slot, string,
+};
+use crate::http::routes::{NodeRole, Permission};
 
-/// Answers a read.
+pub(crate) const PATH: &str = "/v1/aggregates/{type}/{id}";
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let served_by = json!({"node": integer(), "shard": integer(), "term": integer()});
+    let view = object(
+        &[
+            "aggregate_type",
+            "aggregate_id",
+            "sequence_number",
+            "position",
+            "state",
+            "served_by",
+        ],
+        json!({
+            "aggregate_type": string(),
+            "aggregate_id": string(),
+            "sequence_number": integer(),
+            "position": string(),
+            "state": slot("state"),
+            "served_by": {"type": "object", "properties": served_by},
+        }),
+    );
+    let after = "The position of a command reply for this aggregate; 409 `position-unknown` if the \
+        shard has not reached it.";
+    let at_sequence =
+        "The state after this many events; 404 `sequence-not-reached` if there are fewer.";
+    let mut at_sequence = query("at_sequence", at_sequence, at_least(1));
+    at_sequence["example"] = slot("at_sequence_example");
+    let reason = "Why the state must be fresh: a name that the type declares.";
+    let mut justification = header("Phalanx-Justification", reason, slot("justification"));
+    justification["example"] = slot("justification_example");
+    vec![
+        Endpoint::get(PATH, handler)
+            .access(Permission::State, NodeRole::Gateway)
+            .describe(
+                "readState",
+                Tag::AGGREGATES,
+                "Read the current or a past state",
+            )
+            .details(
+                "A fresh read needs `after` or a justification; `at_sequence` and `as_of` do not.",
+            )
+            .specialized_as("read")
+            .parameters([
+                query(
+                    "after",
+                    after,
+                    json!({"type": "string", "pattern": "^[0-9]+:[0-9]+$"}),
+                ),
+                at_sequence,
+                query(
+                    "as_of",
+                    "The state at this time.",
+                    json!({"type": "string", "format": "date-time"}),
+                ),
+                justification,
+            ])
+            .parameters(read_conditions())
+            .response(versioned(200, "The state.").content(JSON, view))
+            .response(versioned(304, "Still at this sequence number."))
+            .problems(&[400, 403, 404, 409, 412, 428, 429, 500, 503]),
+    ]
+}
+
+async fn handler(
+    State(app): AppState,
+    Extension(connection): Connection,
+    AggregatePath(stream): AggregatePath,
+    parts: request::Parts,
+) -> Answered {
+    answer(&app, &connection, &parts, stream).await
+}
+
+/// Answers a read, also on the fast path.
 pub(crate) async fn answer(
     app: &App,
     connection: &ConnectionState,
     parts: &request::Parts,
-    aggregate_type: &str,
-    id: &str,
+    stream: StreamName,
 ) -> Answered {
-    let stream = stream(app, aggregate_type, id)?;
     let known = ["after", "at_sequence", "as_of"];
     let [after, at_sequence, as_of] = query::parse(parts.uri.query(), known)?;
     let headers = ReadHeaders::read(&parts.headers)?;

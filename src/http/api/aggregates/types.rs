@@ -1,40 +1,73 @@
 //! `/v1/types`: the registered aggregate types and their JSON Schemas.
 
-use http::{StatusCode, request};
+use axum::extract::State;
+use http::StatusCode;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry, VariantDescription};
 use serde_json::{Value, json};
 
-use crate::http::api::app::App;
-use crate::http::api::segments::{decode, type_name};
-use crate::http::request::query;
+use crate::http::api::Endpoint;
+use crate::http::api::extract::{AppState, NoQuery, Segments, TypePath};
+use crate::http::api::segments::decode;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, json as json_reply, typed};
+use crate::http::routes::operation::SCHEMA_JSON;
+use crate::http::routes::operation::{Response, Tag, any_object};
+use crate::http::routes::{NodeRole, Permission};
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/types", all)
+            .access(Permission::Authenticated, NodeRole::Gateway)
+            .describe("listTypes", Tag::DESCRIPTION, "List the aggregate types")
+            .shared_body()
+            .reply_schema(200, "Each with its JSON Schemas.", any_object())
+            .problems(&[400]),
+        Endpoint::get("/v1/types/{type}", one)
+            .access(Permission::Authenticated, NodeRole::Gateway)
+            .describe(
+                "describeType",
+                Tag::DESCRIPTION,
+                "Describe one aggregate type",
+            )
+            .reply_schema(200, "The type with its JSON Schemas.", any_object())
+            .problems(&[400, 404]),
+        Endpoint::get("/v1/types/{type}/events/{event}/{version}", event_schema)
+            .access(Permission::Authenticated, NodeRole::Gateway)
+            .describe(
+                "eventSchema",
+                Tag::DESCRIPTION,
+                "Get the schema of an event's data",
+            )
+            .response(Response::new(200, "A JSON Schema.").content(SCHEMA_JSON, any_object()))
+            .problems(&[404]),
+    ]
+}
 
 /// Answers with all types.
-pub(crate) fn all(app: &App, parts: &request::Parts) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn all(State(app): AppState, _: NoQuery) -> Answered {
     Ok(app.documents.types())
 }
 
 /// Answers with one type.
-pub(crate) fn one(app: &App, parts: &request::Parts, segment: &str) -> Answered {
-    let name = type_name(app, segment)?;
-    let [] = query::parse(parts.uri.query(), [])?;
+async fn one(State(app): AppState, TypePath(name): TypePath, _: NoQuery) -> Answered {
     let description = app.router.types().get(name).map(describe);
     Ok(json_reply(description.unwrap_or_default().to_string()))
 }
 
 /// Answers with the JSON Schema of one event: what `dataschema` in a history points to.
-pub(crate) fn event_schema(app: &App, kind: &str, event: &str, version: &str) -> Answered {
-    let name = type_name(app, kind)?;
+async fn event_schema(
+    State(app): AppState,
+    TypePath(name): TypePath,
+    Segments([_, event, version]): Segments<3>,
+) -> Answered {
     let schema = app.router.types().get(name).and_then(|description| {
-        let event = decode(event)?;
+        let event = decode(&event)?;
         let found = description.events.iter().find(|e| e.name == event)?;
         (version == found.version.to_string()).then(|| found.schema.to_string())
     });
     match schema {
-        Some(schema) => Ok(typed(StatusCode::OK, "application/schema+json", schema)),
+        Some(schema) => Ok(typed(StatusCode::OK, SCHEMA_JSON, schema)),
         None => Err(Box::new(Problem::new(
             Code::NotFound,
             format!("{name} has no such event in this schema version"),

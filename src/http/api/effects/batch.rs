@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use axum::body::Body;
+use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::header::IF_MATCH;
@@ -17,26 +17,54 @@ use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest};
 use serde::Deserialize;
 use serde_json::Value;
+use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::auth::Need;
+use crate::http::api::Endpoint;
+use crate::http::api::access;
 use crate::http::api::aggregates::command::{self, Command};
 use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, JsonText, NoQuery};
 use crate::http::api::problem_reply::problem_reply_under;
-use crate::http::api::{access, body};
-use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
-use crate::http::request::query;
 use crate::http::response::answers::{refusal, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, json, render};
+use crate::http::routes::operation::{Tag, object, reference};
+use crate::http::routes::{NodeRole, Permission};
 
 /// The most commands in one batch.
-pub(crate) const MAX_COMMANDS: usize = 1000;
+const MAX_COMMANDS: usize = 1000;
 /// Aggregates of one batch that are served at the same time.
 const CONCURRENT_AGGREGATES: usize = 128;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let fields = json!({
+        "commands": {"type": "array", "maxItems": MAX_COMMANDS, "items": reference("BatchCommand")},
+        "keys": {
+            "type": "string",
+            "enum": ["lasting"],
+            "description": "The keys, and the rejections under them, never expire.",
+        },
+    });
+    let mut batch = object(&["commands"], fields);
+    batch["additionalProperties"] = false.into();
+    vec![
+        Endpoint::post("/v1/commands", answer)
+            .access(Permission::PerCommand, NodeRole::Gateway)
+            .describe("sendBatch", Tag::AGGREGATES, "Send a batch of commands")
+            .details(
+                "Not atomic. The commands of one aggregate run in order; after one that fails, its \
+                 later ones are 424 `skipped`.",
+            )
+            .body_schema(batch)
+            .reply_schema(200, "A result for each command.", reference("BatchResults"))
+            .problems(&[503]),
+    ]
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -88,21 +116,19 @@ struct Run<'a> {
     deadline: Instant,
 }
 
-pub(crate) async fn answer(
-    app: &App,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    body: &mut Body,
+async fn answer(
+    State(app): AppState,
+    _: NoQuery,
+    parts: request::Parts,
+    JsonText(body): JsonText,
 ) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
     refuse_item_headers(&parts.headers)?;
-    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
-    let body = body::read_for(app, connection, &parts.headers, body).await?;
+    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(&parts)?)?;
     let text = variant::as_utf8(&body);
     let (items, is_lasting) = parse(&text)?;
     let run = Run {
-        app,
-        parts,
+        app: &app,
+        parts: &parts,
         headers,
         is_lasting,
         deadline: Instant::now() + app.limits.answer_within(),
@@ -301,7 +327,7 @@ impl Run<'_> {
         let reply = problem_reply_under(prefix, problem, path, self.parts);
         ItemResult {
             status: reply.status(),
-            body: reply.into_body(),
+            body: reply.into_body().0,
             replayed: false,
         }
     }
@@ -356,7 +382,7 @@ pub(super) fn command_reply(
         other => {
             let path = format!("/v1/aggregates/{stream}/commands/{command}");
             let reply = problem_reply_under(app.public_url.path(), refusal(other), &path, parts);
-            (reply.status(), reply.into_body())
+            (reply.status(), reply.into_body().0)
         }
     }
 }

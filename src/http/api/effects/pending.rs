@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
+use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::request;
+use http::Uri;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
 use serde::Serialize;
@@ -13,15 +14,95 @@ use serde_json::value::RawValue;
 
 use super::client;
 use crate::cluster::effects::client::{Cursor, Listed, Listing, Resolution, Resolved};
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
-use crate::http::api::segments::{decode, stream};
+use crate::http::api::extract::{AggregatePath, AppState, NoQuery, Segments};
+use crate::http::api::segments::decode;
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{Tag, any_object, cursor, limit, query, reference};
+use crate::http::routes::{NodeRole, Permission};
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: u64 = 1000;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let states = json!({"type": "string", "enum": ["pending", "parked"], "default": "pending"});
+    let paging = [limit(DEFAULT_LIMIT as u64), cursor()];
+    let switch = |path, paused, id, summary| {
+        Endpoint::post(path, move |app, query| set_paused(app, query, paused))
+            .access(Permission::Operate, NodeRole::Any)
+            .describe(id, Tag::OPERATION, summary)
+            .reply_schema(200, "Whether delivery is paused.", any_object())
+            .problems(&[400, 503, 504, 507])
+    };
+    let parked = |path, resolution, id, summary| {
+        Endpoint::post(path, move |app, effect, query| {
+            resolve(app, effect, query, resolution)
+        })
+        .access(Permission::Operate, NodeRole::Any)
+        .describe(id, Tag::OPERATION, summary)
+        .reply_schema(200, "The effect's id and new state.", any_object())
+        .problems(&[400, 404, 409, 503, 504, 507])
+    };
+    vec![
+        Endpoint::get("/v1/aggregates/{type}/{id}/effects", of_aggregate)
+            .access(Permission::History, NodeRole::Gateway)
+            .describe(
+                "listAggregateEffects",
+                Tag::AGGREGATES,
+                "List an aggregate's open effects",
+            )
+            .parameters(paging.clone())
+            .reply_schema(
+                200,
+                "Commands and timers without an outcome.",
+                reference("EffectPage"),
+            )
+            .problems(&[400, 404, 503]),
+        Endpoint::get("/v1/effects", all)
+            .access(Permission::OperateOnData, NodeRole::Any)
+            .describe(
+                "listEffects",
+                Tag::OPERATION,
+                "List the open effects of all aggregates",
+            )
+            .parameters([query("state", "Only effects in this state.", states)])
+            .parameters(paging)
+            .reply_schema(
+                200,
+                "Commands and timers without an outcome.",
+                reference("EffectPage"),
+            )
+            .problems(&[400, 503]),
+        switch(
+            "/v1/effects/pause",
+            true,
+            "pauseEffects",
+            "Pause all effects",
+        ),
+        switch(
+            "/v1/effects/resume",
+            false,
+            "resumeEffects",
+            "Resume all effects",
+        ),
+        parked(
+            "/v1/effects/{effect}/retry",
+            Resolution::Retry,
+            "retryEffect",
+            "Retry a parked effect",
+        ),
+        parked(
+            "/v1/effects/{effect}/discard",
+            Resolution::Discard,
+            "discardEffect",
+            "Discard a parked effect",
+        ),
+    ]
+}
 
 #[derive(Serialize)]
 struct Page<'a> {
@@ -51,15 +132,15 @@ struct Shown<'a> {
 }
 
 /// `GET /v1/effects`.
-pub(crate) async fn all(app: &App, parts: &request::Parts) -> Answered {
-    let [state, cursor, limit] = query::parse(parts.uri.query(), ["state", "cursor", "limit"])?;
+async fn all(State(app): AppState, uri: Uri) -> Answered {
+    let [state, cursor, limit] = query::parse(uri.query(), ["state", "cursor", "limit"])?;
     let listing = match state.as_deref() {
         None | Some("pending") => Listing::Pending,
         Some("parked") => Listing::Parked,
         Some(_) => return Err(Problem::query("state", "`state` is pending or parked").into()),
     };
-    let listed = list(app, &listing, cursor, limit).await?;
-    let counts = client(app).counts().await.map_err(Problem::from)?;
+    let listed = list(&app, &listing, cursor, limit).await?;
+    let counts = client(&app).counts().await.map_err(Problem::from)?;
     let totals =
         json!({"commands": counts.ready, "timers": counts.timers, "parked": counts.parked});
     rendered(&Page {
@@ -70,28 +151,26 @@ pub(crate) async fn all(app: &App, parts: &request::Parts) -> Answered {
 }
 
 /// `GET /v1/aggregates/{type}/{id}/effects`.
-pub(crate) async fn of_aggregate(
-    app: &App,
-    parts: &request::Parts,
-    aggregate_type: &str,
-    id: &str,
+async fn of_aggregate(
+    State(app): AppState,
+    AggregatePath(stream): AggregatePath,
+    uri: Uri,
 ) -> Answered {
-    let listing = Listing::Of(stream(app, aggregate_type, id)?);
-    let [cursor, limit] = query::parse(parts.uri.query(), ["cursor", "limit"])?;
-    rendered(&page(&list(app, &listing, cursor, limit).await?))
+    let listing = Listing::Of(stream);
+    let [cursor, limit] = query::parse(uri.query(), ["cursor", "limit"])?;
+    rendered(&page(&list(&app, &listing, cursor, limit).await?))
 }
 
 /// `POST /v1/effects/{id}/{retry|discard}`. Retrying an effect that is pending already changes nothing.
-pub(crate) async fn resolve(
-    app: &App,
-    parts: &request::Parts,
-    id: &str,
+async fn resolve(
+    State(app): AppState,
+    Segments([id]): Segments<1>,
+    _: NoQuery,
     resolution: Resolution,
 ) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let id = decode(id).ok_or(InvalidEffectId).and_then(|id| id.parse());
+    let id = decode(&id).ok_or(InvalidEffectId).and_then(|id| id.parse());
     let id: EffectId = id.map_err(|error| Problem::new(Code::EffectNotFound, error.to_string()))?;
-    let resolved = client(app).resolve(id.clone(), resolution).await;
+    let resolved = client(&app).resolve(id.clone(), resolution).await;
     let state = match (resolved.map_err(Problem::from)?, resolution) {
         (Resolved::NotFound, _) => {
             let detail = "there is no such effect, or it has been settled";
@@ -108,9 +187,8 @@ pub(crate) async fn resolve(
 }
 
 /// `POST /v1/effects/{pause|resume}`.
-pub(crate) async fn set_paused(app: &App, parts: &request::Parts, paused: bool) -> Answered {
-    let [] = query::parse(parts.uri.query(), [])?;
-    let set = client(app).set_paused(paused).await;
+async fn set_paused(State(app): AppState, _: NoQuery, paused: bool) -> Answered {
+    let set = client(&app).set_paused(paused).await;
     set.map_err(|failure| Problem::from(failure).and("other shards may have changed: ask again"))?;
     rendered(&json!({ "paused": paused }))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::extract::State;
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode, request};
 use jiff::Timestamp;
@@ -20,8 +21,10 @@ use crate::auth::Need;
 use crate::cluster::effects::schedule::{
     Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When,
 };
+use crate::http::api::Endpoint;
 use crate::http::api::access;
 use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, Segments};
 use crate::http::api::segments::decode;
 use crate::http::request::headers::IDEMPOTENT_REPLAY;
 use crate::http::request::{query, time};
@@ -29,12 +32,37 @@ use crate::http::response::answers::{refusal, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{Tag, reference};
+use crate::http::routes::{NodeRole, Permission};
 use crate::util::duration;
 
 /// A hundred years.
 const MAX_DELAY: Duration = Duration::from_hours(36_500 * 24);
 /// The start of the year 2200, in seconds since the Unix epoch.
 const MAX_TIME_S: i64 = 7_258_118_400;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/scheduled/{schedule_id}", show)
+            .access(Permission::PerCommand, NodeRole::Gateway)
+            .describe("readSchedule", Tag::AGGREGATES, "Show a scheduled command")
+            .reply_schema(
+                200,
+                "Its status, and its reply if it has run.",
+                reference("Schedule"),
+            )
+            .problems(&[400, 404, 503]),
+        Endpoint::delete("/v1/scheduled/{schedule_id}", cancel)
+            .access(Permission::PerCommand, NodeRole::Gateway)
+            .describe(
+                "cancelSchedule",
+                Tag::AGGREGATES,
+                "Cancel a pending scheduled command",
+            )
+            .reply_schema(200, "It is cancelled.", reference("Schedule"))
+            .problems(&[400, 404, 409, 503, 504, 507]),
+    ]
+}
 
 /// Reads `?at=` and `?delay=`; `None` without either.
 pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>, Problem> {
@@ -118,26 +146,34 @@ pub(crate) async fn create(
 }
 
 /// `GET /v1/scheduled/{schedule_id}`.
-pub(crate) async fn show(app: &App, parts: &request::Parts, id: &str) -> Answered {
-    let (stream, state) = permitted(app, parts, id).await?;
-    render(app, parts, &stream, &state)
+async fn show(
+    State(app): AppState,
+    Segments([id]): Segments<1>,
+    parts: request::Parts,
+) -> Answered {
+    let (stream, state) = permitted(&app, &parts, &id).await?;
+    render(&app, &parts, &stream, &state)
 }
 
 /// `DELETE /v1/scheduled/{schedule_id}`.
-pub(crate) async fn cancel(app: &App, parts: &request::Parts, id: &str) -> Answered {
-    let (stream, mut state) = permitted(app, parts, id).await?;
+async fn cancel(
+    State(app): AppState,
+    Segments([id]): Segments<1>,
+    parts: request::Parts,
+) -> Answered {
+    let (stream, mut state) = permitted(&app, &parts, &id).await?;
     let sender = Sender {
-        principal: app.callers.principal(parts)?,
+        principal: app.callers.principal(&parts)?,
         traceparent: None,
     };
-    match send(app, &stream, &ScheduleCommand::Cancel {}, sender).await? {
+    match send(&app, &stream, &ScheduleCommand::Cancel {}, sender).await? {
         Answer::Accepted(_) => state.is_cancelled = true,
         Answer::Rejected { detail, .. } => {
             return Err(Problem::new(Code::ScheduleNotPending, detail).into());
         }
         other => return Err(refusal(other).into()),
     }
-    render(app, parts, &stream, &state)
+    render(&app, &parts, &stream, &state)
 }
 
 /// The same key for the same aggregate names the same schedule, for ever.

@@ -1,10 +1,13 @@
 //! The request options common to all streams: where to resume, and whether to send checkpoints.
 
 use http::request;
+use serde_json::Value;
+use serde_json::json;
 
 use super::LAST_EVENT_ID;
 use crate::http::request::query;
 use crate::http::response::problem::Problem;
+use crate::http::routes::operation::{header, query, string};
 
 /// The query parameter that stands for `Last-Event-ID`.
 const ID_PARAMETER: &str = "lastEventId";
@@ -18,6 +21,24 @@ const POLYFILL_PARAMETERS: [&str; 4] = ["r", "padding", "evs_preamble", "evs_buf
 /// Whether polyfills add this query parameter on their own.
 pub(crate) fn is_polyfill_parameter(name: &str) -> bool {
     POLYFILL_PARAMETERS.contains(&name)
+}
+
+/// The [`Options`] in OpenAPI.
+pub(crate) fn resume_parameters() -> [Value; 3] {
+    let last = "The last `id` received. The stream resumes after it, whatever `after` says.";
+    let fallback = "`Last-Event-ID` for clients that cannot set headers. The header wins.";
+    let checkpoints = "Send an `id` that has no event of its own as a message `checkpoint` with data, \
+        for clients that ignore an `id` alone. On a watch, ids then carry a checksum, so that an id of \
+        another history is refused.";
+    [
+        header("Last-Event-ID", last, string()),
+        query(ID_PARAMETER, fallback, string()),
+        query(
+            CHECKPOINTS,
+            checkpoints,
+            json!({"type": "boolean", "default": false}),
+        ),
+    ]
 }
 
 /// The options that all streams share.

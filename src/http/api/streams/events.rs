@@ -12,42 +12,69 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::Body;
+use axum::extract::State;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
-use http::{Response, request};
+use http::request;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
 use tokio::time::Instant;
 
+use crate::http::api::Endpoint;
 use crate::http::api::aggregates::history::put_event;
 use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, Connection};
 use crate::http::api::positions::{
     CHECKSUM_TIMEOUT, Checksum, Checksums, other_history, require_reached,
 };
 use crate::http::api::sse::{self, Ticket, Woken};
-use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::render::put_number;
+use crate::http::routes::operation::{Response, Tag, query, string};
+use crate::http::routes::{NodeRole, Permission};
 use crate::projection::REPLICA_MOVE_TIMEOUT;
 /// Stored bytes that are read of a shard before the next one has its turn.
 const READ_BYTES: usize = 64 << 10;
 /// Bytes that are sent as one piece.
 const PIECE_BYTES: usize = 64 << 10;
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let after = "Where to begin: `start` (the default), `now`, or comma-separated positions, one for \
+        each shard. A shard that is not named begins at its start.";
+    vec![
+        Endpoint::get("/v1/events", answer)
+            .access(Permission::Events, NodeRole::Events)
+            .describe("followEvents", Tag::EVENTS, "Stream the committed events of all shards")
+            .details(
+                "An endless stream. Its `id` lines resume it without a gap or a repeat. A keepalive \
+                 comment is sent every 15 seconds.",
+            )
+            .parameters([
+                query("after", after, string()),
+                query("aggregate_type", "Only these types, comma-separated.", string()),
+                query("event_type", "Only these events, comma-separated.", string()),
+            ])
+            .parameters(sse::resume_parameters())
+            .response(Response::text("text/event-stream", "Each message is a CloudEvent in JSON."))
+            .problems(&[400, 409, 503]),
+    ]
+}
+
 /// Answers with a stream.
-pub(crate) async fn answer(
-    app: &Arc<App>,
-    connection: &Arc<ConnectionState>,
-    parts: &request::Parts,
-) -> Result<Response<Body>, Box<Problem>> {
+async fn answer(
+    State(app): AppState,
+    Extension(connection): Connection,
+    parts: request::Parts,
+) -> Result<http::Response<Body>, Box<Problem>> {
     let names = ["after", "aggregate_type", "event_type"];
-    let options = sse::Options::read(parts)?;
+    let options = sse::Options::read(&parts)?;
     let parameters = options.route_parameters();
     let [after, aggregate_type, event_type] = query::parse(Some(&parameters), names)?;
     let feed = app.feed.clone().ok_or_else(nothing_to_read)?;
@@ -57,29 +84,29 @@ pub(crate) async fn answer(
         return Err(Box::new(Problem::query("aggregate_type", detail)));
     }
     let events = words(event_type.as_deref());
-    check_events(app, &types, &events)?;
+    check_events(&app, &types, &events)?;
     let sent = options.last_event_id.as_ref().map(|id| &*id.text);
     if let Some(list) = sent.or(after.as_deref()) {
         check_shards(list, app.router.shards())?;
     }
     let mut start = match &options.last_event_id {
-        Some(id) => seen(app, &*feed, &id.text).ok_or_else(|| id.malformed(FORM))?,
+        Some(id) => seen(&app, &*feed, &id.text).ok_or_else(|| id.malformed(FORM))?,
         None => {
             let after = after.as_deref().unwrap_or("start");
             if after == "now" {
                 feed.look_around().await;
             }
-            seen(app, &*feed, after).ok_or_else(|| Problem::query("after", FORM))?
+            seen(&app, &*feed, after).ok_or_else(|| Problem::query("after", FORM))?
         }
     };
     let unreadable = unreadable(&*feed, |_| true).await;
     if !unreadable.is_empty() {
         return Err(Box::new(not_here(&unreadable)));
     }
-    let ticket = Ticket::take(app, connection)?;
-    verify(app, &mut start).await?;
+    let ticket = Ticket::take(&app, &connection)?;
+    verify(&app, &mut start).await?;
     let reader = Reader {
-        app: Arc::clone(app),
+        app: Arc::clone(&app),
         feed,
         cursors: (0..)
             .zip(&start)

@@ -14,9 +14,11 @@ mod hub;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
+use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use http::{Response, request};
+use http::request;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, HistoryPage};
 use phalanx_actors::request::StateView;
@@ -26,17 +28,19 @@ pub(crate) use self::hub::Hub;
 use self::hub::Subscription;
 use super::events::{not_here, nothing_to_read, unreadable};
 use crate::auth::Need;
-use crate::http::api::access;
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
+use crate::http::api::extract::{AggregatePath, AppState, Connection};
 use crate::http::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
-use crate::http::api::segments::stream;
 use crate::http::api::sse::{self, LastEventId, Ticket, Woken};
-use crate::http::request::connection_state::ConnectionState;
+use crate::http::api::{access, roles};
 use crate::http::request::query;
 use crate::http::response::answers::{not_found, timed_out};
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::render::{put_identity, put_number};
+use crate::http::routes::operation::{Response, Tag};
+use crate::http::routes::{NodeRole, Permission};
 use crate::util::Backoff;
 
 /// Events that one message names, at most.
@@ -51,31 +55,48 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// How long an id may be ahead of what the shard's leader shows.
 const ID_AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/aggregates/{type}/{id}/watch", answer)
+            .access(Permission::Read, NodeRole::Gateway)
+            .describe("watchState", Tag::AGGREGATES, "Stream an aggregate's state")
+            .details(
+                "An endless stream. The first message, `state`, has the state. Each `change` names the \
+                 events since the previous message and has the state after them. States are replayed \
+                 from committed events, so no justification is needed. `id` is the sequence number. A \
+                 keepalive comment is sent every 15 seconds.",
+            )
+            .specialized_as("watch")
+            .parameters(sse::resume_parameters())
+            .response(Response::text("text/event-stream", "Messages with the aggregate's state."))
+            .problems(&[400, 404, 409, 500, 503]),
+    ]
+}
+
 /// Answers with a stream.
-pub(crate) async fn answer(
-    app: &Arc<App>,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    aggregate_type: &str,
-    id: &str,
-) -> Result<Response<Body>, Box<Problem>> {
-    let stream = stream(app, aggregate_type, id)?;
-    let options = sse::Options::read(parts)?;
+async fn answer(
+    State(app): AppState,
+    Extension(connection): Connection,
+    AggregatePath(stream): AggregatePath,
+    parts: request::Parts,
+) -> Result<http::Response<Body>, Box<Problem>> {
+    roles::require_membership(&app)?;
+    let options = sse::Options::read(&parts)?;
     let [] = query::parse(Some(&options.route_parameters()), [])?;
     let known = options.last_event_id.as_ref().map(parse_id).transpose()?;
     let checksums = options.checkpoints;
     let hub = app.hub.as_ref().ok_or_else(nothing_to_read)?;
     let shard = stream.shard(app.router.shards());
-    if is_unreadable(app, shard).await {
+    if is_unreadable(&app, shard).await {
         return Err(Box::new(not_here(&[shard])));
     }
-    let ticket = Ticket::take(app, connection)?;
+    let ticket = Ticket::take(&app, &connection)?;
     // First listen, then look: what happens in between is heard.
     let news = hub.subscribe(shard, &stream);
     let limit = app.limits.request_timeout();
     let history = Need::History(stream.aggregate_type(), Some(stream.id()));
-    let may_see_past = access::may(app, parts, history);
-    let begun = Box::pin(begin(app, &stream, known, checksums, may_see_past));
+    let may_see_past = access::may(&app, &parts, history);
+    let begun = Box::pin(begin(&app, &stream, known, checksums, may_see_past));
     let begun = tokio::time::timeout(limit, begun).await;
     let begun = begun.map_err(|_| timed_out(false, limit))?;
     let (seen, first) = begun?;
@@ -85,7 +106,7 @@ pub(crate) async fn answer(
         Duration::ZERO
     };
     let watcher = Watcher {
-        app: Arc::clone(app),
+        app: Arc::clone(&app),
         stream,
         news,
         seen,

@@ -14,60 +14,87 @@ mod relay;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
+use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use http::{HeaderValue, Response, StatusCode, request};
+use http::{HeaderValue, StatusCode, request};
 use tokio::time::Instant;
 
 use crate::cluster::remote::queries::QueryTarget;
+use crate::http::api::Endpoint;
 use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, Connection, Segments};
 use crate::http::api::positions::{CHECKSUM_TIMEOUT, Checksums};
 use crate::http::api::problem_reply::problem_reply_under;
-use crate::http::api::query_proxy::{ASK, HandedOn, PAGE_WAIT, PLACE};
+use crate::http::api::query_proxy::{self, ASK, HandedOn, PAGE_WAIT, PLACE};
 use crate::http::api::sse::{self, LastEventId, Options, Ticket, Woken};
-use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, typed};
+use crate::http::routes::operation::{Response, Tag, slot};
+use crate::http::routes::{NodeRole, Permission};
 use crate::projection::{ChangeId, ChangeNotification, ChangeSubscription, ViewError};
 
 /// Rows that are told of in one piece.
 const PIECE_ROWS: usize = 256;
 
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/views/{view}/changes", answer)
+            .access(Permission::ViewChanges, NodeRole::ViewChanges)
+            .describe("followRows", Tag::VIEWS, "Stream the keys of changed rows")
+            .details(
+                "An endless stream. The message `change` names the rows that one event has changed or \
+                 removed, once they are stored; query them with its `position` as `after`. The message \
+                 `reset` means that all rows must be read again: at the beginning, after a rebuild, \
+                 when the changes are no longer known, and for an id of another history. A filter on \
+                 the view's key column limits the stream to those rows.",
+            )
+            .specialized_as("changes")
+            .parameters([slot("key_filters")])
+            .parameters(sse::resume_parameters())
+            .response(Response::text("text/event-stream", "Messages with keys and positions."))
+            .problems(&[400, 404, 503]),
+    ]
+}
+
 /// Answers with a stream: of this node's rows, or of those of another member.
-pub(crate) async fn answer(
-    app: &Arc<App>,
-    connection: &ConnectionState,
-    parts: &request::Parts,
-    view: &str,
-    whom: Option<QueryTarget>,
-) -> Result<Response<Body>, Box<Problem>> {
-    let options = Options::read(parts)?;
-    if let Some(whom) = whom {
-        return relay::answer(app, connection, parts, &options, whom).await;
+async fn answer(
+    State(app): AppState,
+    Extension(connection): Connection,
+    Segments([view]): Segments<1>,
+    parts: request::Parts,
+) -> Result<http::Response<Body>, Box<Problem>> {
+    if query_proxy::is_handed_on(&parts) {
+        return Ok(page(&app, &parts, &view).await?.map(Body::new));
     }
-    let source = match Source::open(app, &options, view).await? {
+    let options = Options::read(&parts)?;
+    if let Some(whom) = query_proxy::any_other(&app) {
+        return relay::answer(&app, &connection, &parts, &options, whom).await;
+    }
+    let source = match Source::open(&app, &options, &view).await? {
         Ok(source) => source,
         Err(ViewError::Elsewhere { writer }) if app.queries.is_some() => {
             // Who writes may be found out by asking anybody.
             let whom = writer.parse().map_or(QueryTarget::Any, QueryTarget::First);
-            return relay::answer(app, connection, parts, &options, whom).await;
+            return relay::answer(&app, &connection, &parts, &options, whom).await;
         }
         Err(error) => return Err(error.into()),
     };
     let reader = Reader {
-        app: Arc::clone(app),
+        app: Arc::clone(&app),
         source,
         checkpoints: options.checkpoints,
-        ticket: Ticket::take(app, connection)?,
+        ticket: Ticket::take(&app, &connection)?,
     };
     Ok(sse::respond(&parts.method, reader))
 }
 
 /// Answers another member with the next piece of a stream, and the place behind it. Without any news
 /// within its time, it is empty.
-pub(crate) async fn page(app: &App, parts: &request::Parts, view: &str) -> Answered {
+async fn page(app: &App, parts: &request::Parts, view: &str) -> Answered {
     let options = Options::read(parts)?;
     let mut source = match Box::pin(Source::open(app, &options, view)).await? {
         Ok(source) => source,

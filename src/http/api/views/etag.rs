@@ -2,12 +2,11 @@
 //!
 //! A tag is a hash of the answer without its `lag`, so it is weak, and the same on every member.
 
-use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::http::response::Reply;
+use crate::http::response::{Content, Reply};
 
 /// Tags a row or a page, and empties it if `If-None-Match` has that tag.
 pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
@@ -20,7 +19,7 @@ pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
     let mut known = known.flat_map(|line| line.split(',')).map(str::trim);
     if known.any(|known| known == "*" || known.trim_start_matches("W/") == tag) {
         *reply.status_mut() = StatusCode::NOT_MODIFIED;
-        *reply.body_mut() = Bytes::new();
+        *reply.body_mut() = Content::default();
         reply.headers_mut().remove(CONTENT_TYPE);
     }
     if let Ok(tag) = HeaderValue::try_from(format!("W/{tag}")) {

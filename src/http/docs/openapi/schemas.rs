@@ -1,10 +1,23 @@
-//! The schemas that do not depend on aggregate types: problems, replies, events and administrative
-//! responses.
+//! The schemas of problems, command replies and events, before an aggregate type narrows them.
 
 use serde_json::{Value, json};
 
-use crate::http::docs::schema::reference;
+use crate::http::docs::schema::Components;
 use crate::http::response::code::Code;
+use crate::http::routes::operation::reference;
+
+pub(super) fn add(components: &mut Components) {
+    // Without `additionalProperties`, TypeScript generators take an object to be empty.
+    let any = json!({"type": "object", "additionalProperties": true});
+    let mut any_rejection = rejection();
+    any_rejection["additionalProperties"] = true.into();
+    components.add("AnyObject", any);
+    components.add("Problem", problem());
+    components.add("Rejection", any_rejection);
+    components.add("CommandReply", command_reply(&reply_event()));
+    components.add("CloudEvent", cloud_event());
+    components.add("JsonPatch", json_patch());
+}
 
 /// The members that every problem has.
 fn problem_base(description: &str, code: &Value, outcome: &Value) -> Value {
@@ -30,7 +43,7 @@ fn problem_base(description: &str, code: &Value, outcome: &Value) -> Value {
 }
 
 /// Every problem but a rejection, so that `code` tells the two apart.
-pub(crate) fn problem() -> Value {
+fn problem() -> Value {
     let codes = Code::ALL.iter().filter(|c| **c != Code::CommandRejected);
     let codes: Vec<&str> = codes.map(|code| code.describe().name).collect();
     let mut problem = problem_base(
@@ -64,7 +77,7 @@ pub(crate) fn problem() -> Value {
 pub(crate) fn rejection() -> Value {
     let code = Code::CommandRejected.describe();
     let mut problem = problem_base(
-        "The domain refuses the command. The rejection's fields are further members.",
+        "The aggregate rejected the command. The rejection's fields are further members.",
         &json!({"type": "string", "const": code.name}),
         &json!({"type": "string", "const": code.outcome.as_str()}),
     );
@@ -90,7 +103,7 @@ pub(crate) fn command_reply(event: &Value) -> Value {
                 "description": "Each has `data` only with `Prefer: return=representation`.",
                 "items": event,
             },
-            "settled": {"type": "boolean", "description": "With `wait`: whether the command's effects have run their course."},
+            "settled": {"type": "boolean", "description": "With `wait`: whether the command's effects have finished."},
         },
     })
 }
@@ -117,7 +130,7 @@ pub(crate) fn inserted_event() -> Value {
             "after_sequence": {
                 "type": "integer",
                 "minimum": 0,
-                "description": "Behind so many recorded events.",
+                "description": "Insert after this many recorded events.",
             },
             "type": {"type": "string", "description": "An event of the aggregate type."},
             "data": reference("AnyObject"),
@@ -126,7 +139,7 @@ pub(crate) fn inserted_event() -> Value {
     })
 }
 
-pub(crate) fn json_patch() -> Value {
+fn json_patch() -> Value {
     json!({
         "type": "array",
         "description": "RFC 6902: turns the first state into the second.",
@@ -142,57 +155,6 @@ pub(crate) fn json_patch() -> Value {
     })
 }
 
-pub(crate) fn moved() -> Value {
-    let number = json!({"type": "integer"});
-    json!({
-        "type": "object",
-        "description": "A shard, who led it and who leads it now.",
-        "required": ["shard", "from", "to", "term"],
-        "properties": {"shard": number, "from": number, "to": number, "term": number},
-    })
-}
-
-pub(crate) fn drained() -> Value {
-    json!({
-        "type": "object",
-        "required": ["node", "draining", "moved", "kept"],
-        "properties": {
-            "node": {"type": "integer"},
-            "draining": {"type": "boolean"},
-            "moved": {"type": "array", "items": {"$ref": "#/components/schemas/Moved"}},
-            "kept": {"type": "array", "items": {
-                "type": "object",
-                "required": ["shard", "reason"],
-                "properties": {"shard": {"type": "integer"}, "reason": {"type": "string"}},
-            }},
-        },
-    })
-}
-
-pub(crate) fn undrained() -> Value {
-    json!({
-        "type": "object",
-        "required": ["node", "draining", "was_draining"],
-        "properties": {
-            "node": {"type": "integer"},
-            "draining": {"const": false},
-            "was_draining": {"type": "boolean", "description": "Whether there was a drain to take back."},
-        },
-    })
-}
-
-pub(crate) fn member_change() -> Value {
-    json!({
-        "type": "object",
-        "required": ["id", "address", "standing"],
-        "properties": {
-            "id": {"type": "integer"},
-            "address": {"type": ["string", "null"]},
-            "standing": {"type": "string", "enum": ["joining", "member", "leaving", "removed"]},
-        },
-    })
-}
-
 pub(crate) fn cloud_event() -> Value {
     let text = json!({"type": "string"});
     json!({
@@ -200,28 +162,27 @@ pub(crate) fn cloud_event() -> Value {
         "required": ["specversion", "id", "source", "type", "time", "sequence", "position", "data"],
         "properties": {
             "specversion": {"const": "1.0"},
-            "id": {"type": "string", "description": "`type/id/sequence`, with `.part` behind it for later parts."},
+            "id": {"type": "string", "description": "`type/id/sequence`, plus `.part` for the later parts of a split event."},
             "source": text,
             "type": text,
             "subject": text,
             "time": {"type": "string", "format": "date-time"},
             "datacontenttype": text,
             "dataschema": {"type": "string", "format": "uri", "description": "Ends with the \
-                version, and with the path at which nodes answer with the JSON Schema."},
+                path of the event's JSON Schema, which includes its version."},
             "sequence": {"type": "string", "pattern": "^[0-9]{20}$", "description": "The sequence \
                 number, zero-padded to 20 digits so that it sorts as text."},
             "position": text,
-            "part": {"type": "string", "description": "Of the later parts of a stored event that was \
-                split on reading: which part it is. They share its sequence number and position."},
+            "part": {"type": "string", "description": "The part's number, from the second part of a \
+                stored event that an upcaster splits. Parts share its sequence number and position."},
             "command": {"type": "string", "description": "The name of the command that caused it."},
             "causationid": {"type": "string", "description": "The id of the event whose effect sent that command, or else its idempotency key."},
             "correlationid": text,
             "traceparent": text,
-            "authtype": {"const": "unknown", "description": "There if `authid` is."},
-            "authid": {"type": "string", "description": "Who sent the command, as the proxy in front \
-                of the node said."},
-            "occurredat": {"type": "string", "format": "date-time", "description": "When it happened \
-                in the world, as the client said in Phalanx-Occurred-At."},
+            "authtype": {"const": "unknown", "description": "Present with `authid`."},
+            "authid": {"type": "string", "description": "The principal who sent the command."},
+            "occurredat": {"type": "string", "format": "date-time", "description": "The business \
+                time, from the header Phalanx-Occurred-At."},
             "data": reference("AnyObject"),
         },
     })

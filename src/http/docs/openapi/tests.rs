@@ -1,4 +1,6 @@
-//! The document against the route table and the rules of OpenAPI 3.1.
+//! The document against the declarations and the rules of OpenAPI 3.1.
+
+use serde_json::Map;
 
 use super::*;
 use crate::domain::{Account, Order, Prescription, WorkshopDay};
@@ -25,16 +27,20 @@ fn the_header_that_names_callers_appears_where_it_is_read() {
         &Callers::from(&settings),
         &PublicUrl::default(),
     );
-    for route in Route::ALL.into_iter().filter(|route| *route != Route::None) {
-        let operations = document["paths"][route.template()].as_object().unwrap();
-        for operation in operations.values() {
-            let parameters = operation["parameters"].as_array();
-            let named = parameters.into_iter().flatten();
-            let named = named.filter(|p| p["name"] == "x-forwarded-user").count();
-            let read = crate::http::request::callers::needs_principal(route);
-            assert_eq!(named, usize::from(read), "{route:?}");
-            assert_eq!(operation["responses"]["401"].is_object(), read, "{route:?}");
-        }
+    for (path, method, is_read) in [
+        ("/v1/aggregates/{type}/{id}", "get", true),
+        ("/v1/views/{view}", "get", true),
+        ("/v1/effects", "get", true),
+        ("/v1/subscriptions/{subscription}/ack", "post", true),
+        ("/v1/effects/pause", "post", false),
+        ("/v1/types", "get", false),
+        ("/livez", "get", false),
+    ] {
+        let operation = &document["paths"][path][method];
+        let parameters = operation["parameters"].as_array().unwrap().iter();
+        let named = parameters.filter(|p| p["name"] == "x-forwarded-user");
+        assert_eq!(named.count(), usize::from(is_read), "{path}");
+        assert_eq!(operation["responses"]["401"].is_object(), is_read, "{path}");
     }
 }
 
@@ -51,28 +57,33 @@ fn walk(value: &Value, check: &mut impl FnMut(&Map<String, Value>)) {
 }
 
 #[test]
-fn every_route_appears_with_the_methods_it_answers() {
-    let document = sample();
-    for route in Route::ALL.into_iter().filter(|route| *route != Route::None) {
-        let item = &document["paths"][route.template()];
-        let methods = route.allow().split(", ");
-        let told = methods.filter(|method| !matches!(*method, "HEAD" | "OPTIONS"));
-        for method in told.map(str::to_ascii_lowercase) {
-            let answers = &item[&method]["responses"];
-            let succeeds = answers["200"].is_object() || answers["201"].is_object();
-            assert!(succeeds, "{method} {route:?}");
-        }
+fn every_endpoint_declares_a_successful_reply() {
+    for endpoint in crate::http::endpoints() {
+        let mut statuses = endpoint.operation.responses.iter().map(|it| it.status);
+        assert!(
+            statuses.any(|status| (200..300).contains(&status)),
+            "{}",
+            endpoint.operation.id
+        );
     }
 }
 
-#[tokio::test]
-async fn every_path_leads_to_a_route() {
-    let document = sample();
-    let paths = document["paths"].as_object().unwrap();
-    assert!(paths.contains_key("/v1/aggregates/account/{id}/commands/Deposit"));
-    for path in paths.keys() {
-        let found = crate::http::routes::found(path).await;
-        assert_ne!(found, Route::None.template(), "{path}");
+#[test]
+fn every_slot_is_filled() {
+    walk(&sample(), &mut |object| assert_eq!(object.get(SLOT), None));
+}
+
+#[test]
+fn no_two_fixed_schemas_share_a_name() {
+    let (types, callers) = (TypeRegistry::default(), Callers::default());
+    let document = document(&types, &[], &callers, &PublicUrl::default());
+    for name in document["components"]["schemas"]
+        .as_object()
+        .unwrap()
+        .keys()
+    {
+        // The second of a name gets a number.
+        assert!(!name.ends_with(|c: char| c.is_ascii_digit()), "{name}");
     }
 }
 

@@ -5,74 +5,72 @@ use phalanx_actors::runtime::types::{TypeDescription, VariantDescription};
 use serde_json::{Map, Value, json};
 
 use super::schemas::{cloud_event, command_reply, inserted_event, rejection, reply_event};
-use crate::http::docs::schema::{Components, reference};
+use crate::http::docs::schema::Components;
+use crate::http::routes::operation::{any_object, reference, string};
 
-/// The schemas that the routes of aggregates refer to.
-pub(crate) struct TypeSchemas {
-    pub(super) state: Value,
-    /// The bodies, in the order of the type's commands.
-    pub(super) commands: Vec<Value>,
-    pub(super) reply: Value,
-    pub(super) rejection: Value,
-    pub(super) cloud_event: Value,
-    /// An event of a what-if question.
-    pub(super) inserted_event: Value,
+/// What the slots of the aggregates' endpoints hold for any type.
+pub(super) fn general_slots() -> Value {
+    json!({
+        "state": any_object(),
+        "command": any_object(),
+        "reply": reference("CommandReply"),
+        "rejection": reference("Rejection"),
+        "cloud_event": reference("CloudEvent"),
+        "inserted_event": inserted_event(),
+        "justification": string(),
+        "justification_example": null,
+        "at_sequence_example": 1,
+    })
 }
 
-impl TypeSchemas {
-    /// For the routes that take any type.
-    pub(super) fn any() -> Self {
-        Self {
-            state: reference("AnyObject"),
-            commands: Vec::new(),
-            reply: reference("CommandReply"),
-            rejection: reference("Rejection"),
-            cloud_event: reference("CloudEvent"),
-            inserted_event: inserted_event(),
-        }
+/// Adds the components of a type. Returns what the slots hold for it, and the body of each of its commands.
+pub(super) fn slots(
+    description: &TypeDescription,
+    components: &mut Components,
+) -> (Value, Vec<Value>) {
+    let name = description.name;
+    let state = components.import(name, "State", &description.state);
+    let mut import = |kind: &str, variants: &[VariantDescription]| {
+        let named = variants.iter().map(|one| (one.name.as_str(), &one.schema));
+        components.import_variants(&format!("{name}.{kind}"), &named.collect::<Vec<_>>())
+    };
+    let commands = import("command", &description.commands);
+    let events = import("event", &description.events);
+    let rejections = import("rejection", &description.rejections);
+    let mut event_union = |form: &str, envelope: Value| {
+        let variants = description.events.iter().zip(&events).map(|(event, data)| {
+            let mut schema = envelope.clone();
+            schema["properties"]["data"] = data.clone();
+            (event, schema)
+        });
+        union(components, &format!("{name}.{form}"), "type", variants)
+    };
+    let cloud_event = event_union("CloudEvent", cloud_event());
+    let inserted_event = event_union("InsertedEvent", inserted_event());
+    let reply = command_reply(&event_union("ReplyEvent", reply_event()));
+    let problems: Vec<Value> = rejections
+        .iter()
+        .map(|fields| rejection_with(fields, components))
+        .collect();
+    let problems = description.rejections.iter().zip(problems);
+    let reasons = &description.justifications;
+    let mut justification = string();
+    if !reasons.is_empty() {
+        justification["enum"] = reasons.iter().map(|it| it.name).collect();
     }
-
-    /// Adds the components of a type.
-    pub(super) fn add(description: &TypeDescription, components: &mut Components) -> Self {
-        let name = description.name;
-        let state = components.import(name, "State", &description.state);
-        let mut import = |kind: &str, variants: &[VariantDescription]| {
-            let named = variants.iter().map(|one| (one.name.as_str(), &one.schema));
-            components.import_variants(&format!("{name}.{kind}"), &named.collect::<Vec<_>>())
-        };
-        let commands = import("command", &description.commands);
-        let events = import("event", &description.events);
-        let rejections = import("rejection", &description.rejections);
-        let mut event_union = |form: &str, envelope: Value| {
-            let variants = description.events.iter().zip(&events).map(|(event, data)| {
-                let mut schema = envelope.clone();
-                schema["properties"]["data"] = data.clone();
-                (event, schema)
-            });
-            union(components, &format!("{name}.{form}"), "type", variants)
-        };
-        let cloud_event = event_union("CloudEvent", cloud_event());
-        let inserted_event = event_union("InsertedEvent", inserted_event());
-        let reply = command_reply(&event_union("ReplyEvent", reply_event()));
-        let problems: Vec<Value> = rejections
-            .iter()
-            .map(|fields| rejection_with(fields, components))
-            .collect();
-        let problems = description.rejections.iter().zip(problems);
-        Self {
-            state,
-            commands,
-            reply: components.add(&format!("{name}.CommandReply"), reply),
-            rejection: union(
-                components,
-                &format!("{name}.Rejected"),
-                "rejection",
-                problems,
-            ),
-            cloud_event,
-            inserted_event,
-        }
-    }
+    // The examples of `/docs` must work: a fresh read if a justification is switched on, or else a past state.
+    let usable = reasons.iter().find(|it| it.rate_limit_per_second > 0);
+    let slots = json!({
+        "state": state,
+        "reply": components.add(&format!("{name}.CommandReply"), reply),
+        "rejection": union(components, &format!("{name}.Rejected"), "rejection", problems),
+        "cloud_event": cloud_event,
+        "inserted_event": inserted_event,
+        "justification": justification,
+        "justification_example": usable.map(|it| it.name),
+        "at_sequence_example": usable.is_none().then_some(1),
+    });
+    (slots, commands)
 }
 
 /// Adds each variant as `name.variant`, with its name as the value of the member `tag`, and their union

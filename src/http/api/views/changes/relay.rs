@@ -19,7 +19,6 @@ use crate::http::api::query_proxy::{PAGE_WAIT, PLACE, ask, query_of, reply_of};
 use crate::http::api::sse::{self, LAST_EVENT_ID, Options, Ticket, Woken};
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::response::problem::Problem;
-use crate::http::routes::Route;
 
 /// For how long a member may have nothing to tell.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +44,7 @@ pub(crate) async fn answer(
     };
     let (_, answer) = ask(app, &reader.query, whom).await?;
     if answer.status != StatusCode::OK.as_u16() {
-        return Ok(reply_of(answer).map(Body::from));
+        return Ok(reply_of(answer).map(Body::new));
     }
     reader.first = reader.take(answer);
     Ok(sse::respond(&parts.method, reader))
@@ -54,7 +53,7 @@ pub(crate) async fn answer(
 /// The client's request with its id in the header and without the stream's options in the query, where
 /// an older member would take them for filters.
 fn first_query(app: &App, parts: &request::Parts, options: &Options<'_>) -> Result<Query, Problem> {
-    let mut query = query_of(app, parts, Route::ViewChanges);
+    let mut query = query_of(app, parts);
     query.target = format!("{}?{}", parts.uri.path(), options.other_parameters());
     if let Some(id) = &options.last_event_id
         && id.parameter.is_some()

@@ -1,0 +1,80 @@
+//! `/v1/publications`: the public events and their JSON Schemas.
+
+use axum::extract::State;
+use http::StatusCode;
+use phalanx_actors::runtime::publications::PublicationDefinition;
+use serde_json::{Value, json};
+
+use super::{PROBLEMS, decoded, operations};
+use crate::http::api::Endpoint;
+use crate::http::api::extract::{AppState, NoQuery, Segments};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered, typed};
+use crate::http::routes::operation::SCHEMA_JSON;
+use crate::http::routes::operation::{Response, Tag, any_object, array, object};
+use crate::http::routes::{NodeRole, Permission};
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let all = object(
+        &["publications"],
+        json!({"publications": array(any_object())}),
+    );
+    vec![
+        Endpoint::get("/v1/publications", list)
+            .access(Permission::Authenticated, NodeRole::Any)
+            .describe(
+                "listPublications",
+                Tag::SUBSCRIPTIONS,
+                "List the publications",
+            )
+            .reply_schema(200, "Their events and JSON Schemas.", all)
+            .problems(PROBLEMS),
+        Endpoint::get(
+            "/v1/publications/{publication}/events/{event_type}/{version}",
+            schema,
+        )
+        .access(Permission::Authenticated, NodeRole::Any)
+        .describe(
+            "readPublicEventSchema",
+            Tag::SUBSCRIPTIONS,
+            "Get a public event's schema",
+        )
+        .response(Response::new(200, "A JSON Schema.").content(SCHEMA_JSON, any_object()))
+        .problems(PROBLEMS),
+    ]
+}
+
+async fn list(State(app): AppState, _: NoQuery) -> Answered {
+    let publications = operations(&app)?.publications().iter();
+    let all: Vec<Value> = publications.map(|it| describe(it)).collect();
+    rendered(&json!({"publications": all}))
+}
+
+fn describe(publication: &PublicationDefinition) -> Value {
+    let events = publication.events.iter();
+    let events = events
+        .map(|it| json!({"type": it.name, "description": it.description, "schema": it.schema}));
+    json!({
+        "name": publication.name,
+        "version": publication.version,
+        "description": publication.description,
+        "aggregate_types": publication.aggregate_types().collect::<Vec<_>>(),
+        "events": events.collect::<Vec<_>>(),
+    })
+}
+
+/// What the `dataschema` of a public event points to.
+async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) -> Answered {
+    let [publication, event, version] = names.each_ref().map(|name| decoded(name));
+    let publication = operations(&app)?.publications().get(&publication);
+    let publication = publication.filter(|it| it.version.to_string() == version);
+    let event = publication.and_then(|it| it.events.iter().find(|it| it.name == event));
+    let Some(event) = event else {
+        let detail = "no publication has this event in this version; /v1/publications lists them";
+        return Err(Box::new(Problem::new(Code::NotFound, detail)));
+    };
+    let mut schema = event.schema.clone();
+    schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    Ok(typed(StatusCode::OK, SCHEMA_JSON, schema.to_string()))
+}

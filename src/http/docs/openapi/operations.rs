@@ -1,0 +1,184 @@
+//! Renders a declared endpoint as an OpenAPI operation, with what admission adds to it.
+
+use std::collections::BTreeMap;
+
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{Schema as Derived, SchemaGenerator};
+use serde_json::{Map, Value, json};
+
+use crate::http::api::Endpoint;
+use crate::http::docs::schema::Components;
+use crate::http::docs::schema::simplify::simplified;
+use crate::http::request::callers::{Callers, MAX_BYTES};
+use crate::http::response::code::Code;
+use crate::http::routes::Permission;
+use crate::http::routes::operation::{JSON, Response, Schema, header, reference, string};
+
+/// Renders operations, and collects the named schemas that it derives on the way.
+pub(super) struct Renderer<'a> {
+    callers: &'a Callers,
+    requests: SchemaGenerator,
+    responses: SchemaGenerator,
+}
+
+impl<'a> Renderer<'a> {
+    pub(super) fn new(callers: &'a Callers) -> Self {
+        let settings = || {
+            SchemaSettings::draft2020_12()
+                .with(|it| it.definitions_path = "/components/schemas".into())
+        };
+        Self {
+            callers,
+            requests: settings().for_deserialize().into_generator(),
+            responses: settings().for_serialize().into_generator(),
+        }
+    }
+
+    /// The operation, with its slots still empty.
+    pub(super) fn render(&mut self, endpoint: &Endpoint) -> Value {
+        let (declared, permission) = (&endpoint.operation, endpoint.rules.permission);
+        let segments = endpoint.rules.template.split('/');
+        let names = segments.filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'));
+        let mut parameters: Vec<Value> = names.map(path_parameter).collect();
+        parameters.extend_from_slice(&declared.parameters);
+        let mut problems = declared.problems.clone();
+        let mut operation = json!({"operationId": declared.id, "tags": [declared.tag.0], "summary": declared.summary});
+        if let Some(details) = declared.details {
+            operation["description"] = details.into();
+        }
+        if let Some(body) = &declared.body {
+            let schema = schema(&mut self.requests, body);
+            operation["requestBody"] =
+                json!({"required": true, "content": {JSON: {"schema": schema}}});
+        }
+        if permission != Permission::Probe {
+            problems.insert(421);
+        }
+        if !endpoint.method.is_safe() {
+            // The request may come from a page of another site.
+            problems.insert(403);
+        }
+        if let Some((name, required)) = self
+            .callers
+            .header()
+            .filter(|_| permission.needs_principal())
+        {
+            let description =
+                "The caller's principal. Set by the reverse proxy, never by a client.";
+            let schema = json!({"type": "string", "maxLength": MAX_BYTES});
+            let mut parameter = header(name.as_str(), description, schema);
+            parameter["required"] = required.into();
+            parameters.push(parameter);
+            problems.extend(required.then_some(401));
+        }
+        if self.callers.authenticator.is_some() {
+            // On each operation: some generators do not apply the document's default.
+            operation["security"] = json!([]);
+            if permission.needs_token() {
+                operation["security"] = json!([{"bearer": []}]);
+                problems.extend([401, 403, 429, 503]);
+            }
+        }
+        operation["parameters"] = parameters.into();
+        for status in problems {
+            let target = format!("#/components/responses/Problem{status}");
+            operation["responses"][status.to_string()] = json!({"$ref": target});
+        }
+        for response in &declared.responses {
+            operation["responses"][response.status.to_string()] = self.response(response);
+        }
+        operation
+    }
+
+    fn response(&mut self, declared: &Response) -> Value {
+        let mut response = json!({"description": declared.description});
+        if let Some((media_type, content)) = &declared.content {
+            response["content"][*media_type]["schema"] = schema(&mut self.responses, content);
+        }
+        for (name, description) in &declared.headers {
+            response["headers"][*name] = json!({"description": description, "schema": string()});
+        }
+        response
+    }
+
+    /// Adds the named schemas that the rendered operations refer to.
+    pub(super) fn add_schemas(mut self, components: &mut Components) {
+        let (requests, responses) = (
+            self.requests.take_definitions(false),
+            self.responses.take_definitions(false),
+        );
+        for (name, schema) in requests.into_iter().chain(responses) {
+            components.add(
+                &name,
+                portable(Derived::try_from(schema).unwrap_or_default()),
+            );
+        }
+    }
+}
+
+fn schema(generator: &mut SchemaGenerator, declared: &Schema) -> Value {
+    match declared {
+        Schema::Json(schema) => schema.clone(),
+        Schema::Derived(derive) => match derive(generator) {
+            named if named.get("$ref").is_some() => named.to_value(),
+            inline => portable(inline),
+        },
+    }
+}
+
+/// A derived schema in the subset that client generators understand, and without Rust's integer formats.
+fn portable(mut schema: Derived) -> Value {
+    let mut without_formats = RecursiveTransform(|schema: &mut Derived| {
+        if schema
+            .get("format")
+            .is_some_and(|format| format != "date-time")
+        {
+            schema.remove("format");
+        }
+    });
+    schemars::transform::Transform::transform(&mut without_formats, &mut schema);
+    simplified(schema.as_value(), &BTreeMap::new())
+}
+
+fn path_parameter(name: &str) -> Value {
+    match name {
+        "id" => json!({"$ref": "#/components/parameters/id"}),
+        name => json!({"name": name, "in": "path", "required": true, "schema": string()}),
+    }
+}
+
+/// The response for each status that problems have.
+pub(super) fn problem_responses() -> Map<String, Value> {
+    let mut codes: BTreeMap<u16, Vec<&str>> = BTreeMap::new();
+    for code in Code::ALL
+        .iter()
+        .filter(|code| **code != Code::CommandRejected)
+    {
+        let text = code.describe();
+        codes
+            .entry(text.status.as_u16())
+            .or_default()
+            .push(text.name);
+    }
+    let response = |(status, codes): (u16, Vec<&str>)| {
+        let content = json!({"application/problem+json": {"schema": reference("Problem")}});
+        let mut response = json!({"description": codes.join(", "), "content": content});
+        if status == 401 {
+            response["headers"] = json!({"WWW-Authenticate": {
+                "description": "`Bearer`, or a challenge for the reverse proxy.",
+                "required": true,
+                "schema": string(),
+            }});
+        }
+        if matches!(status, 429 | 503) {
+            response["headers"] = json!({"Retry-After": {
+                "description": "Whole seconds.",
+                "required": true,
+                "schema": {"type": "integer", "minimum": 1},
+            }});
+        }
+        (format!("Problem{status}"), response)
+    };
+    codes.into_iter().map(response).collect()
+}

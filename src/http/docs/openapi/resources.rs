@@ -1,0 +1,221 @@
+//! The named schemas of projections, effects, batches and subscriptions.
+//!
+//! They are not derived, because they require fewer members than are sent. Generated clients depend on that.
+
+use serde_json::{Value, json};
+
+use crate::http::docs::asyncapi::cloud_event;
+use crate::http::docs::schema::Components;
+use crate::http::routes::operation::{
+    any_object, array, at_least, integer, nullable_string, object, reference, string,
+};
+
+pub(super) fn add(components: &mut Components) {
+    add_projections(components);
+    add_effects(components);
+    add_subscriptions(components);
+}
+
+fn described(mut schema: Value, description: &str) -> Value {
+    schema["description"] = description.into();
+    schema
+}
+
+fn one_of(values: &[&str]) -> Value {
+    json!({"type": "string", "enum": values})
+}
+
+fn time() -> Value {
+    json!({"type": "string", "format": "date-time"})
+}
+
+fn add_projections(components: &mut Components) {
+    let (number, count) = (json!({"type": "number"}), at_least(0));
+    let node = described(integer(), "The node that reports it.");
+    components.add("NullFilter", one_of(&["null", "notnull"]));
+    let age = "The age of the oldest of them. A node that is cut off reports at least how long it has been.";
+    let lag = json!({
+        "events": described(integer(), "Committed events that are not in the rows yet."),
+        "seconds": described(number.clone(), age),
+    });
+    components.add(
+        "Lag",
+        described(
+            object(&["events", "seconds"], lag),
+            "How far a view is behind.",
+        ),
+    );
+    let projection = json!({
+        "node": node,
+        "name": string(),
+        "description": string(),
+        "version": count,
+        "build": count,
+        "state": one_of(&["running", "paused", "failing", "outdated", "checking", "repairing"]),
+        "aggregate_types": array(string()),
+        "lag": reference("Lag"),
+        "events_handled": count,
+        "events_per_second": number,
+        "dead_letters": count,
+        "rebuild": {
+            "type": ["object", "null"],
+            "properties": {
+                "version": count,
+                "percent": number,
+                "events_left": count,
+                "events_per_second": number,
+                "seconds_left": {"type": ["number", "null"]},
+                "failure": string(),
+            },
+        },
+        "shards": array(json!({
+            "type": "object",
+            "properties": {"shard": count, "reached": count, "committed": count, "failure": string()},
+        })),
+    });
+    let required = [
+        "name",
+        "version",
+        "state",
+        "lag",
+        "dead_letters",
+        "rebuild",
+        "shards",
+    ];
+    components.add("Projection", object(&required, projection));
+    let letter = json!({
+        "id": count,
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "sequence_number": count,
+        "position": string(),
+        "event_type": nullable_string(),
+        "time": time(),
+        "reason": string(),
+        "attempts": count,
+        "parked_at": time(),
+    });
+    let letter = object(
+        &[
+            "id",
+            "aggregate_type",
+            "aggregate_id",
+            "sequence_number",
+            "reason",
+        ],
+        letter,
+    );
+    let waits = "An event that could not be handled. Later events of its aggregate wait for it.";
+    components.add("DeadLetter", described(letter, waits));
+    let retried = json!({
+        "node": node,
+        "resolved": {"type": "boolean", "description": "Whether the dead letter is gone."},
+        "handled": count,
+        "reason": string(),
+    });
+    components.add("Retried", object(&["resolved", "handled"], retried));
+}
+
+fn add_effects(components: &mut Components) {
+    let schedule = json!({
+        "schedule_id": string(),
+        "status": one_of(&["pending", "done", "rejected", "cancelled"]),
+        "due": string(),
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "command": string(),
+        "reply": {
+            "description": "The command's reply or problem, once it has one.",
+            "oneOf": [any_object(), {"type": "null"}],
+        },
+    });
+    components.add(
+        "Schedule",
+        object(&["schedule_id", "status", "due"], schedule),
+    );
+    let effect = json!({
+        "id": string(),
+        "state": one_of(&["pending", "parked"]),
+        "source": described(string(), "The aggregate that caused it, as `type/id`."),
+        "sequence_number": integer(),
+        "target": string(),
+        "command": string(),
+        "body": any_object(),
+        "timer": nullable_string(),
+        "due": nullable_string(),
+        "time": string(),
+        "correlationid": string(),
+        "reason": described(nullable_string(), "Why it is parked."),
+    });
+    components.add(
+        "Effect",
+        object(&["id", "state", "source", "target", "command"], effect),
+    );
+    let page = json!({
+        "effects": array(reference("Effect")),
+        "next_cursor": nullable_string(),
+        "totals": {"type": "object", "additionalProperties": integer()},
+        "paused": {"type": "boolean"},
+    });
+    components.add("EffectPage", object(&["effects", "next_cursor"], page));
+    let item = json!({
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "command": string(),
+        "body": any_object(),
+        "idempotency_key": string(),
+        "if_match": {"type": ["integer", "string"], "description": "A sequence number, or as in `If-Match`."},
+        "occurred_at": string(),
+    });
+    components.add(
+        "BatchCommand",
+        object(&["aggregate_type", "aggregate_id", "command", "body"], item),
+    );
+    let result =
+        json!({"status": integer(), "body": any_object(), "replayed": {"type": "boolean"}});
+    components.add(
+        "BatchResult",
+        object(&["status", "body", "replayed"], result),
+    );
+    let results = json!({"results": array(reference("BatchResult"))});
+    components.add("BatchResults", object(&["results"], results));
+}
+
+fn add_subscriptions(components: &mut Components) {
+    let lag = json!({"events": integer(), "seconds": {"type": "number"}});
+    let subscription = json!({
+        "name": string(),
+        "publication": string(),
+        "sink": nullable_string(),
+        "state": one_of(&["running", "paused"]),
+        "paused_reason": nullable_string(),
+        "lag": object(&["events", "seconds"], lag),
+        "parked": integer(),
+        "breaker": one_of(&["closed", "half_open", "open"]),
+        "last_error": nullable_string(),
+        "unavailable_shards": array(integer()),
+    });
+    let required = ["name", "publication", "state", "lag", "parked", "breaker"];
+    components.add("Subscription", object(&required, subscription));
+    let letter = json!({
+        "id": string(),
+        "state": one_of(&["parked", "retrying"]),
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "sequence_number": integer(),
+        "event_type": nullable_string(),
+        "attempts": integer(),
+        "parked_at": time(),
+        "reason": string(),
+    });
+    let required = [
+        "id",
+        "state",
+        "aggregate_type",
+        "aggregate_id",
+        "sequence_number",
+        "reason",
+    ];
+    components.add("ParkedAggregate", object(&required, letter));
+    components.add("PublicEvent", cloud_event(&string(), &any_object()));
+}

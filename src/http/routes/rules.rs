@@ -1,0 +1,134 @@
+//! What admission enforces for an endpoint: the caller's permission and the node's role.
+
+use std::time::Duration;
+
+/// The part of a declaration that applies while a request is served.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rules {
+    /// The path with its parameters in braces: also the OpenAPI path and the metrics label.
+    pub(crate) template: &'static str,
+    pub(crate) permission: Permission,
+    pub(crate) role: NodeRole,
+    /// Nothing has changed, so a large reply may be replaced by 503 `overloaded`.
+    pub(crate) is_read_only: bool,
+    pub(crate) has_shared_body: bool,
+    pub(crate) forward_timeout: Option<Duration>,
+}
+
+impl Rules {
+    pub(crate) fn new(template: &'static str, permission: Permission, role: NodeRole) -> Self {
+        Self {
+            template,
+            permission,
+            role,
+            is_read_only: false,
+            has_shared_body: false,
+            forward_timeout: None,
+        }
+    }
+
+    /// The first `N` parameters of a path that matches the template, or empty strings. They are still
+    /// percent-encoded, so `..` and encoded slashes stay inside their segment.
+    pub(crate) fn parameters<'p, const N: usize>(&self, path: &'p str) -> [&'p str; N] {
+        let segments = self.template.split('/').zip(path.split('/'));
+        let mut parameters = segments.filter(|(name, _)| name.starts_with('{'));
+        std::array::from_fn(|_| parameters.next().map_or("", |(_, value)| value))
+    }
+}
+
+/// What a caller needs under `[auth]`. `api::access` fills in the names from the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Permission {
+    /// No token, and any host name: load balancers probe under whatever name they have for the node.
+    Probe,
+    /// No token.
+    Public,
+    /// A token, with whatever roles.
+    Authenticated,
+    /// `command:` for the type, id and command in the path.
+    Command,
+    /// Some `command:` permission. The handler must call `access::require` for each command.
+    PerCommand,
+    /// `read:` for the aggregate in the path.
+    Read,
+    /// `read:` for its present state, `history:` for a past one.
+    State,
+    /// `history:` for the aggregate in the path, or for all of the type if the path has no id.
+    History,
+    /// `view:` for the view in the path. A row filter is added to the query.
+    ViewPage,
+    /// `view:` for the view in the path. A row filter is applied to the reply.
+    ViewRow,
+    /// `view:` for the view in the path. A row filter must be on its key, and is added to the query.
+    ViewChanges,
+    /// `events:` for each type that the query asks for.
+    Events,
+    /// `subscription:` for the first parameter of the path.
+    Subscription,
+    /// `metrics`.
+    Metrics,
+    /// `operate`. Requests that change something are audited.
+    Operate,
+    /// The same, for an endpoint that shows aggregates' data.
+    OperateOnData,
+}
+
+impl Permission {
+    pub(crate) fn needs_token(self) -> bool {
+        !matches!(self, Self::Probe | Self::Public)
+    }
+
+    /// Whether `http.require_principal` applies: the endpoint shows or changes what aggregates hold.
+    pub(crate) fn needs_principal(self) -> bool {
+        match self {
+            Self::Probe | Self::Public | Self::Authenticated | Self::Metrics | Self::Operate => {
+                false
+            }
+            Self::Command
+            | Self::PerCommand
+            | Self::Read
+            | Self::State
+            | Self::History
+            | Self::ViewPage
+            | Self::ViewRow
+            | Self::ViewChanges
+            | Self::Events
+            | Self::Subscription
+            | Self::OperateOnData => true,
+        }
+    }
+}
+
+/// Which nodes serve an endpoint, by `node.roles`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NodeRole {
+    /// Every node.
+    Any,
+    /// A node with the role `gateway`.
+    Gateway,
+    /// A member with the role `gateway` or `query`. A removed node gets no more events, and refuses.
+    Events,
+    /// As `Events`. Without read models, the node forwards the request to a member that has them.
+    Views,
+    /// As `Events`. The handler relays the stream from such a member.
+    ViewChanges,
+    /// Every node. It forwards the request to the member in `?node=`, or as for `Views`.
+    Projections,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_taken_as_they_were_sent() {
+        let rules = |template| Rules::new(template, Permission::Public, NodeRole::Any);
+        let schema = rules("/v1/types/{type}/events/{event}/{version}");
+        let path = "/v1/types/a%2Fb/events/Opened/1";
+        assert_eq!(schema.parameters(path), ["a%2Fb", "Opened", "1"]);
+        assert_eq!(
+            rules("/v1/nodes/{node}/drain").parameters("/v1/nodes/7/drain"),
+            ["7", ""]
+        );
+    }
+}

@@ -1,0 +1,257 @@
+//! The middleware around every handler: it admits a request by its endpoint's rules, reads its body, and completes
+//! and counts the reply.
+//!
+//! Every error is rendered as a problem here, where the path and the trace are known. Request headers and bodies are
+//! never logged.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, CONNECTION};
+use http::request::Parts;
+use http::{HeaderValue, Method, Version};
+use http_body_util::Either;
+use phalanx_actors::runtime::model::shutting_down;
+
+use super::admission::admit;
+use super::guard::REFUSED;
+use super::pieces::Pieces;
+use super::spans;
+use crate::cluster::routing::removed;
+use crate::http::api::access::{self, audit};
+use crate::http::api::app::App;
+use crate::http::api::problem_reply::problem_reply_under;
+use crate::http::api::views::etag;
+use crate::http::api::{body, query_proxy};
+use crate::http::metrics::RouteMetrics;
+use crate::http::request::buffers::SMALL_ANSWER_BYTES;
+use crate::http::request::conditions;
+use crate::http::request::connection_state::ConnectionState;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, Content, Reply};
+use crate::http::routes::{NodeRole, Permission, Rules};
+
+/// An endpoint on a running node.
+#[derive(Debug)]
+pub(super) struct Route {
+    pub(super) app: Arc<App>,
+    /// `None` for the methods and paths that have no endpoint.
+    pub(super) method: Option<Method>,
+    pub(super) rules: Rules,
+    pub(super) metrics: Arc<RouteMetrics>,
+}
+
+enum Handled {
+    Complete(Reply),
+    Stream(Response),
+}
+
+/// Whether the request stands for a head that the guard refused. A client may send this method too; no endpoint has it.
+pub(super) fn is_refused(parts: &Parts) -> bool {
+    parts.method.as_str() == REFUSED
+}
+
+pub(super) async fn serve(
+    State(route): State<Arc<Route>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let started = Instant::now();
+    let (app, rules) = (&route.app, &route.rules);
+    let (mut parts, mut body) = request.into_parts();
+    let connection = Arc::clone(
+        parts
+            .extensions
+            .get_or_insert_default::<Arc<ConnectionState>>(),
+    );
+    parts.extensions.insert(*rules);
+    let span = spans::start(app, rules.template, &mut parts);
+    let mut action = None;
+    let handled = async {
+        if query_proxy::is_handed_on(&parts) {
+            // The member that forwarded it has admitted it.
+            query_proxy::check_forwardable(rules.role)?;
+        } else if !is_refused(&parts) {
+            admit(app, &connection, rules, &mut parts).await?;
+        }
+        let mut content = Bytes::new();
+        if route
+            .method
+            .as_ref()
+            .is_some_and(|method| !method.is_safe())
+        {
+            // Also where the handler ignores it: nothing is done for a request that is over a limit or breaks off.
+            content = body::read(
+                app,
+                &parts.headers,
+                &mut body,
+                &mut connection.borrow_timer(),
+            )
+            .await?;
+            action = audit::begin(app, rules.permission, &parts, &content);
+        }
+        // A handler may take longer than an HTTP/2 connection may be silent.
+        let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
+        route.dispatch(&mut parts, content, next).await
+    };
+    let response = match handled.await {
+        Ok(Handled::Stream(response)) => {
+            route.metrics.answered(response.status(), started.elapsed());
+            access::until_revoked(app, &parts, response)
+        }
+        Ok(Handled::Complete(reply)) => route
+            .respond(&connection, &parts, Ok(reply), &mut body, started)
+            .await
+            .map(Body::new),
+        Err(problem) => route
+            .respond(&connection, &parts, Err(problem), &mut body, started)
+            .await
+            .map(Body::new),
+    };
+    if let Some(action) = action {
+        action.finish(response.status()).await;
+    }
+    spans::end(span, response.status());
+    body::leave(parts.version, body);
+    response
+}
+
+impl Route {
+    /// Calls the handler, or the member that has the read models.
+    async fn dispatch(
+        &self,
+        parts: &mut Parts,
+        content: Bytes,
+        next: Next,
+    ) -> Result<Handled, Box<Problem>> {
+        let (app, rules) = (&*self.app, &self.rules);
+        let is_query = matches!(rules.role, NodeRole::Views | NodeRole::Projections);
+        if !is_query || self.method.is_none() || query_proxy::is_handed_on(parts) {
+            return call(next, parts, content).await;
+        }
+        let whom = query_proxy::addressee(app, parts, rules.role)?;
+        let answer = async {
+            match whom {
+                Some(whom) => Box::pin(query_proxy::answer(app, parts, rules, whom))
+                    .await
+                    .map(Handled::Complete),
+                None => call(next, parts, content).await,
+            }
+        };
+        let handled = tokio::select! {
+            biased;
+            handled = answer => handled?,
+            problem = closed(app), if rules.is_read_only => return Err(Box::new(problem)),
+        };
+        // Whichever member has read the rows, this one knows the caller.
+        Ok(match handled {
+            Handled::Complete(mut reply) if rules.role == NodeRole::Views => {
+                if rules.permission == Permission::ViewRow {
+                    reply = access::hide_foreign_row(rules, parts, reply)?;
+                }
+                Handled::Complete(etag::apply(&parts.headers, reply))
+            }
+            other => other,
+        })
+    }
+
+    /// Completes a reply, or renders the problem that stands for it, and counts it.
+    pub(super) async fn respond(
+        &self,
+        connection: &ConnectionState,
+        parts: &Parts,
+        answer: Answered,
+        body: &mut (impl HttpBody<Data = Bytes> + Unpin),
+        started: Instant,
+    ) -> http::Response<Either<Content, Body>> {
+        let app = &*self.app;
+        // The end of a malformed body is unknown, and a late one is not waited for again.
+        let is_lost = |code| matches!(code, Code::MalformedRequest | Code::RequestTimeout);
+        let lost = answer
+            .as_ref()
+            .is_err_and(|problem| is_lost(problem.code()));
+        let answer = answer.and_then(|reply| Ok(self.buffer(reply)?));
+        let mut reply = answer.unwrap_or_else(|problem| {
+            let problem = conditions::explain_weak_tags(*problem, &parts.headers);
+            problem_reply_under(app.public_url.path(), problem, parts.uri.path(), parts)
+        });
+        // Over HTTP/2 a stream ends alone, and the connection goes on.
+        if parts.version < Version::HTTP_2
+            && (lost
+                || !body::discard(&parts.headers, body).await
+                || app.closing.load(Ordering::Relaxed))
+        {
+            reply
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if parts.method == Method::GET || parts.method == Method::HEAD {
+            // A cache may keep the reply, and must revalidate it each time.
+            let said = reply.headers_mut().entry(CACHE_CONTROL);
+            said.or_insert(HeaderValue::from_static("no-cache"));
+            access::keep_private(parts, &mut reply);
+        }
+        self.metrics.answered(reply.status(), started.elapsed());
+        // A client that stops reading a large body is cut off. Over HTTP/2 that shows only if it is sent in pieces.
+        reply.map(|content| {
+            if parts.version == Version::HTTP_2 && content.0.len() > SMALL_ANSWER_BYTES {
+                Either::Right(Body::new(Pieces::new(connection, content.0)))
+            } else {
+                Either::Left(content)
+            }
+        })
+    }
+
+    /// Counts a reply against `http.max_buffered_bytes` until the client has taken it.
+    ///
+    /// # Errors
+    /// 503 `overloaded`, if the request changed nothing.
+    fn buffer(&self, reply: Reply) -> Result<Reply, Problem> {
+        let (head, Content(body)) = reply.into_parts();
+        let body = if self.rules.has_shared_body {
+            body
+        } else if self.rules.is_read_only {
+            self.app.buffers.answer(body)?
+        } else {
+            self.app.buffers.answer_anyway(body)
+        };
+        Ok(Reply::from_parts(head, Content(body)))
+    }
+}
+
+/// Runs the handler. A body of unknown length is a stream.
+async fn call(next: Next, parts: &Parts, content: Bytes) -> Result<Handled, Box<Problem>> {
+    let mut response = next
+        .run(Request::from_parts(parts.clone(), content.into()))
+        .await;
+    if let Some(problem) = response.extensions_mut().remove::<Box<Problem>>() {
+        return Err(problem);
+    }
+    if response.body().size_hint().exact().is_none() {
+        return Ok(Handled::Stream(response));
+    }
+    let (head, body) = response.into_parts();
+    let body = axum::body::to_bytes(body, usize::MAX).await;
+    let body = body.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
+    Ok(Handled::Complete(Reply::from_parts(head, Content(body))))
+}
+
+/// The 503 of a query that is still running when the node stops or is removed. Queries hold no permit that a shutdown
+/// would wait for.
+async fn closed(app: &App) -> Problem {
+    // The sender lives as long as `app`.
+    drop(app.farewell.subscribe().wait_for(|over| *over).await);
+    tokio::time::sleep(app.limits.shutdown_linger()).await;
+    if app.manager.is_removed() {
+        removed().into()
+    } else {
+        shutting_down().into()
+    }
+}
