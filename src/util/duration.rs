@@ -4,26 +4,33 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 
-/// Each unit in milliseconds. The first suffix that matches counts, and a bare number is seconds.
-const UNITS: [(&str, u32); 6] = [
+/// Each unit in milliseconds. The first suffix that matches counts.
+const UNITS: [(&str, u32); 5] = [
     ("ms", 1),
     ("s", 1000),
     ("m", 60_000),
     ("h", 3_600_000),
     ("d", 86_400_000),
-    ("", 1000),
 ];
 
-/// Parses a number with an optional unit (`250ms`, `1.5s`, `30d`, `10`), a combination of units up to
+/// Parses a number with a unit (`250ms`, `1.5s`, `30d`), a combination of units up to
 /// hours (`1h30m`), or ISO 8601 (`PT90S`). `None` for other text, a negative duration or an overflow.
+///
+/// Only `0` needs no unit: a client that sends `delay=5000` may mean milliseconds.
 pub(crate) fn parse(text: &str) -> Option<Duration> {
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
     let combined = || text.parse::<SignedDuration>().ok()?.try_into().ok();
     number_with_unit(text).or_else(combined)
 }
 
-/// [`parse`] as the `value_parser` of a command-line option.
+/// [`parse`] as the `value_parser` of a command-line option, where a bare number is seconds.
 pub(crate) fn parse_argument(text: &str) -> Result<Duration, &'static str> {
-    parse(text).ok_or("expected a duration such as 500ms, 10s or 2m")
+    let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
+    parse(text)
+        .or_else(seconds)
+        .ok_or("expected a duration such as 500ms, 10s or 2m")
 }
 
 fn number_with_unit(text: &str) -> Option<Duration> {
@@ -46,8 +53,6 @@ mod tests {
         for (text, millis) in [
             ("0", 0),
             ("0s", 0),
-            ("10", 10_000),
-            ("1.5", 1500),
             ("250ms", 250),
             ("2s", 2000),
             ("+2s", 2000),
@@ -68,6 +73,15 @@ mod tests {
         }
         let longest = Duration::from_secs(u64::MAX);
         assert_eq!(parse("18446744073709551615s"), Some(longest));
+    }
+
+    #[test]
+    fn only_an_option_takes_a_bare_number() {
+        for (text, millis) in [("10", 10_000), ("1.5", 1500)] {
+            assert_eq!(parse(text), None);
+            assert_eq!(parse_argument(text), Ok(Duration::from_millis(millis)));
+        }
+        assert!(parse_argument("-1").is_err());
     }
 
     #[test]

@@ -287,7 +287,7 @@ fn what_is_wrong_with_a_query_is_said() {
         "after=x:1",
         "after=99:1",
         "after=1:1&after=1:1",
-        "after=1:1&wait=-2s",
+        "after=1:1&wait=2",
         "after=1:1&wait=soon",
         "after=1:1&wait=1s&wait=2s",
     ] {
@@ -318,7 +318,7 @@ fn views_commands_and_pulls_accept_the_same_durations() {
     let http = &mut fixture.node.client();
     let opened = position(&client::expect_success(http, &client::open("v-1")));
     let deposit = "/v1/aggregates/account/v-1/commands/Deposit";
-    for time in ["1m", "1d", "9500ms", "9.5s", "20", "1m30s", "PT20S"] {
+    for time in ["1m", "1d", "9500ms", "9.5s", "1m30s", "PT20S"] {
         read(
             http,
             &format!("/v1/views/accounts/v-1?after={opened}&wait={time}"),

@@ -108,7 +108,7 @@ fn bad_input_names_its_cause_and_stores_nothing() {
         ("at=2030-01-01", "at"),
         ("at=9999-01-01T00:00:00Z", "at"),
         ("delay=-1s", "delay"),
-        ("delay=10x", "delay"),
+        ("delay=10", "delay"),
         ("delay=99999999999999999999d", "delay"),
         ("delay=1s&at=2030-01-01T00:00:00Z", "delay"),
         ("delay=1s&dry_run=true", "dry_run"),
