@@ -26,7 +26,7 @@ pub(crate) struct Problem {
     outcome: Outcome,
     retry_after: Option<Duration>,
     /// What would have been taken, in the header field that is for it.
-    takes: Option<(HeaderName, HeaderValue)>,
+    takes: Option<Box<(HeaderName, HeaderValue)>>,
     members: Map<String, Value>,
 }
 
@@ -65,14 +65,14 @@ impl Problem {
             Code::MethodNotAllowed,
             format!("this route answers {}", allow.to_str().unwrap_or_default()),
         );
-        problem.takes = Some((ALLOW, allow));
+        problem.takes = Some(Box::new((ALLOW, allow)));
         problem
     }
 
     /// The body is of another kind than the route takes; the field and its value say what it takes.
     pub(crate) fn media(field: HeaderName, taken: &'static str, detail: &'static str) -> Self {
         let mut problem = Self::new(Code::UnsupportedMediaType, detail);
-        problem.takes = Some((field, HeaderValue::from_static(taken)));
+        problem.takes = Some(Box::new((field, HeaderValue::from_static(taken))));
         problem
     }
 
@@ -86,7 +86,10 @@ impl Problem {
     /// Sets `WWW-Authenticate`.
     #[must_use]
     pub(crate) fn challenge(mut self, challenge: &'static str) -> Self {
-        self.takes = Some((WWW_AUTHENTICATE, HeaderValue::from_static(challenge)));
+        self.takes = Some(Box::new((
+            WWW_AUTHENTICATE,
+            HeaderValue::from_static(challenge),
+        )));
         self
     }
 
@@ -178,7 +181,7 @@ impl Problem {
             let challenge = HeaderValue::from_static("Phalanx-Principal");
             headers.insert(WWW_AUTHENTICATE, challenge);
         }
-        if let Some((field, taken)) = self.takes {
+        if let Some((field, taken)) = self.takes.map(|takes| *takes) {
             headers.insert(field, taken);
         }
         (response, body.into())
