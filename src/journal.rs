@@ -28,6 +28,7 @@ mod write;
 
 use std::fmt;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -38,6 +39,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Clock, JournalError};
+use phalanx_actors::runtime::tasks::Tasks;
 use uuid::Uuid;
 
 pub use self::disk::memory::{MemoryDisk, Survivors};
@@ -125,12 +127,20 @@ impl Journal {
         if !shared.inline {
             type Work = fn(&Writer, &Shared);
             for (name, work) in [
-                ("writer", Writer::run as Work),
-                ("stand-in", Writer::stand_in as Work),
+                ("journal-writer", Writer::run as Work),
+                ("journal-stand-in", Writer::stand_in as Work),
             ] {
-                let of_thread = Arc::clone(&shared);
-                let builder = std::thread::Builder::new().name(format!("journal-{name}"));
-                match builder.spawn(move || work(&of_thread.writer, &of_thread)) {
+                let (tasks, of_thread) = (Tasks::current(), Arc::clone(&shared));
+                let supervised = move || {
+                    let run = || tasks.run(name, || work(&of_thread.writer, &of_thread));
+                    if catch_unwind(AssertUnwindSafe(run)).is_err() {
+                        of_thread.writer.abandon(&of_thread);
+                    }
+                };
+                match std::thread::Builder::new()
+                    .name(name.to_owned())
+                    .spawn(supervised)
+                {
                     Ok(thread) => threads.push(thread),
                     Err(error) => {
                         shared.queue.close();

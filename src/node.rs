@@ -30,12 +30,15 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::shard::ShardHandle;
+pub use phalanx_actors::runtime::tasks::TaskPanic;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub use self::builder::NodeBuilder;
 pub use self::error::NodeError;
+pub(crate) use self::error::NodeFailure;
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::Router;
 use crate::journal::Journal;
@@ -61,6 +64,7 @@ pub struct Node {
     stop_http: watch::Sender<bool>,
     http: JoinHandle<()>,
     background: Vec<JoinHandle<()>>,
+    tasks: Tasks,
     shards: Vec<ShardHandle>,
     groups: Arc<RaftCalls>,
     projections: Option<Projections>,
@@ -123,13 +127,24 @@ impl Node {
         }
     }
 
+    /// Returns when a background task of this node has panicked. `/livez` and `/readyz` fail from then on:
+    /// call [`Self::shutdown`] and end the process, as [`NodeBuilder::run`] does. Safe to cancel.
+    pub async fn panicked(&self) -> TaskPanic {
+        self.tasks.panicked().await
+    }
+
     /// Shuts down gracefully: transfers leadership, stops accepting connections and requests, finishes those
     /// in flight, flushes and closes. Requests that cannot finish are answered shortly before the grace
     /// period ends; a command then has an unknown outcome, as after a crash.
     ///
     /// # Errors
     /// [`NodeError::Unfinished`] when requests were still in flight at the end of the period.
+    /// [`NodeError::Runtime`] around a [`TaskPanic`] when a background task has panicked.
     pub async fn shutdown(self) -> Result<(), NodeError> {
+        Ok(self.stop().await?)
+    }
+
+    pub(crate) async fn stop(self) -> Result<(), NodeFailure> {
         let end = Instant::now() + self.grace;
         let deadline = end - CLOSE_TIMEOUT.min(self.grace / 4);
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
@@ -206,10 +221,10 @@ impl Node {
             tracer.shutdown().await;
         }
         tracing::info!("stopped");
-        if finished {
-            Ok(())
-        } else {
-            Err(NodeError::Unfinished { count: unfinished })
+        match self.tasks.first_panic() {
+            Some(panic) => Err(panic.into()),
+            None if finished => Ok(()),
+            None => Err(NodeError::Unfinished { count: unfinished }.into()),
         }
     }
 }
@@ -224,3 +239,6 @@ async fn finished_by(model: &CommandModel, deadline: Instant) -> bool {
     };
     tokio::time::timeout_at(deadline, finished).await.is_ok()
 }
+
+#[cfg(test)]
+mod tests;

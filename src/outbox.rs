@@ -33,6 +33,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -42,7 +43,7 @@ pub(crate) use self::error::{OutboxError, Refusal};
 pub(crate) use self::model::Parked;
 pub(crate) use self::operations::{AckToken, Operations, Pull, StartAt};
 use self::shard::{Breakers, LedShard};
-pub(crate) use self::sink::Sinks;
+pub(crate) use self::sink::{SinkError, Sinks};
 pub(crate) use self::store::OutboxLog;
 use crate::cluster::routing::LeaderService;
 use crate::util::Backoff;
@@ -80,7 +81,7 @@ impl Outbox {
         context.router.serve_leader_calls(SERVICE, service);
         let follow = |shard| {
             let outbox = Arc::clone(&outbox);
-            tokio::spawn(async move {
+            Tasks::current().spawn("outbox", async move {
                 let lead = |term: Leadership| Box::pin(outbox.lead(shard, term.term()));
                 outbox.context.router.while_leading(shard, lead).await;
             })

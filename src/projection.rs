@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
+use phalanx_actors::runtime::tasks::Tasks;
 use ractor::Actor;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::SqlitePoolOptions;
@@ -198,7 +199,8 @@ impl Projections {
         };
         let clock = Arc::clone(&ground.clock);
         let (writer, handle) = Writer::new(store, writing, ground.streams, clock);
-        let writing_task = tokio::spawn(writer.run());
+        let tasks = Tasks::current();
+        let writing_task = tasks.spawn("view-writer", writer.run());
         let room = Arc::new(DiskQuota::new(ground.journal, &options.path));
         let context = ProjectorContext {
             feed: Arc::clone(&ground.feed),
@@ -210,6 +212,7 @@ impl Projections {
             interval: options.commit_interval,
             unread_interval: options.unread_interval.max(options.commit_interval),
             reader_activity: reader_activity.clone(),
+            tasks: tasks.clone(),
         };
         let (supervisor, _joined) = Actor::spawn(None, Supervisor, context)
             .await
@@ -229,6 +232,7 @@ impl Projections {
             missing: Arc::clone(&options.missing_shards),
             shards: options.shards,
             supervisor,
+            tasks: tasks.clone(),
         }));
         let shared = &views.0;
         let mut caretaker = None;
@@ -236,20 +240,21 @@ impl Projections {
             let checks = options.check_at_start && was_there;
             let recovery = corruption_recovery(shared, alarm, &options, checks, check_wait);
             // Nobody has asked anything yet.
-            caretaker = Some(tokio::spawn(recovery.begin()));
+            caretaker = Some(tasks.spawn("view-scrub", recovery.begin()));
         }
         shared.fill_all(planned);
         if let Some(server) = server {
-            caretaker = Some(tokio::spawn(
+            caretaker = Some(tasks.spawn(
+                "view-writer-election",
                 writer_election(shared, server, &options, owner).run(),
             ));
         }
-        let tasks = [writing_task, tokio::spawn(gauges(views.clone()))];
+        let gauges = tasks.spawn("view-gauges", gauges(views.clone()));
         Ok(Self {
             views,
             writer: handle,
             caretaker,
-            tasks,
+            tasks: [writing_task, gauges],
             _relay: relay,
         })
     }

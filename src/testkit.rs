@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 pub use self::request::{TestRequest, TestResponse};
-use crate::node::{Node, NodeBuilder};
+use crate::node::{Node, NodeBuilder, NodeFailure};
 use crate::settings::Settings;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,12 +42,12 @@ const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
 ///
 /// Dropping it stops the node and removes the directory. It has a runtime of its own, and its
 /// methods block, in `#[test]` and `#[tokio::test]` alike. Any number can run at once, but they
-/// share the process's metrics.
+/// share the process's metrics. If a background task of the node has panicked, so does the drop.
 #[derive(Debug)]
 pub struct TestNode {
     address: SocketAddr,
     /// `None` only while being dropped.
-    running: Option<(Runtime, Node)>,
+    pub(crate) running: Option<(Runtime, Node)>,
     _directory: TempDir,
 }
 
@@ -150,8 +150,13 @@ impl TestNode {
 impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some((runtime, node)) = self.running.take() {
+            let stopped = outside_runtime(move || runtime.block_on(node.stop()));
             // Requests that were still in flight do not matter: the data is removed next.
-            outside_runtime(move || runtime.block_on(node.shutdown()).ok());
+            if let Err(NodeFailure::Panic(panic)) = stopped
+                && !thread::panicking()
+            {
+                panic!("the test node failed: {panic}");
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod aligned_interval;
 mod backoff;
+pub(crate) mod blocking;
 pub(crate) mod duration;
 pub(crate) mod failpoints;
 pub(crate) mod file_watch;

@@ -14,4 +14,5 @@ pub mod shard;
 pub mod shard_term;
 mod spare_actors;
 mod state_cache;
+pub mod tasks;
 pub mod types;

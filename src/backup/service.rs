@@ -15,6 +15,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::tasks::Tasks;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -135,10 +136,10 @@ impl Backup {
             .serve_leader_calls(SERVICE, Arc::downgrade(&service));
         let mut tasks = Vec::new();
         if this.store.is_some() {
-            tasks.push(tokio::spawn(Arc::clone(&this).show_gauges()));
+            tasks.push(Tasks::current().spawn("backup-gauges", Arc::clone(&this).show_gauges()));
             for shard in 0..this.router.shards() {
                 let this = Arc::clone(&this);
-                tasks.push(tokio::spawn(async move {
+                tasks.push(Tasks::current().spawn("backup", async move {
                     this.router.while_leading(shard, |_| this.run(shard)).await;
                 }));
             }

@@ -15,6 +15,7 @@ use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use super::error::BackupError;
 use super::objects::{self, FORMAT, Head, Manifest, ShardFolder};
 use crate::timeline;
+use crate::util::blocking;
 
 /// A segment ends with the log entry that reaches this size.
 const SEGMENT_BYTES: usize = 2 << 20;
@@ -99,8 +100,8 @@ impl Shipper {
         let mut cursor = self.cursor.clone();
         let records = read(&*self.feed, &mut cursor, goal).await?;
         let (folder, previous) = (self.folder.clone(), self.checksum);
-        let sealed = tokio::task::spawn_blocking(move || folder.seal(previous, &records));
-        let (bytes, checksum) = sealed.await?;
+        let sealed = blocking::run(move || folder.seal(previous, &records));
+        let (bytes, checksum) = sealed.await;
         let (segment, length) = (self.head.position + 1, bytes.len());
         let name = self.folder.segment_name(segment);
         if !self.folder.store.create(&name, bytes).await? {

@@ -33,6 +33,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, FailureKind, StateView};
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 
@@ -74,6 +75,7 @@ struct Inner {
     ended: watch::Sender<bool>,
     leader_services: LeaderServices,
     tracer: OnceLock<Tracer>,
+    tasks: Tasks,
 }
 
 /// What a router of several nodes needs.
@@ -119,6 +121,7 @@ impl Router {
             ended: watch::Sender::new(false),
             leader_services: LeaderServices::default(),
             tracer: OnceLock::new(),
+            tasks: Tasks::current(),
         }))
     }
 

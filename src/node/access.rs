@@ -1,11 +1,11 @@
 //! Loads what protects the client port, keeps it current, and warns of what is left unprotected.
 
-use std::io;
 use std::sync::Arc;
 
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::task::JoinHandle;
 
-use super::NodeError;
+use super::{NodeError, NodeFailure};
 use crate::auth::{Authenticator, Catalog};
 use crate::http::Callers;
 use crate::net::tls::HttpsCertificate;
@@ -20,12 +20,12 @@ pub(super) struct Access {
 
 impl Access {
     /// Reads the files, before anything is opened or bound.
-    pub(super) fn load(settings: &Settings, catalog: Catalog) -> Result<Self, NodeError> {
-        let authenticator = Authenticator::load(&settings.auth).map_err(|error| {
-            let (address, source) = (settings.http.listen, io::Error::other(error));
-            NodeError::Listen { address, source }
+    pub(super) fn load(settings: &Settings, catalog: Catalog) -> Result<Self, NodeFailure> {
+        let authenticator = Authenticator::load(&settings.auth).map_err(|source| {
+            let address = settings.http.listen;
+            NodeFailure::Auth { address, source }
         })?;
-        let certificate = HttpsCertificate::load(&settings.http)?;
+        let certificate = HttpsCertificate::load(&settings.http).map_err(NodeError::from)?;
         warn_of_gaps(settings);
         Ok(Self {
             certificate: certificate.map(Arc::new),
@@ -39,11 +39,11 @@ impl Access {
         let mut tasks = Vec::new();
         if let Some(certificate) = self.certificate {
             callers.certificate = Some(Arc::clone(&certificate));
-            tasks.push(tokio::spawn(certificate.watch()));
+            tasks.push(Tasks::current().spawn("https-certificate", certificate.watch()));
         }
         if let Some(authenticator) = self.authenticator {
             callers.authenticate_with(Arc::clone(&authenticator));
-            tasks.push(tokio::spawn(authenticator.run(self.catalog)));
+            tasks.push(Tasks::current().spawn("auth", authenticator.run(self.catalog)));
         }
         tasks
     }

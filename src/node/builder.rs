@@ -13,6 +13,7 @@ use phalanx_actors::projection::{Projection, ProjectionError, ProjectionRegistry
 use phalanx_actors::publication::Publication;
 use phalanx_actors::replay::ports::{Clock, SystemClock};
 use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistry};
+use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ use super::care::scrub::Scrubber;
 use super::care::{ballast, reclaim, restart};
 use super::core::{Core, CoreDeps};
 use super::shutdown::Signals;
-use super::{Node, NodeError, hidden_types, members, open_files, outbox, read_side};
+use super::{Node, NodeError, NodeFailure, hidden_types, members, open_files, outbox, read_side};
 use crate::auth::Catalog;
 use crate::backup::{Backup, Store};
 use crate::domain::publications::{Payments, Shipping};
@@ -42,12 +43,17 @@ use crate::settings::values::roles::Role;
 use crate::settings::{ExtraSettings, Settings};
 use crate::telemetry::metrics;
 
+/// The exit code after a background task has panicked: the one that Rust gives a panic of the main thread.
+const EXIT_PANICKED: u8 = 101;
+/// How much longer than the grace period a stop may take after a panic. It may wait for the dead task.
+const PANIC_STOP_MARGIN: Duration = Duration::from_secs(5);
+
 /// How a node ended that was asked to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stopped {
     /// Everything is answered and on disk.
     InOrder,
-    /// It was asked twice.
+    /// It was asked twice, or could not stop in order after a panic.
     AtOnce,
     /// In order and unasked, because its index must be rebuilt.
     ToRestart,
@@ -165,9 +171,9 @@ impl NodeBuilder {
             .enable_all()
             .on_thread_start(crate::journal::mark_runtime_thread)
             .build()
-            .map_err(NodeError::Runtime)
+            .map_err(|error| NodeError::Runtime(error).into())
             .and_then(|runtime| {
-                let stopped = runtime.block_on(self.run_until_stopped(settings));
+                let stopped = runtime.block_on(self.run_supervised(settings));
                 // Dropped, it would wait for whatever blocks a thread, as a look-up of a name may for long.
                 if matches!(stopped, Ok(Stopped::AtOnce)) {
                     runtime.shutdown_background();
@@ -175,7 +181,9 @@ impl NodeBuilder {
                     runtime.shutdown_timeout(Duration::from_secs(1));
                 }
                 match stopped {
-                    Ok(Stopped::ToRestart) => Err(NodeError::Runtime(restart::replace_process())),
+                    Ok(Stopped::ToRestart) => {
+                        Err(NodeError::Runtime(restart::replace_process()).into())
+                    }
                     stopped => stopped,
                 }
             });
@@ -187,17 +195,37 @@ impl NodeBuilder {
                     // With `log.level = "off"` there is no other word of it.
                     writeln!(io::stderr().lock(), "phalanx: the node stops: {error}").ok();
                 }
-                ExitCode::FAILURE
+                match error {
+                    NodeFailure::Panic(_) => ExitCode::from(EXIT_PANICKED),
+                    _ => ExitCode::FAILURE,
+                }
             }
         }
     }
 
-    async fn run_until_stopped(self, settings: Settings) -> Result<Stopped, NodeError> {
+    /// A panic decides the outcome and limits the time that is left, also during the start or the stop.
+    async fn run_supervised(self, settings: Settings) -> Result<Stopped, NodeFailure> {
+        let tasks = Tasks::default();
+        let limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
+        let overdue = async {
+            tasks.panicked().await;
+            tokio::time::sleep(limit).await;
+        };
+        let stopped = tokio::select! {
+            stopped = tasks.scope(self.run_until_stopped(settings)) => stopped,
+            () = overdue => Ok(Stopped::AtOnce),
+        };
+        tasks
+            .first_panic()
+            .map_or(stopped, |panic| Err(panic.into()))
+    }
+
+    async fn run_until_stopped(self, settings: Settings) -> Result<Stopped, NodeFailure> {
         // First of all: what has begun to start may be serving before it is there as a whole.
         let mut signals = Signals::listen().map_err(NodeError::Runtime)?;
         let data_dir = settings.node.data_dir.clone();
         let mut restarts = false;
-        let mut starting = Box::pin(self.start(settings));
+        let mut starting = Box::pin(self.launch(settings));
         let started = tokio::select! {
             node = &mut starting => Some(node?),
             signal = signals.next() => {
@@ -208,7 +236,8 @@ impl NodeBuilder {
         if let Some(node) = &started {
             tokio::select! {
                 signal = signals.next() => tracing::info!(signal, "asked to stop"),
-                displaced = node.displaced() => return Err(displaced),
+                displaced = node.displaced() => return Err(displaced.into()),
+                _ = node.panicked() => {}
                 () = restart::needed(&data_dir) => restarts = true,
             }
         }
@@ -217,7 +246,7 @@ impl NodeBuilder {
                 Some(node) => node,
                 None => starting.await?,
             };
-            node.shutdown().await
+            node.stop().await
         };
         tokio::select! {
             stopped = stopping => match stopped {
@@ -233,20 +262,22 @@ impl NodeBuilder {
     }
 
     /// Says what does not fit together.
-    fn checked(self) -> Result<Self, NodeError> {
+    fn checked(self) -> Result<Self, NodeFailure> {
         if let Some(error) = self.refused {
-            return Err(error.into());
+            return Err(NodeError::from(error).into());
         }
         if let Some(error) = self.refused_projection {
+            return Err(NodeError::from(error).into());
+        }
+        self.projections
+            .check(&self.types)
+            .map_err(NodeError::from)?;
+        if let Some(error) = self.refused_publication {
             return Err(error.into());
         }
-        self.projections.check(&self.types)?;
-        if let Some(error) = self.refused_publication {
-            return Err(unusable(error));
-        }
-        self.publications.check(&self.types).map_err(unusable)?;
+        self.publications.check(&self.types)?;
         if self.types.iter().next().is_none() {
-            return Err(NodeError::NoTypes);
+            return Err(NodeError::NoTypes.into());
         }
         Ok(self)
     }
@@ -257,6 +288,12 @@ impl NodeBuilder {
     /// # Errors
     /// See [`NodeError`].
     pub async fn start(self, settings: Settings) -> Result<Node, NodeError> {
+        Ok(Tasks::default().scope(self.launch(settings)).await?)
+    }
+
+    /// Starts the node under the current supervisor.
+    async fn launch(self, settings: Settings) -> Result<Node, NodeFailure> {
+        let tasks = Tasks::current();
         let Self {
             types,
             projections,
@@ -264,16 +301,15 @@ impl NodeBuilder {
             extra,
             ..
         } = self.checked()?;
-        extra.validate().map_err(unusable)?;
-        let mut sinks = Sinks::new(&settings.sinks).map_err(unusable)?;
+        extra.validate()?;
+        let mut sinks = Sinks::new(&settings.sinks)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
         crate::cluster::metrics::describe_replica_repairs();
-        let tracer = otlp::tracer(&settings).map_err(unusable)?;
+        let tracer = otlp::tracer(&settings)?;
         let access = Access::load(&settings, Catalog::new(&types, &projections))?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-        let backup_store = Store::configured(&settings.backup)
-            .map_err(|error| NodeError::Runtime(io::Error::other(error)))?;
+        let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let roster = Arc::new(members::roster(&settings, &journal)?);
@@ -321,24 +357,25 @@ impl NodeBuilder {
         let (backup, shippers) = Backup::start(&settings, backup_store, router, local, timeline);
         background.extend(shippers);
         background.extend(members.listen(services));
-        background.push(tokio::spawn(metrics::upkeep(prometheus.clone())));
-        background.push(tokio::spawn(
-            Scrubber::new(&settings, journal.clone()).run(),
-        ));
+        background.push(tasks.spawn("metrics", metrics::upkeep(prometheus.clone())));
+        background.push(tasks.spawn("scrub", Scrubber::new(&settings, journal.clone()).run()));
         if core.router.has_peers() {
-            background.push(tokio::spawn(reclaim::run(journal.clone())));
+            background.push(tasks.spawn("reclaim", reclaim::run(journal.clone())));
         }
-        background.push(tokio::spawn(ballast::keep(
-            settings.node.data_dir.clone(),
-            settings.journal.reserve_free_bytes,
-        )));
+        background.push(tasks.spawn(
+            "ballast",
+            ballast::keep(
+                settings.node.data_dir.clone(),
+                settings.journal.reserve_free_bytes,
+            ),
+        ));
         if running.is_some() {
             let watch = read_side::watch_copies(Arc::clone(&feed), missing_shards);
-            background.push(tokio::spawn(watch));
+            background.push(tasks.spawn("view-replicas", watch));
         }
         let streams = settings.node.has(Role::Query) || settings.node.has(Role::Gateway);
         if core.router.has_peers() && streams {
-            background.push(tokio::spawn(core.feed.clone().run()));
+            background.push(tasks.spawn("feed", core.feed.clone().run()));
         }
         let (stop_http, stopping) = watch::channel(false);
         let mut app = HttpApp::new(core.router.clone(), Arc::clone(&core.steward), prometheus);
@@ -357,7 +394,7 @@ impl NodeBuilder {
         };
         let mut app = http::App::new(app, limits).with_backup(backup);
         app.outbox = Some(Arc::clone(&outbox));
-        let http = tokio::spawn(http::serve_app(listener, app, stopped(stopping)));
+        let http = tasks.spawn("http", http::serve_app(listener, app, stopped(stopping)));
         tracing::info!(
             node = settings.node.id,
             shards = settings.cluster.shards,
@@ -373,6 +410,7 @@ impl NodeBuilder {
             stop_http,
             http,
             background,
+            tasks,
             shards: core.shards,
             groups: core.groups,
             projections: running,
@@ -382,11 +420,6 @@ impl NodeBuilder {
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
         })
     }
-}
-
-/// [`NodeError`] is exhaustive, so newer reasons not to start share a variant.
-fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> NodeError {
-    NodeError::Runtime(io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
 /// What the interface needs to know of the settings.
@@ -456,7 +489,9 @@ async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Jour
     ballast::release_if_needed(&settings.node.data_dir);
     let options = journal_options(settings);
     let open = move || Journal::open(&options, Storage::RocksDb, clock);
-    let opened = tokio::task::spawn_blocking(move || Journal::on_blocking_thread(open)).await;
+    let tasks = Tasks::current();
+    let open = move || tasks.run("journal-open", || Journal::on_blocking_thread(open));
+    let opened = tokio::task::spawn_blocking(open).await;
     match opened {
         Ok(result) => Ok(result?),
         Err(error) => Err(NodeError::Runtime(std::io::Error::other(error))),

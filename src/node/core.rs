@@ -15,6 +15,7 @@ use phalanx_actors::runtime::passivation;
 use phalanx_actors::runtime::sequencer::SequencerLimits;
 use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_actors::runtime::shard_term::{ResidencyLimits, Services};
+use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -165,9 +166,10 @@ impl Core {
             Arc::clone(&routing.manager) as Arc<dyn Roles>,
             query_limits(settings),
         );
+        let tasks = Tasks::current();
         let mut background = started.background;
         let searches = listing::serve(&routing.router, ground.journal.clone());
-        background.push(tokio::spawn(searches));
+        background.push(tasks.spawn("listing", searches));
         background.extend(effects::start(
             &settings.effects,
             EffectsDeps {
@@ -178,11 +180,11 @@ impl Core {
             },
         ));
         if routing.router.has_peers() {
-            background.push(tokio::spawn(format_gate));
+            background.push(tasks.spawn("format-gate", format_gate));
             background.extend(keep_house(settings, &routing));
             let manager = Arc::clone(&routing.manager);
             let agree = manager.bootstrap(placed, consent);
-            background.push(tokio::spawn(agree));
+            background.push(tasks.spawn("bootstrap", agree));
             let repair = Repair::new(
                 ground.journal.clone(),
                 starter,
@@ -192,33 +194,42 @@ impl Core {
                 Arc::clone(&routing.leaders),
                 Duration::from_secs(settings.journal.keep_moved_replicas_s),
             );
-            background.push(tokio::spawn(repair.run()));
+            background.push(tasks.spawn("repair", repair.run()));
         }
-        background.push(tokio::spawn(copied::catch_up(
-            ground.journal.clone(),
-            Arc::clone(&started.groups),
-            Arc::clone(&routing.manager),
-            vote_peers,
-        )));
+        background.push(tasks.spawn(
+            "vote-floor",
+            copied::catch_up(
+                ground.journal.clone(),
+                Arc::clone(&started.groups),
+                Arc::clone(&routing.manager),
+                vote_peers,
+            ),
+        ));
         let manager = Arc::clone(&routing.manager);
-        background.push(tokio::spawn(heartbeat::send_heartbeats(
-            Arc::clone(&started.groups),
-            Duration::from_millis(settings.raft.heartbeat_interval_ms),
-            move |node| manager.reaches(node),
-        )));
-        background.push(tokio::spawn(passivation::run(
-            Arc::clone(&services),
-            started.shards.clone(),
-        )));
+        background.push(tasks.spawn(
+            "heartbeats",
+            heartbeat::send_heartbeats(
+                Arc::clone(&started.groups),
+                Duration::from_millis(settings.raft.heartbeat_interval_ms),
+                move |node| manager.reaches(node),
+            ),
+        ));
+        background.push(tasks.spawn(
+            "passivation",
+            passivation::run(Arc::clone(&services), started.shards.clone()),
+        ));
         let interval = settings.actors.snapshot_every_events;
         let snapshotter = Snapshotter::new(ground.journal.clone(), model.clone(), interval);
-        background.push(tokio::spawn(snapshotter.run()));
-        background.push(tokio::spawn(watch_health(
-            ground.journal,
-            services,
-            started.shards.clone(),
-            Arc::clone(&started.groups),
-        )));
+        background.push(tasks.spawn("snapshots", snapshotter.run()));
+        background.push(tasks.spawn(
+            "damage-watch",
+            watch_health(
+                ground.journal,
+                services,
+                started.shards.clone(),
+                Arc::clone(&started.groups),
+            ),
+        ));
         background.extend(routing.background);
         Ok(Self {
             model,
@@ -258,17 +269,24 @@ fn keep_house(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
     // slowest.
     let patience = lease * 2;
     let key_lifetime = Duration::from_secs(settings.journal.idempotency_retention_s);
-    let mut tasks = vec![
+    let tasks = Tasks::current();
+    let mut handles = vec![
         // Both write the members down: as two tasks, they could keep two threads waiting for the disk.
-        tokio::spawn(join(manager().ping(lease, key_lifetime), follow).map(drop)),
-        tokio::spawn(manager().monitor_disk_space(DISK_CHECK_INTERVAL)),
-        tokio::spawn(manager().stand_by(patience)),
+        tasks.spawn(
+            "membership",
+            join(manager().ping(lease, key_lifetime), follow).map(drop),
+        ),
+        tasks.spawn(
+            "disk-space",
+            manager().monitor_disk_space(DISK_CHECK_INTERVAL),
+        ),
+        tasks.spawn("standby", manager().stand_by(patience)),
     ];
     let balance_interval = Duration::from_millis(settings.cluster.balance_interval_ms);
     if !balance_interval.is_zero() {
-        tasks.push(tokio::spawn(manager().balance(balance_interval)));
+        handles.push(tasks.spawn("leader-balancer", manager().balance(balance_interval)));
     }
-    tasks
+    handles
 }
 
 fn query_limits(settings: &Settings) -> QueryLimits {
@@ -300,6 +318,7 @@ async fn start_shards(
     starter: &GroupStarter,
     placed: &[Vec<NodeId>],
 ) -> Result<Started, NodeError> {
+    let tasks = Tasks::current();
     let mut started = Started::default();
     let holds_replicas = settings.node.has(Role::Command);
     if !holds_replicas {
@@ -330,7 +349,7 @@ async fn start_shards(
                 started.groups.add(Arc::clone(&group));
                 started
                     .background
-                    .push(tokio::spawn(group.watch(handle.clone())));
+                    .push(tasks.spawn("leadership", group.watch(handle.clone())));
             }
             Some(Err(reason)) => {
                 tracing::error!(shard, %reason, "the shard is refused");

@@ -1,14 +1,22 @@
 //! Errors of node startup and shutdown.
 
+use std::io;
 use std::net::SocketAddr;
 
 use phalanx_actors::projection::ProjectionError;
+use phalanx_actors::runtime::publications::PublicationError;
+use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::types::RegistrationError;
 
+use crate::auth::AuthError;
+use crate::backup::BackupError;
 use crate::journal::OpenError;
 use crate::net::NodeId;
+use crate::net::otlp::OtlpError;
 use crate::net::tls::TlsError;
+use crate::outbox::SinkError;
 use crate::projection::StartError;
+use crate::settings::SettingsError;
 
 /// The reason why a node failed to start or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +73,7 @@ pub enum NodeError {
         #[source]
         source: std::io::Error,
     },
-    /// The runtime could not be started.
+    /// The runtime could not be started. It also holds the reasons that are newer than this type.
     #[error("failed to start the runtime: {0}")]
     Runtime(#[source] std::io::Error),
     /// The metrics could not be set up.
@@ -104,4 +112,49 @@ pub enum NodeError {
         /// How many.
         count: usize,
     },
+}
+
+/// Why a node failed to start or to keep running. New reasons go here, since [`NodeError`] is released and
+/// cannot gain variants.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NodeFailure {
+    #[error(transparent)]
+    Released(#[from] NodeError),
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(transparent)]
+    Publication(#[from] PublicationError),
+    #[error(transparent)]
+    Sink(#[from] SinkError),
+    #[error(transparent)]
+    Tracing(#[from] OtlpError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// `address` is the port that the policy was to protect.
+    #[error("{source}")]
+    Auth {
+        address: SocketAddr,
+        source: AuthError,
+    },
+    #[error(transparent)]
+    Panic(#[from] TaskPanic),
+}
+
+impl From<NodeFailure> for NodeError {
+    fn from(failure: NodeFailure) -> Self {
+        use io::ErrorKind::InvalidInput;
+        Self::Runtime(match failure {
+            NodeFailure::Released(error) => return error,
+            NodeFailure::Auth { address, source } => {
+                let source = io::Error::other(source);
+                return Self::Listen { address, source };
+            }
+            NodeFailure::Settings(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Publication(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Sink(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Backup(error) => io::Error::other(error),
+            NodeFailure::Panic(panic) => io::Error::other(panic),
+        })
+    }
 }

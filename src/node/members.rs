@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -44,10 +45,12 @@ impl Members {
     pub(super) fn listen(self, services: Services) -> Vec<JoinHandle<()>> {
         let mut tasks = Vec::new();
         if let Security::Tls(tls) = self.security {
-            tasks.push(tokio::spawn(tls.watch()));
+            tasks.push(Tasks::current().spawn("peer-certificate", tls.watch()));
         }
         if let Some(listener) = self.listener {
-            tasks.push(tokio::spawn(self.transport.serve(listener, services)));
+            tasks.push(
+                Tasks::current().spawn("peer-listener", self.transport.serve(listener, services)),
+            );
         }
         tasks
     }

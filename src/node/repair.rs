@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -34,6 +35,7 @@ use crate::replication::group::service::RaftCalls;
 use crate::replication::storage::fence::{note_to_keep, vote_to_keep};
 use crate::util::Backoff;
 use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use crate::util::blocking;
 
 /// How often damaged copies are looked at.
 const REPAIR_INTERVAL: Duration = GRANULARITY.saturating_mul(2);
@@ -137,10 +139,8 @@ impl Repair {
     pub(super) async fn run(mut self) {
         let mut rounds = AlignedInterval::every(REPAIR_INTERVAL);
         if self.journal.has_set_aside() {
-            self.tasks.spawn(delete_set_aside(
-                self.journal.clone(),
-                Arc::clone(&self.manager),
-            ));
+            let delete = delete_set_aside(self.journal.clone(), Arc::clone(&self.manager));
+            self.spawn("repair-cleanup", delete);
         }
         loop {
             rounds.next().await;
@@ -151,6 +151,10 @@ impl Repair {
             self.follow();
             Box::pin(self.discard_moved()).await;
         }
+    }
+
+    fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(Tasks::current().supervise(name, task));
     }
 
     /// Finds copies that are damaged, refused, and without a group.
@@ -250,9 +254,9 @@ impl Repair {
         };
         match self.starter.start(shard, &[]).await {
             Ok(group) => {
-                self.tasks.spawn(Arc::clone(&group).watch(handle.clone()));
+                self.spawn("leadership", Arc::clone(&group).watch(handle.clone()));
                 let leaders = Arc::clone(&self.leaders);
-                self.tasks.spawn(Arc::clone(&group).report(leaders));
+                self.spawn("leader-report", Arc::clone(&group).report(leaders));
                 self.groups.add(group);
                 handle.accept();
                 true
@@ -312,8 +316,7 @@ async fn delete_set_aside(journal: Journal, manager: Arc<ClusterManager>) {
         }
         tokio::time::sleep(REPAIR_INTERVAL).await;
     }
-    let deleted = tokio::task::spawn_blocking(move || journal.delete_set_aside()).await;
-    match deleted.unwrap_or_else(|error| Err(error.into())) {
+    match blocking::run(move || journal.delete_set_aside()).await {
         Ok(()) => {
             tracing::info!("every shard is repaired; deleted the database that was set aside")
         }

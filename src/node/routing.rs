@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use phalanx_actors::CommandModel;
 use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::task::JoinHandle;
 
 use super::groups::NodeGroups;
@@ -48,6 +49,7 @@ impl Routing {
             Arc::clone(&leaders),
             journal.clone(),
         );
+        let tasks = Tasks::current();
         let all = groups.all();
         for group in &all {
             // What it has missed is known when its leader has spoken.
@@ -55,11 +57,11 @@ impl Routing {
         }
         let mut background: Vec<JoinHandle<()>> = all
             .into_iter()
-            .map(|group| tokio::spawn(group.report(Arc::clone(&leaders))))
+            .map(|group| tasks.spawn("leader-report", group.report(Arc::clone(&leaders))))
             .collect();
         // A leader hears from its followers once per heartbeat; this is as long as they wait for it.
         let silence = Duration::from_millis(settings.raft.election_timeout_max_ms);
-        background.push(tokio::spawn(node_groups.clone().watch(silence)));
+        background.push(tasks.spawn("quorum-watch", node_groups.clone().watch(silence)));
         let router = if members::is_alone(settings, &roster) {
             // There is no other clock to ask.
             journal.set_clock_lead(Duration::ZERO, false);
@@ -74,7 +76,7 @@ impl Routing {
             };
             Router::new(model, Arc::clone(&peers), Arc::clone(&leaders), limits)
         };
-        background.push(tokio::spawn(router.clone().watch_readiness()));
+        background.push(tasks.spawn("readiness", router.clone().watch_readiness()));
         let manager = Arc::new(ClusterManager::new(
             membership(settings, journal, roster),
             peers,

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::tasks::Tasks;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -219,7 +220,7 @@ impl LedShard {
                 progress,
             };
             let task = tasks.entry(name.clone()).or_default();
-            task.spawn(worker::run(deps));
+            task.spawn(Tasks::current().supervise("subscription", worker::run(deps)));
             workers.insert(name, handle);
         }
     }

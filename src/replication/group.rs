@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Batch, BoxFuture, ProposedCallback, Replicator};
 use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -236,7 +237,10 @@ impl Group {
                     self.initialize().await?;
                 } else {
                     let grace = if first { Duration::ZERO } else { lease * 2 };
-                    tokio::spawn(Arc::clone(self).initialize_later(consent, grace));
+                    Tasks::current().spawn(
+                        "raft-bootstrap",
+                        Arc::clone(self).initialize_later(consent, grace),
+                    );
                 }
             }
             self.candidacy.promises_are_over(&self.raft);
@@ -261,7 +265,7 @@ impl Group {
             return Ok(());
         }
         let this = Arc::clone(self);
-        tokio::spawn(async move {
+        Tasks::current().spawn("raft-lease-wait", async move {
             tokio::time::sleep_until(this.promised_until).await;
             this.candidacy.promises_are_over(&this.raft);
         });

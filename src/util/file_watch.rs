@@ -7,6 +7,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::blocking;
+
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change counts once it has lasted this long, so that a half-written file is not taken.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
@@ -43,8 +45,7 @@ impl FileWatch {
 
     async fn look(&self) -> u64 {
         let files = self.files.clone();
-        let hashed = tokio::task::spawn_blocking(move || hash(&files));
-        hashed.await.unwrap_or(self.reported)
+        blocking::run(move || hash(&files)).await
     }
 }
 

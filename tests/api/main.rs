@@ -27,6 +27,8 @@ mod raw;
 mod reads;
 mod released;
 mod streams;
+#[cfg(feature = "failpoints")]
+mod supervision;
 mod third_party;
 mod tooling;
 mod traces;

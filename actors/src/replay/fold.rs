@@ -218,7 +218,11 @@ pub async fn load<A: Aggregate>(
             Err(error) => return Err(error),
         }
     }
-    let mut folded = Folded::default();
+    let initial = guarded(|| Ok(Folded::default()));
+    let mut folded = initial.map_err(|reason| LoadError::Fold {
+        sequence: 1,
+        reason,
+    })?;
     fold_from_journal(journal, shard, stream, &mut folded, bound).await?;
     Ok((folded, 0))
 }

@@ -15,6 +15,7 @@ use super::admission::Gauge;
 use super::leadership::Leadership;
 use super::sequencer::{Sequencer, SequencerLimits};
 use super::shard_term::{Services, ShardTerm};
+use super::tasks::Tasks;
 use crate::api::names::ShardId;
 use crate::replay::ports::Replicator;
 
@@ -89,6 +90,7 @@ impl ShardHandle {
             limits,
             led: 0,
             proposals: None,
+            tasks: Tasks::current(),
         };
         let (actor, _join) = Actor::spawn(None, ShardActor, state).await?;
         Ok(Self { shared, actor })
@@ -217,6 +219,7 @@ struct ShardState {
     led: u64,
     /// The task that proposes for the newest incarnation.
     proposals: Option<JoinHandle<()>>,
+    tasks: Tasks,
 }
 
 impl Actor for ShardActor {
@@ -238,30 +241,10 @@ impl Actor for ShardActor {
         message: ShardMessage,
         state: &mut ShardState,
     ) -> Result<(), ActorProcessingErr> {
-        match message {
-            ShardMessage::Lead {
-                term,
-                last_position,
-            } => {
-                if term > state.led {
-                    state.lead(&myself, term, last_position);
-                }
-            }
-            ShardMessage::LeadAgain {
-                term,
-                last_position,
-            } => {
-                if term == state.led && state.serving_term().is_none() {
-                    state.lead(&myself, term, last_position);
-                }
-            }
-            ShardMessage::StepDown => state.retire(),
-            ShardMessage::Closed { term } => {
-                if state.serving_term() == Some(term) {
-                    state.abandon().await;
-                }
-            }
-        }
+        let tasks = state.tasks.clone();
+        tasks
+            .supervise("shard", state.handle(&myself, message))
+            .await;
         Ok(())
     }
 
@@ -284,13 +267,41 @@ impl Actor for ShardActor {
             // The domain's panics never get here, so this is a bug of ours. What the actor had
             // decided is unaccounted for: start the shard again from its log.
             tracing::error!(shard = state.shared.shard, %error, "an aggregate's actor failed");
-            state.abandon().await;
+            let tasks = state.tasks.clone();
+            tasks.supervise("shard", state.abandon()).await;
         }
         Ok(())
     }
 }
 
 impl ShardState {
+    async fn handle(&mut self, myself: &ActorRef<ShardMessage>, message: ShardMessage) {
+        match message {
+            ShardMessage::Lead {
+                term,
+                last_position,
+            } => {
+                if term > self.led {
+                    self.lead(myself, term, last_position);
+                }
+            }
+            ShardMessage::LeadAgain {
+                term,
+                last_position,
+            } => {
+                if term == self.led && self.serving_term().is_none() {
+                    self.lead(myself, term, last_position);
+                }
+            }
+            ShardMessage::StepDown => self.retire(),
+            ShardMessage::Closed { term } => {
+                if self.serving_term() == Some(term) {
+                    self.abandon().await;
+                }
+            }
+        }
+    }
+
     fn serving_term(&self) -> Option<u64> {
         self.shared.serving.read().as_ref().map(|i| i.term())
     }
@@ -310,10 +321,14 @@ impl ShardState {
             Arc::clone(&self.services.journal),
             Arc::clone(&self.services.sequencer_metrics),
         );
-        self.proposals = Some(tokio::spawn(Arc::clone(&sequencer).run_proposals()));
-        tokio::spawn(Arc::clone(&sequencer).run_gate());
+        self.proposals = Some(
+            self.tasks
+                .spawn("sequencer", Arc::clone(&sequencer).run_proposals()),
+        );
+        self.tasks
+            .spawn("read-gate", Arc::clone(&sequencer).run_gate());
         let (watched, actor) = (Arc::clone(&sequencer), myself.clone());
-        tokio::spawn(async move {
+        self.tasks.spawn("term-watch", async move {
             watched.closed().await;
             let _stopped = actor.send_message(ShardMessage::Closed { term });
         });

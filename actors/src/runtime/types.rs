@@ -19,6 +19,7 @@ use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
 use crate::format::variant;
+use crate::replay::fold::guarded;
 use crate::replay::history::RecordedEvent;
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{Journal, JournalError};
@@ -192,12 +193,14 @@ impl TypeRegistry {
         interval: u64,
     ) -> Option<Box<dyn SnapshotRefresh>> {
         let (_, known) = self.types.get(stream.aggregate_type())?;
-        Some(known.refresh_snapshots(Target {
+        let target = Target {
             shard,
             stream: stream.clone(),
             sequence,
             interval,
-        }))
+        };
+        // The initial state is the domain's code. If that panics, the stream keeps its snapshots.
+        guarded(|| Ok(known.refresh_snapshots(target))).ok()
     }
 
     /// An aggregate without events, to import its history into; `None` when its type is not registered, or

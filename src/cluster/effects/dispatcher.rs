@@ -14,6 +14,7 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::task::JoinSet;
 
 use super::delivery::Undeliverable;
@@ -232,10 +233,12 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         let (effects, shard) = (Arc::clone(self.effects), self.shard);
-        self.deliveries.spawn(async move {
+        let delivery = async move {
             let result = effects.deliverer.deliver(shard, &effect).await;
             Finished { effect, result }
-        });
+        };
+        self.deliveries
+            .spawn(Tasks::current().supervise("effect-delivery", delivery));
         Ok(())
     }
 

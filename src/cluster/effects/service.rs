@@ -13,6 +13,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Clock, Feed as _, Journal as _, JournalError};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinHandle;
 
@@ -74,7 +75,7 @@ pub(crate) fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHan
     router.serve_leader_calls(SERVICE, Arc::<Effects>::downgrade(&effects));
     let spawn = |shard| {
         let (router, effects) = (router.clone(), Arc::clone(&effects));
-        tokio::spawn(async move {
+        Tasks::current().spawn("effects", async move {
             let lead = |leadership| Arc::clone(&effects).lead(leadership);
             router.while_leading(shard, lead).await;
         })

@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -117,6 +118,7 @@ struct Inner {
     shard_bytes: usize,
     page_bytes: usize,
     runtime: tokio::runtime::Handle,
+    tasks: Tasks,
     metrics: FeedMetrics,
 }
 
@@ -171,6 +173,7 @@ impl ClusterFeed {
             shard_bytes: share,
             page_bytes: (share / 4).clamp(MIN_PAGE_BYTES, PAGE_BYTES),
             runtime: tokio::runtime::Handle::current(),
+            tasks: Tasks::current(),
             metrics: FeedMetrics::default(),
         }))
     }

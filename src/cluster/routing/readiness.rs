@@ -37,6 +37,20 @@ impl Router {
     /// shard of this node is ready when it is served here, or its leader is known and can be alive.
     #[must_use]
     pub fn readiness(&self) -> Vec<(String, Result<(), String>)> {
+        let mut checks = self.liveness();
+        checks.extend(self.serving_checks());
+        checks
+    }
+
+    /// The failed checks that only a restart can mend; none on a healthy node.
+    pub(crate) fn liveness(&self) -> Vec<(String, Result<(), String>)> {
+        let panics = self.0.tasks.first_panic().into_iter();
+        panics
+            .map(|panic| ("tasks".to_owned(), Err(panic.to_string())))
+            .collect()
+    }
+
+    fn serving_checks(&self) -> Vec<(String, Result<(), String>)> {
         let Some(cluster) = &self.0.cluster else {
             return self.0.model.readiness();
         };

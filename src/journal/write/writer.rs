@@ -499,6 +499,17 @@ impl Writer {
         answer(pending, &failure);
     }
 
+    /// After a panic of either thread, which may have lost a batch: nothing more is written, and the other
+    /// thread ends instead of waiting for this one.
+    pub(crate) fn abandon(&self, shared: &Shared) {
+        self.failed.store(true, Ordering::Release);
+        shared.queue.close();
+        let mut written = self.written.lock();
+        (written.ended, written.syncing) = (true, None);
+        self.idle.notify_all();
+        self.watched.notify_all();
+    }
+
     /// Puts everything on disk, for a start without recovery. The threads have ended.
     pub(crate) fn finish(&self, shared: &Shared) {
         if self.has_failed() {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
 use uuid::Uuid;
@@ -261,6 +262,7 @@ struct Inner {
     identity: Arc<Identity>,
     options: TransportOptions,
     links: RwLock<BTreeMap<NodeId, Links>>,
+    tasks: Tasks,
 }
 
 /// The lanes to one peer.
@@ -327,6 +329,7 @@ impl Transport {
             identity: Arc::new(identity),
             options,
             links: RwLock::default(),
+            tasks: Tasks::current(),
         }));
         transport.follow(&who.contacts);
         Ok(transport)
@@ -442,7 +445,7 @@ impl Transport {
             .map(|link| {
                 let identity = Arc::clone(&self.0.identity);
                 let run = Arc::clone(link).run(identity, self.0.options);
-                tokio::spawn(run).abort_handle()
+                self.0.tasks.spawn("peer-lane", run).abort_handle()
             })
             .collect();
         links.insert(peer, Links { lanes, tasks });

@@ -14,6 +14,7 @@ use super::credentials::Credentials;
 use super::files::{Contents, TlsError};
 use super::{Tls, diagnostics};
 use crate::net::metrics;
+use crate::util::blocking;
 
 /// Between two looks at the files. What is found must be there at the second look as well.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,17 +58,11 @@ impl Tls {
         loop {
             looks.tick().await;
             let this = Arc::clone(&self);
-            let looked = tokio::task::spawn_blocking(move || {
+            let looked = blocking::run(move || {
                 this.look(&mut watched);
                 watched
             });
-            match looked.await {
-                Ok(back) => watched = back,
-                Err(error) => {
-                    tracing::error!(%error, "stopped watching the certificate files");
-                    return;
-                }
-            }
+            watched = looked.await;
         }
     }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use rustix::fs::FallocateFlags;
 
 use crate::util::aligned_interval::AlignedInterval;
+use crate::util::blocking;
 use crate::util::files::free_bytes;
 
 const FILE: &str = "ballast";
@@ -47,8 +48,7 @@ pub(crate) async fn keep(data_dir: PathBuf, reserve_bytes: u64) {
     let mut rounds = AlignedInterval::every(GROW_INTERVAL);
     while held_bytes(&data_dir) < reserve_bytes {
         let dir = data_dir.clone();
-        let grown = tokio::task::spawn_blocking(move || grow(&dir, reserve_bytes)).await;
-        match grown.unwrap_or_else(|error| Err(error.into())) {
+        match blocking::run(move || grow(&dir, reserve_bytes)).await {
             Err(error) if error.kind() != io::ErrorKind::StorageFull => {
                 tracing::warn!(%error, "failed to allocate the ballast; a start on a full disk may fail");
                 return;

@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::journal::{Journal, ReclaimStep};
 use crate::util::aligned_interval::AlignedInterval;
+use crate::util::blocking;
 use crate::util::log_throttle::LogThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -19,10 +20,7 @@ pub(crate) async fn run(journal: Journal) {
     let mut has_worked = false;
     loop {
         let (journal, began) = (journal.clone(), Instant::now());
-        let Ok(step) = tokio::task::spawn_blocking(move || journal.reclaim()).await else {
-            return;
-        };
-        match step {
+        match blocking::run(move || journal.reclaim()).await {
             Ok(ReclaimStep::Progress) => {
                 has_worked = true;
                 sleep(began.elapsed()).await;

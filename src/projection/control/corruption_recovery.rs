@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
 use super::scrubber::{LOG_BYTES, scrub};
@@ -253,7 +254,10 @@ impl CorruptionRecovery {
         for entry in self.shared.entries.values() {
             let (entry, feed) = (Arc::clone(entry), Arc::clone(&self.shared.feed));
             let build: Arc<Build> = entry.live();
-            tokio::spawn(release(self.alarm.clone(), entry, build, feed));
+            Tasks::current().spawn(
+                "view-release",
+                release(self.alarm.clone(), entry, build, feed),
+            );
         }
     }
 }

@@ -244,7 +244,7 @@ impl Shared {
         let (shared, entry) = (Arc::downgrade(self), Arc::clone(entry));
         let feed = Arc::clone(&self.feed);
         let (id, slot) = (build.id, Arc::clone(&entry));
-        let task = tokio::spawn(async move {
+        let task = self.tasks.spawn("view-rebuild", async move {
             let mut backoff = BACKOFF;
             loop {
                 // First it is let run on its own, up to where the journal was; then it need not go far.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::DecodedEvent;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_actors::runtime::tasks::Tasks;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -58,6 +59,7 @@ pub(crate) struct ProjectorContext {
     pub(crate) unread_interval: Duration,
     /// Whether somebody does.
     pub(crate) reader_activity: ReaderActivity,
+    pub(crate) tasks: Tasks,
 }
 
 /// What a projector starts with.
@@ -262,19 +264,23 @@ impl ProjectorState {
         // What comes from another node comes in pages; a turn is over when all of them are taken in.
         let rests = position >= self.goal;
         let mut paused = self.start.paused.clone();
-        let waker = tokio::spawn(async move {
-            if let Some(poll) = poll {
-                tokio::time::sleep(poll).await;
-            }
-            context.feed.wait_committed(shard, position).await;
-            if let Some(progress) = build.progress(shard).filter(|_| rests) {
-                context.gather(progress, pulled).await;
-            }
-            // Without a sender nobody pauses any more.
-            let _gone = paused.wait_for(|paused| !paused).await;
-            // An actor that has stopped needs no waking.
-            let _stopped = myself.send_message(ProjectorMessage::Wake);
-        });
+        let waker = self
+            .start
+            .context
+            .tasks
+            .spawn("projector-waker", async move {
+                if let Some(poll) = poll {
+                    tokio::time::sleep(poll).await;
+                }
+                context.feed.wait_committed(shard, position).await;
+                if let Some(progress) = build.progress(shard).filter(|_| rests) {
+                    context.gather(progress, pulled).await;
+                }
+                // Without a sender nobody pauses any more.
+                let _gone = paused.wait_for(|paused| !paused).await;
+                // An actor that has stopped needs no waking.
+                let _stopped = myself.send_message(ProjectorMessage::Wake);
+            });
         if let Some(before) = self.waker.replace(waker) {
             before.abort();
         }

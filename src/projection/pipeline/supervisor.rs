@@ -18,6 +18,7 @@ use crate::projection::state::build::{Build, BuildId};
 use crate::projection::state::store_status::StoreRole;
 use crate::util::Backoff;
 
+const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
@@ -92,9 +93,31 @@ impl Actor for Supervisor {
         message: SupervisorMessage,
         state: &mut SupervisorState,
     ) -> Result<(), ActorProcessingErr> {
+        let tasks = state.context.tasks.clone();
+        tasks.supervise(TASK, state.handle(myself, message)).await
+    }
+
+    async fn handle_supervisor_evt(
+        &self,
+        myself: ActorRef<SupervisorMessage>,
+        event: SupervisionEvent,
+        state: &mut SupervisorState,
+    ) -> Result<(), ActorProcessingErr> {
+        let tasks = state.context.tasks.clone();
+        tasks.run(TASK, || state.restart_failed(&myself, event));
+        Ok(())
+    }
+}
+
+impl SupervisorState {
+    async fn handle(
+        &mut self,
+        myself: ActorRef<SupervisorMessage>,
+        message: SupervisorMessage,
+    ) -> Result<(), ActorProcessingErr> {
         match message {
             SupervisorMessage::Fill { build, paused } => {
-                state.filled.push(Arc::clone(&build));
+                self.filled.push(Arc::clone(&build));
                 for (shard, _) in build.by_shard() {
                     let job = Job {
                         build: Arc::clone(&build),
@@ -105,13 +128,13 @@ impl Actor for Supervisor {
                 }
             }
             SupervisorMessage::Again { job, failures } => {
-                if !state.fills(&job.build) || state.runs(&job) {
+                if !self.fills(&job.build) || self.runs(&job) {
                     return Ok(());
                 }
-                let offsets = state.offsets(&job.build).await;
+                let offsets = self.offsets(&job.build).await;
                 let at = usize::try_from(job.shard).unwrap_or(usize::MAX);
                 match offsets.get(at).copied() {
-                    Some(offset) => state.start(&myself, job, offset, failures).await?,
+                    Some(offset) => self.start(&myself, job, offset, failures).await?,
                     // The store cannot be read now.
                     None => {
                         let failures = failures + 1;
@@ -123,13 +146,13 @@ impl Actor for Supervisor {
                 }
             }
             SupervisorMessage::Leave { build, reply } => {
-                state.leave(build).await;
+                self.leave(build).await;
                 // Whoever asked may be gone.
                 let _gone = reply.send(());
             }
             SupervisorMessage::LeaveAll { reply } => {
-                for build in std::mem::take(&mut state.filled) {
-                    state.leave(build.id).await;
+                for build in std::mem::take(&mut self.filled) {
+                    self.leave(build.id).await;
                 }
                 let _gone = reply.send(());
             }
@@ -137,20 +160,15 @@ impl Actor for Supervisor {
         Ok(())
     }
 
-    async fn handle_supervisor_evt(
-        &self,
-        myself: ActorRef<SupervisorMessage>,
-        event: SupervisionEvent,
-        state: &mut SupervisorState,
-    ) -> Result<(), ActorProcessingErr> {
+    fn restart_failed(&mut self, myself: &ActorRef<SupervisorMessage>, event: SupervisionEvent) {
         if let SupervisionEvent::ActorFailed(cell, error) = event
-            && let Some(ended) = state.running.remove(&cell.get_id())
+            && let Some(ended) = self.running.remove(&cell.get_id())
         {
             let job = ended.job;
-            if !state.context.standing.is(StoreRole::Writing) {
+            if !self.context.standing.is(StoreRole::Writing) {
                 // Another one writes, or nobody can. Whoever begins to write fills everything anew.
                 tracing::debug!(projection = job.build.name, shard = job.shard, %error, "ended");
-                return Ok(());
+                return;
             }
             let reached = job
                 .build
@@ -169,11 +187,8 @@ impl Actor for Supervisor {
             }
             myself.send_after(pause, move || SupervisorMessage::Again { job, failures });
         }
-        Ok(())
     }
-}
 
-impl SupervisorState {
     fn fills(&self, build: &Arc<Build>) -> bool {
         self.filled.iter().any(|filled| Arc::ptr_eq(filled, build))
     }

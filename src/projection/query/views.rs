@@ -13,6 +13,7 @@ use std::time::Duration;
 use phalanx_actors::names::Position;
 use phalanx_actors::projection::{Dialect, Key, Table, Value};
 use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor};
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
 use super::json::{append_members, append_row};
@@ -72,6 +73,7 @@ pub(crate) struct Shared {
     /// Shards whose events can be had from nowhere at the moment.
     pub(crate) missing: Arc<AtomicUsize>,
     pub(crate) shards: u32,
+    pub(crate) tasks: Tasks,
     pub(crate) supervisor:
         ractor::ActorRef<crate::projection::pipeline::supervisor::SupervisorMessage>,
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use openraft::OptionalSend;
 use openraft::impls::TokioRuntime;
 use openraft::rt::{AsyncRuntime, Instant as _};
+use phalanx_actors::runtime::tasks::Tasks;
 
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 
@@ -78,7 +79,7 @@ impl AsyncRuntime for CoalescingRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        Tasks::current().spawn("raft", future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -43,7 +43,9 @@ impl Inner {
         let exists = state.heads.values().any(|head| *head > after);
         if exists && state.fetching.len() < MAX_CONCURRENT_FETCHES && state.fetching.insert(after) {
             drop(state);
-            self.runtime.spawn(Arc::clone(self).fetch(shard, after));
+            let fetch = Arc::clone(self).fetch(shard, after);
+            self.runtime
+                .spawn(self.tasks.supervise("feed-fetch", fetch));
         }
     }
 

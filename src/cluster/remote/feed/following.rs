@@ -77,7 +77,8 @@ impl ClusterFeed {
             for member in members {
                 followed.entry(member).or_insert_with(|| {
                     let inner = Arc::clone(&self.0);
-                    tasks.spawn(inner.follow(member, wanted.subscribe()))
+                    let follow = inner.follow(member, wanted.subscribe());
+                    tasks.spawn(self.0.tasks.supervise("feed-follower", follow))
                 });
             }
             while tasks.try_join_next().is_some() {}

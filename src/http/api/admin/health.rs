@@ -1,7 +1,7 @@
 //! `/livez`, `/readyz`, `/startupz` and `/metrics`.
 //!
-//! Live: the process responds. Ready: all of the node's checks pass. Started: it has been ready
-//! once, regardless of replica lag. A failing check gives 503 `not-ready`; `?verbose` lists the
+//! Live: no background task has panicked. Ready: all of the node's checks pass. Started: it has been
+//! ready once, regardless of replica lag. A failing check gives 503 `not-ready`; `?verbose` lists the
 //! checks.
 
 use std::sync::atomic::Ordering;
@@ -31,8 +31,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Probe, NodeRole::Any)
             .describe("live", Tag::OPERATION, "Liveness probe")
             .parameters([verbose.clone()])
-            .reply_schema(200, "The process responds.", any_object())
-            .problems(&[400]),
+            .reply_schema(200, "No background task has panicked.", any_object())
+            .problems(&[400, 503]),
         Endpoint::get("/readyz", ready)
             .access(Permission::Probe, NodeRole::Any)
             .describe("ready", Tag::OPERATION, "Readiness probe")
@@ -54,9 +54,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 type Checks = Vec<(String, Result<(), String>)>;
 
-/// Whether the process answers.
-async fn live(uri: Uri) -> Answered {
-    Ok(passed("live", verbose(&uri).then(Vec::new)))
+/// Whether the process can go on without a restart.
+async fn live(State(app): AppState, uri: Uri) -> Answered {
+    let (verbose, failures) = (verbose(&uri), app.router.liveness());
+    if failures.is_empty() {
+        return Ok(passed("live", verbose.then(Vec::new)));
+    }
+    Err(Box::new(failed(
+        "a background task has panicked",
+        verbose,
+        failures,
+    )))
 }
 
 /// Whether the node can take requests.

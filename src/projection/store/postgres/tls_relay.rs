@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::runtime::tasks::Tasks;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -47,7 +48,8 @@ impl TlsRelay {
         };
         let directory = socket_directory()?;
         let listener = UnixListener::bind(directory.join(format!(".s.PGSQL.{}", upstream.port)))?;
-        let relay = Self(tokio::spawn(accept(listener, Arc::new(upstream))));
+        let relay =
+            Self(Tasks::current().spawn("postgres-relay", accept(listener, Arc::new(upstream))));
         let relayed = options.clone().socket(directory);
         Ok((relayed.ssl_mode(PgSslMode::Disable), Some(relay)))
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::watch;
 
 /// Stored bytes that are looked through before other tasks have their turn.
@@ -27,6 +28,7 @@ struct Inner {
     /// The watched aggregates of the shards that are followed.
     shards: Mutex<HashMap<ShardId, HashMap<StreamName, watch::Sender<u64>>>>,
     farewell: watch::Receiver<bool>,
+    tasks: Tasks,
 }
 
 /// A watcher's ear.
@@ -45,6 +47,7 @@ impl Hub {
             feed,
             shards: Mutex::default(),
             farewell,
+            tasks: Tasks::current(),
         }))
     }
 
@@ -55,7 +58,9 @@ impl Hub {
             Entry::Occupied(followed) => followed.into_mut(),
             Entry::Vacant(vacant) => {
                 let cursor = FeedCursor::after(shard, self.0.feed.committed_position(shard));
-                tokio::spawn(Arc::clone(&self.0).follow(cursor));
+                self.0
+                    .tasks
+                    .spawn("watch", Arc::clone(&self.0).follow(cursor));
                 vacant.insert(HashMap::new())
             }
         };
