@@ -4,6 +4,7 @@ mod activation_queue;
 pub mod activations;
 mod actor;
 pub mod admission;
+pub mod envelope;
 pub mod leadership;
 pub mod metrics;
 pub mod model;

@@ -10,10 +10,13 @@
 //! envelope (codec) | response: responding node, result
 //! ```
 
+mod error;
 mod feed;
 pub(crate) mod leader_calls;
+mod operation;
 mod queries;
 mod relay;
+mod released;
 mod requests;
 mod responses;
 mod status;
@@ -22,27 +25,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
-use phalanx_actors::format::lasting::LastingKey;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind};
+use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
+use phalanx_actors::request::{Answer, Failure, FailureKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::error::RequestError;
 pub use self::feed::{
     RecordsRequest, RecordsResponse, ReplicasRequest, ReplicasResponse, STREAMS_SINCE,
     StreamRequest, read_records, records,
 };
+pub(crate) use self::operation::{Operation, OperationRef};
 pub use self::queries::{
     Header, QUERIES_SINCE, QueryRequest, QueryResponse, query_answer, read_query_answer,
 };
 pub(crate) use self::relay::{Relayed, Unanswered};
+pub use self::released::{Request, RequestRef, question, read_question, read_said, said};
+pub(crate) use self::requests::{decode as decode_operation, encode as encode_operation};
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
 pub(crate) use self::status::{pong, read_pong};
 use crate::net::NodeId;
-use crate::net::handshake::{PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2};
 use crate::net::leader_cache::LeaderHint;
-use crate::net::rpc::transport::{CallKind, Lane};
 
 /// The version of these messages. A change of a struct below is a new version; a further kind of
 /// question or answer is none, as long as only those are asked who know it
@@ -85,124 +89,6 @@ pub enum WireError {
     },
 }
 
-/// What a node is asked about a stream.
-#[derive(Debug, Clone, Copy)]
-pub enum RequestRef<'a> {
-    /// Decide a command.
-    Command(&'a CommandRequest),
-    /// Read the state from memory.
-    Read,
-    /// Read events.
-    History {
-        /// The first one wanted.
-        from_sequence: u64,
-        /// The most of them.
-        limit: usize,
-    },
-    /// Read the state as it was.
-    Past(At),
-    /// Put two states side by side.
-    Compare(&'a Comparison),
-}
-
-impl RequestRef<'_> {
-    /// The oldest supported version of the protocol between nodes that knows the question.
-    #[must_use]
-    pub fn known_since(self) -> u32 {
-        match self {
-            // An older node would take it for an ordinary key.
-            Self::Command(request)
-                if (request.idempotency_key.as_deref()).is_some_and(LastingKey::is_encoded) =>
-            {
-                PROTOCOL_WITH_FORMAT_2
-            }
-            Self::Command(_)
-            | Self::Read
-            | Self::History { .. }
-            | Self::Past(_)
-            | Self::Compare(_) => PROTOCOL_MIN,
-        }
-    }
-
-    /// What the transport calls it.
-    #[must_use]
-    pub fn kind(self) -> CallKind {
-        match self {
-            Self::Command(_) => CallKind::Command,
-            Self::Read => CallKind::Read,
-            Self::History { .. } => CallKind::History,
-            Self::Past(_) | Self::Compare(_) => CallKind::Past,
-        }
-    }
-
-    /// Which connection it takes.
-    #[must_use]
-    pub fn lane(self) -> Lane {
-        match self {
-            Self::Command(_) | Self::Read | Self::Past(_) => Lane::Command,
-            Self::History { .. } | Self::Compare(_) => Lane::Bulk,
-        }
-    }
-
-    /// Whether the answer may tell of something that was stored by asking.
-    #[must_use]
-    pub fn stores(self) -> bool {
-        matches!(self, Self::Command(request) if !request.dry_run)
-    }
-
-    /// Bytes that it counts for while it is in flight.
-    #[must_use]
-    pub fn weight(self) -> usize {
-        match self {
-            Self::Command(request) => phalanx_actors::runtime::model::weight(request),
-            Self::Read | Self::History { .. } | Self::Past(_) => 256,
-            Self::Compare(comparison) => {
-                phalanx_actors::runtime::model::comparison_weight(comparison)
-            }
-        }
-    }
-}
-
-/// A question as it was received.
-#[derive(Debug, Clone)]
-pub enum Request {
-    /// See [`RequestRef::Command`].
-    Command(CommandRequest),
-    /// See [`RequestRef::Read`].
-    Read,
-    /// See [`RequestRef::History`].
-    History {
-        /// The first event wanted.
-        from_sequence: u64,
-        /// The most of them.
-        limit: usize,
-    },
-    /// See [`RequestRef::Past`].
-    Past(At),
-    /// See [`RequestRef::Compare`].
-    Compare(Comparison),
-}
-
-impl Request {
-    /// The same, borrowed.
-    #[must_use]
-    pub fn question(&self) -> RequestRef<'_> {
-        match self {
-            Self::Command(request) => RequestRef::Command(request),
-            Self::Read => RequestRef::Read,
-            Self::History {
-                from_sequence,
-                limit,
-            } => RequestRef::History {
-                from_sequence: *from_sequence,
-                limit: *limit,
-            },
-            Self::Past(at) => RequestRef::Past(*at),
-            Self::Compare(comparison) => RequestRef::Compare(comparison),
-        }
-    }
-}
-
 /// What surrounds a question.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestHeader {
@@ -242,40 +128,26 @@ impl Response {
     }
 }
 
-/// Writes a question for a peer that speaks this version of the protocol between nodes.
-///
-/// # Errors
-/// When it is longer than a message can be.
-pub fn question(
-    heading: &RequestHeader,
-    question: RequestRef<'_>,
-    _protocol: u32,
-) -> Result<Bytes, WireError> {
-    requests::encode(heading, question)
+/// What a node answers to an operation. `Ok` never holds [`Answer::Failed`].
+pub(crate) type OperationResult = Result<Response, RequestError>;
+
+/// Writes what `node` answers.
+pub(crate) fn encode_result(node: NodeId, result: &OperationResult) -> Result<Bytes, WireError> {
+    match result {
+        Ok(response) => responses::encode(node, response),
+        Err(error) => responses::encode(node, &Response::Answer(error.clone().into())),
+    }
 }
 
-/// Reads a question. A command's body stays where it is in the message.
-///
-/// # Errors
-/// See [`WireError`].
-pub fn read_question(message: &Bytes) -> Result<(RequestHeader, Request), WireError> {
-    requests::decode(message)
-}
-
-/// Writes what `node` says, for a peer that speaks this version of the protocol between nodes.
-///
-/// # Errors
-/// When it is longer than a message can be.
-pub fn said(node: NodeId, said: &Response, _protocol: u32) -> Result<Bytes, WireError> {
-    responses::encode(node, said)
-}
-
-/// Reads what a node said, about this stream; gives the node as well.
-///
-/// # Errors
-/// See [`WireError`].
-pub fn read_said(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Response), WireError> {
-    responses::decode(stream, message)
+/// Reads what a node answered about this stream; gives the node as well.
+pub(crate) fn decode_result(
+    stream: &StreamName,
+    message: &[u8],
+) -> Result<(NodeId, OperationResult), WireError> {
+    Ok(match responses::decode(stream, message)? {
+        (node, Response::Answer(Answer::Failed(failure))) => (node, Err(failure.into())),
+        (node, response) => (node, Ok(response)),
+    })
 }
 
 /// Bytes that an event takes in a page of history, about.

@@ -11,8 +11,7 @@
 //! - A request that is waiting or in flight holds a permit of this node.
 //!
 //! ```text
-//! command, read, history,
-//! state_at, compare       -> here? -> CommandModel
+//! submit, read_*, history -> here? -> CommandModel
 //!                            else  -> forwarding -> Peers -> receive -> CommandModel
 //! ```
 
@@ -21,6 +20,7 @@ mod head;
 mod leader_calls;
 mod readiness;
 mod receive;
+mod released;
 mod spans;
 mod state_limit;
 mod versions;
@@ -31,7 +31,8 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, FailureKind, StateView};
+use phalanx_actors::request::{Accepted, Answer, Failure, FailureKind, StateView};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -41,8 +42,9 @@ use self::forwarding::{ForwardingAttempts, Span, until};
 pub(crate) use self::leader_calls::LeaderService;
 use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
-pub(crate) use self::state_limit::is_state_too_large;
-use super::protocol::{PAGE_BYTES, RequestRef, Response, history_weight};
+use super::protocol::{
+    OperationRef, OperationResult, PAGE_BYTES, RequestError, Response, history_weight,
+};
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderCache;
 use crate::net::metrics::ForwardMetrics;
@@ -163,19 +165,19 @@ impl Router {
 
     /// Decides a command wherever its shard is led, within this time. Dropping the future does not
     /// undo the command.
-    pub async fn command(
+    pub(crate) async fn submit(
         &self,
         stream: &StreamName,
-        request: &CommandRequest,
+        command: &CommandEnvelope,
         within: Duration,
-    ) -> Answer {
-        let answer = self.decide(stream, request, within).await;
-        let may_be_known = request.idempotency_key.is_some() && !request.dry_run;
-        match answer {
-            // Its key may not have been looked up. Whoever used it before and is told for good that nothing
-            // was stored would send the command again under another one.
+    ) -> Result<Answer, RequestError> {
+        let result = self.decide(stream, command, within).await;
+        let may_be_known = command.request.idempotency_key.is_some() && !command.request.dry_run;
+        match result {
+            // Its key may not have been looked up. A client that used it before and is told "not applied"
+            // would send the command again under another key.
             // A failure that points at a decided event came after the lookup.
-            Answer::Failed(failure)
+            Err(RequestError::Plain(failure))
                 if failure.kind == FailureKind::Internal
                     && failure.pointer.is_none()
                     && may_be_known =>
@@ -184,96 +186,100 @@ impl Router {
                     "{}; whether a command with this key was stored before is unknown",
                     failure.detail
                 );
-                Answer::Failed(Failure::new(FailureKind::OutcomeUnknown, detail))
+                Err(RequestError::new(FailureKind::OutcomeUnknown, detail))
             }
-            answer => answer,
+            result => result,
         }
     }
 
     async fn decide(
         &self,
         stream: &StreamName,
-        request: &CommandRequest,
+        command: &CommandEnvelope,
         within: Duration,
-    ) -> Answer {
+    ) -> Result<Answer, RequestError> {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
-            return self.commit(SpanKind::Internal, None, stream, request).await;
+            return self.commit(SpanKind::Internal, None, stream, command).await;
         };
         if let Some(reason) = versions::id_too_new(cluster, stream, || cluster.peers.peers()) {
-            return Answer::Failed(Failure::new(FailureKind::NotReady, reason));
+            return Err(RequestError::new(FailureKind::NotReady, reason));
         }
         if versions::type_too_new(cluster, stream) {
-            return Answer::Failed(Failure::format_gate());
+            return Err(RequestError::FormatGate);
         }
         let span = Span::from_now(within);
-        let mut keyed = request.clone();
-        if keyed.idempotency_key.is_some() {
-            keyed.request_id = Some(model.generate_request_id());
-        } else if !keyed.dry_run {
-            keyed.idempotency_key = Some(model.generate_key());
-            keyed.key_is_new = true;
+        let (mut keyed, stores) = (command.clone(), !command.request.dry_run);
+        let has_own_key = command.request.idempotency_key.is_some();
+        if has_own_key {
+            keyed.request.request_id = Some(model.generate_request_id());
+        } else if stores {
+            keyed.request.idempotency_key = Some(model.generate_key());
+            keyed.request.key_is_new = true;
         }
         let shard = stream.shard(model.shards());
         let mut unknown_in = None;
         if let Some(term) = model.serving_term(shard)
-            && cluster.is_here(model.node_id(), shard, !keyed.dry_run)
+            && cluster.is_here(model.node_id(), shard, stores)
         {
             let sent = self.commit(SpanKind::Internal, Some(term), stream, &keyed);
-            let answer = sent.await;
-            match failed(&answer) {
+            let result = sent.await;
+            match failed(&result) {
                 Some(FailureKind::OutcomeUnknown) => unknown_in = Some(term),
                 // Nothing was stored, and somebody else may lead the shard soon.
                 Some(FailureKind::NoLeader | FailureKind::NotReady) => {}
-                Some(_) | None => return answer,
+                Some(_) | None => return result,
             }
         }
-        keyed.key_is_new = false;
-        let forward = self.start_forward(stream, &mut keyed);
-        let question = RequestRef::Command(&keyed);
+        keyed.request.key_is_new = false;
+        let forward = self.start_forward(stream, &mut keyed.request);
+        let question = OperationRef::Command(&keyed);
         let mut course = ForwardingAttempts::new(self, cluster, stream, question, span);
         if let Some(term) = unknown_in {
             course = course.after(term);
         }
         let may_be_stored = unknown_in.is_some();
         let (said, node) = self.follow(course, question, may_be_stored).await;
-        spans::end_forward(forward, &said, node);
-        match said {
+        let result = said.and_then(expect_answer);
+        spans::end_forward(forward, &result, node);
+        match result {
             // Nobody but this request has had the key.
-            Response::Answer(Answer::Accepted(accepted)) if request.idempotency_key.is_none() => {
-                Answer::Accepted(Accepted {
-                    replayed: false,
-                    ..accepted
-                })
-            }
-            Response::Answer(answer) => answer,
-            Response::History(_) | Response::Compared(_) | Response::NotHere { .. } => {
-                Answer::Failed(mixed_up())
-            }
+            Ok(Answer::Accepted(accepted)) if !has_own_key => Ok(Answer::Accepted(Accepted {
+                replayed: false,
+                ..accepted
+            })),
+            result => result,
         }
     }
 
     /// Reads an aggregate's state from memory, wherever its shard is led; gives the node that
     /// answered as well.
-    pub async fn read(&self, stream: &StreamName, within: Duration) -> (Answer, NodeId) {
+    pub(crate) async fn read_fresh(
+        &self,
+        stream: &StreamName,
+        within: Duration,
+    ) -> (Result<Answer, RequestError>, NodeId) {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
-            return (model.read(stream.clone()).await, model.node_id());
+            return (
+                RequestError::check(model.read(stream.clone()).await),
+                model.node_id(),
+            );
         };
         let span = Span::from_now(within);
         let shard = stream.shard(model.shards());
         if cluster.is_here(model.node_id(), shard, false) {
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 answer = model.read(stream.clone()) => cluster.limit_answer(answer),
-                failure = cluster.cut_off(shard) => Answer::Failed(failure),
+                failure = cluster.cut_off(shard) => Err(failure.into()),
             };
             let passes = [FailureKind::NoLeader, FailureKind::NotReady];
-            if !failed(&answer).is_some_and(|kind| passes.contains(&kind)) {
-                return (answer, model.node_id());
+            if !failed(&result).is_some_and(|kind| passes.contains(&kind)) {
+                return (result, model.node_id());
             }
         }
-        self.answer_elsewhere(cluster, stream, RequestRef::Read, span)
+        self.answer_elsewhere(cluster, stream, OperationRef::Read, span)
             .await
     }
 
@@ -299,17 +305,13 @@ impl Router {
         let mut bytes = 0;
         let mut from_sequence = from_sequence.max(1);
         loop {
-            let question = RequestRef::History {
+            let question = OperationRef::History {
                 from_sequence,
                 limit: limit - all.events.len(),
             };
             let course = ForwardingAttempts::new(self, cluster, stream, question, span);
-            let page = match self.follow(course, question, false).await {
-                (Response::History(page), _) => page,
-                (Response::Answer(Answer::Failed(failure)), _) => return Err(failure),
-                (Response::Answer(_) | Response::Compared(_) | Response::NotHere { .. }, _) => {
-                    return Err(mixed_up());
-                }
+            let Response::History(page) = self.follow(course, question, false).await.0? else {
+                return Err(mixed_up().into());
             };
             bytes += page.events.iter().map(history_weight).sum::<usize>();
             let came = !page.events.is_empty();
@@ -324,57 +326,48 @@ impl Router {
         }
     }
 
-    /// The state as it was; `None` when the aggregate did not exist then. Past the stream's end it
-    /// is the newest state. Gives the node that answered as well.
-    ///
-    /// # Errors
-    /// When no leader can be asked, its storage fails or the events cannot be folded.
-    pub async fn state_at(
+    /// The state as it was; see [`Self::state_at`].
+    pub(crate) async fn read_past(
         &self,
         stream: &StreamName,
         at: At,
         within: Duration,
-    ) -> Result<(Option<StateView>, NodeId), Failure> {
+    ) -> Result<(Option<StateView>, NodeId), RequestError> {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
             let view = model.state_at(stream, at).await?;
             return Ok((view, model.node_id()));
         };
         let span = Span::from_now(within);
-        let question = RequestRef::Past(at);
-        match self.answer_elsewhere(cluster, stream, question, span).await {
-            (Answer::State(view), node) => Ok((Some(view), node)),
-            (Answer::NotFound, node) => Ok((None, node)),
-            (Answer::Failed(failure), _) => Err(failure),
+        let question = OperationRef::Past(at);
+        let (result, node) = self.answer_elsewhere(cluster, stream, question, span).await;
+        match result? {
+            Answer::State(view) => Ok((Some(view), node)),
+            Answer::NotFound => Ok((None, node)),
             _ => Err(mixed_up()),
         }
     }
 
-    /// Two states of an aggregate side by side; `None` when it does not exist. See
-    /// [`CommandModel::compare`]. Gives the node that answered as well.
-    ///
-    /// # Errors
-    /// When no leader can be asked or knows the question, its storage fails, the events cannot be
-    /// folded, or the inserted ones do not fit.
-    pub async fn compare(
+    /// Two states side by side; see [`Self::compare`].
+    pub(crate) async fn read_comparison(
         &self,
         stream: &StreamName,
         comparison: &Comparison,
         within: Duration,
-    ) -> Result<(Option<Compared>, NodeId), Failure> {
+    ) -> Result<(Option<Compared>, NodeId), RequestError> {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
             let found = model.compare(stream, comparison).await?;
             return Ok((found, model.node_id()));
         };
         let span = Span::from_now(within);
-        let question = RequestRef::Compare(comparison);
+        let question = OperationRef::Compare(comparison);
         let course = ForwardingAttempts::new(self, cluster, stream, question, span);
-        match self.follow(course, question, false).await {
-            (Response::Compared(compared), node) => Ok((Some(compared), node)),
-            (Response::Answer(Answer::NotFound), node) => Ok((None, node)),
-            (Response::Answer(Answer::Failed(failure)), _) => Err(failure),
-            (Response::Answer(_) | Response::History(_) | Response::NotHere { .. }, _) => {
+        let (result, node) = self.follow(course, question, false).await;
+        match result? {
+            Response::Compared(compared) => Ok((Some(compared), node)),
+            Response::Answer(Answer::NotFound) => Ok((None, node)),
+            Response::Answer(_) | Response::History(_) | Response::NotHere { .. } => {
                 Err(mixed_up())
             }
         }
@@ -384,28 +377,24 @@ impl Router {
         &self,
         cluster: &Cluster,
         stream: &StreamName,
-        question: RequestRef<'_>,
+        question: OperationRef<'_>,
         span: Span,
-    ) -> (Answer, NodeId) {
+    ) -> (Result<Answer, RequestError>, NodeId) {
         let course = ForwardingAttempts::new(self, cluster, stream, question, span);
-        match self.follow(course, question, false).await {
-            (Response::Answer(answer), node) => (answer, node),
-            (Response::History(_) | Response::Compared(_) | Response::NotHere { .. }, node) => {
-                (Answer::Failed(mixed_up()), node)
-            }
-        }
+        let (result, node) = self.follow(course, question, false).await;
+        (result.and_then(expect_answer), node)
     }
 
     /// Follows a course to its answer or to [`Self::end`]. Whether an attempt before it `may_be_stored`.
     async fn follow(
         &self,
         course: ForwardingAttempts<'_>,
-        question: RequestRef<'_>,
+        question: OperationRef<'_>,
         may_be_stored: bool,
-    ) -> (Response, NodeId) {
+    ) -> (OperationResult, NodeId) {
         let mut ended = self.0.ended.subscribe();
         if *ended.borrow_and_update() && !may_be_stored {
-            let refused = Response::Answer(Answer::Failed(shutting_down()));
+            let refused = Err(shutting_down().into());
             return (refused, self.node_id());
         }
         tokio::select! {
@@ -417,7 +406,7 @@ impl Router {
                     FailureKind::ShuttingDown
                 };
                 let reason = "the node is shutting down and stopped waiting for an answer";
-                (Response::failed(kind, reason), self.node_id())
+                (Err(RequestError::new(kind, reason)), self.node_id())
             }
             // Boxed, so that the way to an answer of this node stays small.
             outcome = Box::pin(course.run()) => outcome,
@@ -430,19 +419,17 @@ impl Router {
         &self,
         cluster: &Cluster,
         stream: &StreamName,
-        question: RequestRef<'_>,
+        question: OperationRef<'_>,
         term: Option<u64>,
-    ) -> Response {
+    ) -> OperationResult {
         if question.stores() {
             // Commands are admitted in the order of their first polls, and `select!` may yield before it polls.
             return self.here(stream, question, term).await;
         }
         tokio::select! {
             biased;
-            said = self.here(stream, question, term) => cluster.limit_response(said),
-            failure = cluster.cut_off(stream.shard(self.shards())) => {
-                Response::Answer(Answer::Failed(failure))
-            }
+            said = self.here(stream, question, term) => cluster.limit_response(said?),
+            failure = cluster.cut_off(stream.shard(self.shards())) => Err(failure.into()),
         }
     }
 
@@ -451,35 +438,34 @@ impl Router {
     async fn here(
         &self,
         stream: &StreamName,
-        question: RequestRef<'_>,
+        question: OperationRef<'_>,
         term: Option<u64>,
-    ) -> Response {
+    ) -> OperationResult {
         let model = &self.0.model;
         match question {
-            RequestRef::Command(request) => {
-                Response::Answer(self.commit(SpanKind::Server, term, stream, request).await)
+            OperationRef::Command(command) => {
+                let result = self.commit(SpanKind::Server, term, stream, command).await;
+                result.map(Response::Answer)
             }
-            RequestRef::Read => Response::Answer(model.read(stream.clone()).await),
-            RequestRef::History {
+            OperationRef::Read => {
+                RequestError::check(model.read(stream.clone()).await).map(Response::Answer)
+            }
+            OperationRef::History {
                 from_sequence,
                 limit,
-            } => match Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES)).await {
-                Ok(page) => Response::History(cut(page)),
-                Err(failure) => Response::Answer(Answer::Failed(failure)),
-            },
-            RequestRef::Past(at) => {
-                Response::Answer(match Box::pin(model.state_at(stream, at)).await {
-                    Ok(Some(view)) => Answer::State(view),
-                    Ok(None) => Answer::NotFound,
-                    Err(failure) => Answer::Failed(failure),
-                })
+            } => {
+                let page = Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES));
+                Ok(Response::History(cut(page.await?)))
             }
-            RequestRef::Compare(comparison) => {
-                match Box::pin(model.compare(stream, comparison)).await {
-                    Ok(Some(compared)) => Response::Compared(compared),
-                    Ok(None) => Response::Answer(Answer::NotFound),
-                    Err(failure) => Response::Answer(Answer::Failed(failure)),
-                }
+            OperationRef::Past(at) => {
+                let view = Box::pin(model.state_at(stream, at)).await?;
+                Ok(Response::Answer(
+                    view.map_or(Answer::NotFound, Answer::State),
+                ))
+            }
+            OperationRef::Compare(comparison) => {
+                let compared = Box::pin(model.compare(stream, comparison)).await?;
+                Ok(compared.map_or(Response::Answer(Answer::NotFound), Response::Compared))
             }
         }
     }
@@ -530,10 +516,14 @@ fn no_majority(shard: ShardId) -> String {
     format!("this node leads shard {shard} and has no connection to a majority of its voters")
 }
 
-fn failed(answer: &Answer) -> Option<FailureKind> {
-    match answer {
-        Answer::Failed(failure) => Some(failure.kind),
-        _ => None,
+fn failed(result: &Result<Answer, RequestError>) -> Option<FailureKind> {
+    result.as_ref().err().map(RequestError::kind)
+}
+
+fn expect_answer(response: Response) -> Result<Answer, RequestError> {
+    match response {
+        Response::Answer(answer) => Ok(answer),
+        Response::History(_) | Response::Compared(_) | Response::NotHere { .. } => Err(mixed_up()),
     }
 }
 
@@ -561,8 +551,8 @@ fn cut(mut page: HistoryPage) -> HistoryPage {
     page
 }
 
-fn mixed_up() -> Failure {
-    Failure::new(
+fn mixed_up() -> RequestError {
+    RequestError::new(
         FailureKind::Internal,
         "another node sent a response of the wrong type",
     )

@@ -4,9 +4,9 @@
 //! again on a retry. Under a lasting key a late duplicate must not do that, so an outcome without
 //! events is stored as a *receipt*.
 //!
-//! The released request and answer types cannot gain fields or variants. A lasting key therefore
-//! travels inside `CommandRequest::idempotency_key`, and a receipt inside an `Accepted`; this file
-//! alone knows how.
+//! The released functions and the wire take a lasting key inside `CommandRequest::idempotency_key`; within
+//! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`. This file alone
+//! knows both encodings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -33,7 +33,7 @@ pub struct Cause {
     pub position: Position,
 }
 
-/// A lasting key, with what its command needs besides.
+/// The released form of a lasting key, with what its command needs besides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastingKey {
     /// The key as it is stored.

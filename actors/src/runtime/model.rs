@@ -15,6 +15,7 @@ pub use self::past::comparison_weight;
 use super::activation_queue::ActivationPermit;
 use super::actor::Key;
 use super::admission::Permit;
+use super::envelope::CommandEnvelope;
 use super::leadership::Leadership;
 use super::sequencer::Reply;
 use super::shard::ShardHandle;
@@ -229,16 +230,32 @@ impl CommandModel {
         &self,
         term: Option<u64>,
         stream: StreamName,
-        mut request: CommandRequest,
+        request: CommandRequest,
     ) -> Answer {
+        self.submit(term, stream, CommandEnvelope::from_released(request))
+            .await
+    }
+
+    /// [`Self::command_in`] for a command in its envelope.
+    #[doc(hidden)]
+    pub async fn submit(
+        &self,
+        term: Option<u64>,
+        stream: StreamName,
+        command: CommandEnvelope,
+    ) -> Answer {
+        let CommandEnvelope {
+            mut request,
+            lasting,
+        } = command;
         let bytes = weight(&request);
         let admitted = match self.admit(&stream, term, bytes).await {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
         let key = match request.idempotency_key.take() {
-            Some(key) => Key::new(key, request.key_is_new, true, request.request_id),
-            None => Key::new(self.generate_key(), true, false, None),
+            Some(key) => Key::new(key, request.key_is_new, true, request.request_id, lasting),
+            None => Key::new(self.generate_key(), true, false, None, None),
         };
         let receiver = admitted.enter(|erased, incarnation, reply| {
             erased.command(incarnation, &stream, request, key, reply);

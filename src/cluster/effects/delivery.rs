@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{self, Fill, JsonCommand, PendingEffect, Reply};
-use phalanx_actors::format::lasting::{Cause, LastingKey, Outcome, Refusal};
+use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Origin, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Origin, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 
 use super::metrics::EffectMetrics;
+use crate::cluster::protocol::RequestError;
 use crate::cluster::routing::Router;
 use crate::telemetry::trace::{Span, SpanKind, TraceContext};
 use crate::util::Backoff;
@@ -37,9 +39,9 @@ pub(super) enum Undeliverable {
     #[error("it is effect {0} in a row, more than effects.max_depth allows: this may be a loop")]
     TooDeep(u32),
     #[error("its target cannot take it: {0}")]
-    Target(Failure),
+    Target(RequestError),
     #[error("it has its outcome, but its source cannot take the reply: {0}")]
-    Reply(Failure),
+    Reply(RequestError),
     #[error("an earlier effect for the same target is parked")]
     Behind,
 }
@@ -99,19 +101,16 @@ impl Deliverer {
                 number: effect.position,
             },
         };
-        let lasting = LastingKey {
-            key: key.clone(),
-            cause: Some(cause.clone()),
-            timer: (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone())),
-        };
+        let timer = (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone()));
         let mut command = request(
             effect,
             traceparent,
             delivery.command.clone(),
-            &lasting,
+            key.clone(),
             delivery.occurred_at_us,
         );
         command.precondition = delivery.precondition;
+        let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), timer);
         let outcome = self.send(&delivery.target, &command).await;
         let outcome = outcome.map_err(Undeliverable::Target)?;
         self.observe(effect, &outcome);
@@ -124,12 +123,9 @@ impl Deliverer {
             if !outcome.events.is_empty() && !delivery.target.aggregate_type().starts_with('_') {
                 cause.event_id = format!("{}/{}", delivery.target, outcome.sequence_number);
             }
-            let lasting = LastingKey {
-                key: effects::reply_key(&key),
-                cause: Some(cause),
-                timer: None,
-            };
-            let reply = request(effect, traceparent, filled(reply, &outcome), &lasting, None);
+            let key = effects::reply_key(&key);
+            let reply = request(effect, traceparent, filled(reply, &outcome), key, None);
+            let reply = CommandEnvelope::new(reply).lasting(Some(cause), None);
             let replied = self.send(&id.source, &reply).await;
             if let Some(refusal) = replied.map_err(Undeliverable::Reply)?.refusal {
                 let rejection = code(&refusal);
@@ -142,18 +138,18 @@ impl Deliverer {
     async fn send(
         &self,
         target: &StreamName,
-        request: &CommandRequest,
-    ) -> Result<Outcome, Failure> {
+        command: &CommandEnvelope,
+    ) -> Result<Outcome, RequestError> {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut hopeless_attempts = 0;
         loop {
-            let answer = Box::pin(self.router.command(target, request, ATTEMPT_TIMEOUT)).await;
+            let answer = Box::pin(self.router.submit(target, command, ATTEMPT_TIMEOUT)).await;
             let failure = match answer {
-                Answer::Accepted(reply) => return Outcome::of(&reply),
-                Answer::Failed(failure) => failure,
-                _ => Failure::new(FailureKind::Internal, "its outcome was not stored"),
+                Ok(Answer::Accepted(reply)) => return Ok(Outcome::of(&reply)?),
+                Err(error) => error,
+                Ok(_) => RequestError::new(FailureKind::Internal, "its outcome was not stored"),
             };
-            hopeless_attempts += u32::from(!passes(failure.kind));
+            hopeless_attempts += u32::from(!passes(failure.kind()));
             if hopeless_attempts >= ATTEMPTS_BEFORE_PARKING {
                 return Err(failure);
             }
@@ -196,7 +192,7 @@ fn request(
     effect: &PendingEffect,
     traceparent: &str,
     command: JsonCommand,
-    key: &LastingKey,
+    key: String,
     occurred_at_us: Option<i64>,
 ) -> CommandRequest {
     let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
@@ -204,7 +200,7 @@ fn request(
     CommandRequest {
         command: command.name,
         body: command.body.into(),
-        idempotency_key: Some(key.encode()),
+        idempotency_key: Some(key),
         key_is_new: false,
         request_id: None,
         precondition: Precondition::Any,

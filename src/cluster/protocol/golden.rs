@@ -17,6 +17,7 @@ use serde_json::value::RawValue;
 
 use super::*;
 use crate::net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
+use crate::net::rpc::transport::CallKind;
 
 /// The lines of one version.
 pub(crate) struct Golden {
@@ -168,6 +169,7 @@ fn every_form_of_a_question_and_of_an_answer_is_pinned() {
 }
 
 mod housekeeping;
+mod released;
 mod requests;
 mod responses;
 mod status;

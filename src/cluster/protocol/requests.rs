@@ -8,9 +8,10 @@ use phalanx_actors::format::codec::{self, HEADER_LEN, ValueType};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use serde::{Deserialize, Serialize};
 
-use super::{Request, RequestHeader, RequestRef, WireError, open, seal};
+use super::{Operation, OperationRef, RequestHeader, WireError, open, seal};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Head<'a> {
@@ -122,12 +123,19 @@ impl From<Condition> for Precondition {
 
 pub(crate) fn encode(
     heading: &RequestHeader,
-    question: RequestRef<'_>,
+    question: OperationRef<'_>,
 ) -> Result<Bytes, WireError> {
+    let key;
     let (what, body) = match question {
-        RequestRef::Command(request) => (command(request), &*request.body),
-        RequestRef::Read => (What::Read, &[][..]),
-        RequestRef::History {
+        OperationRef::Command(envelope) => {
+            key = envelope.released_key();
+            (
+                command(&envelope.request, key.as_deref()),
+                &*envelope.request.body,
+            )
+        }
+        OperationRef::Read => (What::Read, &[][..]),
+        OperationRef::History {
             from_sequence,
             limit,
         } => {
@@ -138,19 +146,19 @@ pub(crate) fn encode(
             };
             (what, &[][..])
         }
-        RequestRef::Past(At::Sequence(sequence)) => (What::AtSequence(sequence), &[][..]),
-        RequestRef::Past(At::Time(time)) => {
+        OperationRef::Past(At::Sequence(sequence)) => (What::AtSequence(sequence), &[][..]),
+        OperationRef::Past(At::Time(time)) => {
             let what = What::AtTime {
                 second: time.as_second(),
                 nanosecond: time.subsec_nanosecond(),
             };
             (what, &[][..])
         }
-        RequestRef::Compare(Comparison::Between { from, to }) => {
+        OperationRef::Compare(Comparison::Between { from, to }) => {
             let (from, to) = (*from, *to);
             (What::Between { from, to }, &[][..])
         }
-        RequestRef::Compare(Comparison::WhatIf(body)) => (What::Hypothetical, &body[..]),
+        OperationRef::Compare(Comparison::WhatIf(body)) => (What::Hypothetical, &body[..]),
     };
     let head = Head {
         stream: heading.stream.as_str(),
@@ -166,10 +174,10 @@ pub(crate) fn encode(
     })
 }
 
-fn command(request: &CommandRequest) -> What<'_> {
+fn command<'a>(request: &'a CommandRequest, key: Option<&'a str>) -> What<'a> {
     let command = Command {
         command: &request.command,
-        key: request.idempotency_key.as_deref(),
+        key,
         precondition: request.precondition.into(),
         representation: request.representation,
         dry_run: request.dry_run,
@@ -204,7 +212,7 @@ fn origin(
     Ok(Origin::said(principal.map(str::to_owned), time))
 }
 
-pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Request), WireError> {
+pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), WireError> {
     let payload = open(ValueType::Question, message)?;
     let (head, rest): (Head<'_>, _) = codec::take_borrowed(payload)?;
     let heading = RequestHeader {
@@ -222,13 +230,14 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Request), WireEr
         return Err(WireError::Impossible { what: "length" });
     }
     let body = || message.slice(HEADER_LEN + payload.len() - rest.len()..);
+    let received = |request| Operation::Command(CommandEnvelope::from_released(request));
     let asked = match head.what {
-        What::Command(command) => Request::Command(command.request(body())),
+        What::Command(command) => received(command.request(body())),
         What::CommandWith {
             command,
             principal,
             occurred_at_us,
-        } => Request::Command(CommandRequest {
+        } => received(CommandRequest {
             origin: origin(principal, occurred_at_us)?,
             ..command.request(body())
         }),
@@ -237,26 +246,26 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Request), WireEr
             principal,
             occurred_at_us,
             request_id,
-        } => Request::Command(CommandRequest {
+        } => received(CommandRequest {
             origin: origin(principal, occurred_at_us)?,
             request_id: Some(request_id),
             ..command.request(body())
         }),
-        What::Read => Request::Read,
+        What::Read => Operation::Read,
         What::History {
             from_sequence,
             limit,
-        } => Request::History {
+        } => Operation::History {
             from_sequence,
             limit: usize::try_from(limit).unwrap_or(usize::MAX),
         },
-        What::AtSequence(sequence) => Request::Past(At::Sequence(sequence)),
-        What::AtTime { second, nanosecond } => Request::Past(At::Time(
+        What::AtSequence(sequence) => Operation::Past(At::Sequence(sequence)),
+        What::AtTime { second, nanosecond } => Operation::Past(At::Time(
             Timestamp::new(second, nanosecond)
                 .map_err(|_| WireError::Impossible { what: "time" })?,
         )),
-        What::Between { from, to } => Request::Compare(Comparison::Between { from, to }),
-        What::Hypothetical => Request::Compare(Comparison::WhatIf(body())),
+        What::Between { from, to } => Operation::Compare(Comparison::Between { from, to }),
+        What::Hypothetical => Operation::Compare(Comparison::WhatIf(body())),
     };
     Ok((heading, asked))
 }

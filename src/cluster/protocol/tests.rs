@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent};
+use phalanx_actors::replay::history::{At, Comparison, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{
     Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin, Precondition,
     StateView,

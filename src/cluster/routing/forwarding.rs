@@ -17,7 +17,9 @@ use tokio::time::Instant;
 
 use super::versions::{id_too_new, too_old};
 use super::{Cluster, Router, no_majority, removed};
-use crate::cluster::protocol::{self, RequestHeader, RequestRef, Response};
+use crate::cluster::protocol::{
+    self, OperationRef, OperationResult, RequestError, RequestHeader, Response,
+};
 use crate::net::NodeId;
 use crate::net::leader_cache::{LeaderHint, LeaderInfo};
 use crate::net::rpc::transport::CallError;
@@ -57,7 +59,7 @@ pub(crate) struct ForwardingAttempts<'a> {
     cluster: &'a Cluster,
     stream: &'a StreamName,
     shard: ShardId,
-    question: RequestRef<'a>,
+    question: OperationRef<'a>,
     span: Span,
     permit: Option<Permit>,
     /// The attempts that may have stored something; nobody said whether they did.
@@ -119,7 +121,7 @@ impl Unresolved {
 /// What an attempt led to.
 enum Step {
     /// A node said something.
-    Said(Response, NodeId),
+    Said(OperationResult, NodeId),
     /// There is news of the leader: ask again at once.
     News,
     /// Nothing was done, for want of a leader that can be asked.
@@ -133,7 +135,7 @@ impl<'a> ForwardingAttempts<'a> {
         router: &'a Router,
         cluster: &'a Cluster,
         stream: &'a StreamName,
-        question: RequestRef<'a>,
+        question: OperationRef<'a>,
         span: Span,
     ) -> Self {
         let shard = stream.shard(router.shards());
@@ -167,15 +169,18 @@ impl<'a> ForwardingAttempts<'a> {
     }
 
     /// Asks until there is an answer or no hope; gives the node that answered as well.
-    pub(super) async fn run(mut self) -> (Response, NodeId) {
+    pub(super) async fn run(mut self) -> (OperationResult, NodeId) {
         let me = self.router.node_id();
         let Some(mut news) = self.cluster.leaders.watch(self.shard) else {
-            let failed = Response::failed(FailureKind::Internal, "there is no such shard");
+            let failed = Err(RequestError::new(
+                FailureKind::Internal,
+                "there is no such shard",
+            ));
             return (failed, me);
         };
         loop {
             if self.is_too_late() {
-                return (Response::Answer(Answer::Failed(self.ending())), me);
+                return (Err(self.ending().into()), me);
             }
             let known = *news.borrow_and_update();
             match self.attempt(known, &mut news).await {
@@ -196,7 +201,7 @@ impl<'a> ForwardingAttempts<'a> {
                 }
             }
             if let Some(failure) = self.give_up() {
-                return (Response::Answer(Answer::Failed(failure)), me);
+                return (Err(failure.into()), me);
             }
             self.rest(&mut news).await;
         }
@@ -221,12 +226,12 @@ impl<'a> ForwardingAttempts<'a> {
             return Step::Said(Box::pin(said).await, me);
         }
         if self.attempts == 1 && !self.unresolved.any() && model.is_stopping() {
-            return Step::Said(Response::Answer(Answer::Failed(shutting_down())), me);
+            return Step::Said(Err(shutting_down().into()), me);
         }
         if self.permit.is_none() {
             match model.admit_elsewhere(self.stream, self.question.weight()) {
                 Ok(permit) => self.permit = Some(permit),
-                Err(failure) => return Step::Said(Response::Answer(Answer::Failed(failure)), me),
+                Err(failure) => return Step::Said(Err(failure.into()), me),
             }
         }
         match known.led() {
@@ -292,18 +297,17 @@ impl<'a> ForwardingAttempts<'a> {
             hops,
             time_left: self.left(),
         };
-        let spoken = self.cluster.peers.protocol(to);
-        let message = match protocol::question(&heading, self.question, spoken) {
+        let message = match protocol::encode_operation(&heading, self.question) {
             Ok(message) => message,
             Err(error) => {
-                let failed = Response::failed(FailureKind::Internal, error.to_string());
+                let failed = Err(RequestError::new(FailureKind::Internal, error.to_string()));
                 return Step::Said(failed, self.router.node_id());
             }
         };
         let answered = self.send(to, term, message, news).await;
         match answered {
-            Ok(bytes) => match protocol::read_said(self.stream, &bytes) {
-                Ok((_, Response::NotHere { leader, reason })) => {
+            Ok(bytes) => match protocol::decode_result(self.stream, &bytes) {
+                Ok((_, Ok(Response::NotHere { leader, reason }))) => {
                     if self.is_clients() {
                         self.cluster.metrics.not_here.increment(1);
                     }
@@ -319,13 +323,16 @@ impl<'a> ForwardingAttempts<'a> {
             },
             Err(error @ CallError::NotSent { .. }) => Step::Nobody(error.to_string()),
             Err(error @ CallError::Busy { .. }) => {
-                let failed = Response::failed(FailureKind::Overloaded, error.to_string());
+                let failed = Err(RequestError::new(
+                    FailureKind::Overloaded,
+                    error.to_string(),
+                ));
                 Step::Said(failed, self.router.node_id())
             }
             Err(error @ CallError::Unknown { .. }) => Step::Unknown(error.to_string()),
             Err(CallError::Refused(reason)) => {
                 let detail = format!("node {to} refuses the request: {reason}");
-                Step::Said(Response::failed(FailureKind::Internal, detail), to)
+                Step::Said(Err(RequestError::new(FailureKind::Internal, detail)), to)
             }
         }
     }
@@ -382,7 +389,7 @@ impl<'a> ForwardingAttempts<'a> {
     }
 
     /// What was said, if it is the last word; otherwise notes what it means for the next attempt.
-    fn judge(&mut self, said: Response, node: NodeId) -> Option<Response> {
+    fn judge(&mut self, said: OperationResult, node: NodeId) -> Option<OperationResult> {
         let here = node == self.router.node_id();
         if self.question.stores() && stores_nothing(&said) && self.unresolved.may_follow(self.sent)
         {
@@ -391,30 +398,26 @@ impl<'a> ForwardingAttempts<'a> {
             return None;
         }
         match said {
-            Response::Answer(Answer::Failed(failure)) => match failure.kind {
-                FailureKind::ShuttingDown if here && !self.unresolved.any() => {
-                    Some(Response::Answer(Answer::Failed(failure)))
-                }
-                FailureKind::Overloaded if !self.unresolved.any() => {
-                    Some(Response::Answer(Answer::Failed(failure)))
-                }
+            Err(error) => match error.kind() {
+                FailureKind::ShuttingDown if here && !self.unresolved.any() => Some(Err(error)),
+                FailureKind::Overloaded if !self.unresolved.any() => Some(Err(error)),
                 FailureKind::NotReady
-                    if failure.is_format_gate()
+                    if matches!(error, RequestError::FormatGate)
                         && !self.unresolved.any()
                         && self.span.began.elapsed() >= FORMAT_GATE_WAIT =>
                 {
-                    Some(Response::Answer(Answer::Failed(failure)))
+                    Some(Err(error))
                 }
                 FailureKind::NoLeader
                 | FailureKind::ShuttingDown
                 | FailureKind::NotReady
                 | FailureKind::Overloaded => {
-                    self.last = Some(failure.detail);
+                    self.last = Some(error.to_string());
                     None
                 }
                 FailureKind::OutcomeUnknown => {
                     self.unknown_outcome();
-                    self.last = Some(failure.detail);
+                    self.last = Some(error.to_string());
                     None
                 }
                 // These may come without a look at the key, so they say nothing about attempts before.
@@ -425,7 +428,7 @@ impl<'a> ForwardingAttempts<'a> {
                 | FailureKind::UnknownCommand
                     if self.unresolved.any() =>
                 {
-                    Some(Response::Answer(Answer::Failed(unknown(&failure.detail))))
+                    Some(Err(unknown(&error.to_string()).into()))
                 }
                 FailureKind::Internal
                 | FailureKind::Quarantined
@@ -433,16 +436,16 @@ impl<'a> ForwardingAttempts<'a> {
                 | FailureKind::UnknownAggregateType
                 | FailureKind::UnknownCommand
                 | FailureKind::Hypothesis
-                | FailureKind::StorageFull => Some(Response::Answer(Answer::Failed(failure))),
+                | FailureKind::StorageFull => Some(Err(error)),
             },
-            Response::NotHere { leader, reason } => {
+            Ok(Response::NotHere { leader, reason }) => {
                 if let Some(led) = leader {
                     self.cluster.leaders.hear(self.shard, led);
                 }
                 self.last = Some(reason);
                 None
             }
-            other @ (Response::Answer(_) | Response::History(_) | Response::Compared(_)) => {
+            other @ Ok(Response::Answer(_) | Response::History(_) | Response::Compared(_)) => {
                 Some(other)
             }
         }
@@ -541,13 +544,13 @@ impl<'a> ForwardingAttempts<'a> {
 /// or cannot help ends neither the request nor its wait for a leader.
 fn in_passing(step: Step) -> Step {
     match step {
-        Step::Said(Response::Answer(Answer::Failed(failure)), _)
+        Step::Said(Err(error), _)
             if matches!(
-                failure.kind,
+                error.kind(),
                 FailureKind::NoLeader | FailureKind::Overloaded
             ) =>
         {
-            Step::Nobody(failure.detail)
+            Step::Nobody(error.to_string())
         }
         step => step,
     }
@@ -555,15 +558,17 @@ fn in_passing(step: Step) -> Step {
 
 /// Whether a leader has looked the key up and decided to store nothing. With another command under the
 /// same key, no attempt has an effect.
-fn stores_nothing(said: &Response) -> bool {
+fn stores_nothing(said: &OperationResult) -> bool {
     match said {
-        Response::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. }) => true,
-        Response::Answer(Answer::Accepted(accepted)) => accepted.events.is_empty(),
-        Response::Answer(Answer::Failed(failure)) => failure.kind == FailureKind::StorageFull,
-        Response::Answer(_)
-        | Response::History(_)
-        | Response::Compared(_)
-        | Response::NotHere { .. } => false,
+        Ok(Response::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. })) => true,
+        Ok(Response::Answer(Answer::Accepted(accepted))) => accepted.events.is_empty(),
+        Ok(
+            Response::Answer(_)
+            | Response::History(_)
+            | Response::Compared(_)
+            | Response::NotHere { .. },
+        ) => false,
+        Err(error) => error.kind() == FailureKind::StorageFull,
     }
 }
 

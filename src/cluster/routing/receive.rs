@@ -16,7 +16,9 @@ use tokio::time::Instant;
 use super::forwarding::{TERM_START_TIMEOUT, superseded};
 use super::versions::too_old;
 use super::{Cluster, Router};
-use crate::cluster::protocol::{self, Request, RequestHeader, Response};
+use crate::cluster::protocol::{
+    self, Operation, OperationResult, RequestError, RequestHeader, Response,
+};
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;
 use crate::net::rpc::transport::CallError;
@@ -64,19 +66,18 @@ impl Router {
         from: NodeId,
         request: Bytes,
     ) -> Result<Bytes, ReceiveError> {
-        let (heading, asked) = protocol::read_question(&request)?;
+        let (heading, asked) = protocol::decode_operation(&request)?;
         let Some(cluster) = &self.0.cluster else {
             return Err(ReceiveError::NotClustered);
         };
         let deadline = Instant::now() + heading.time_left;
-        let spoken = cluster.peers.protocol(from);
         let shard = heading.stream.shard(self.shards());
         let mut way = self.way(cluster, from, shard, &heading, &asked);
         if matches!(way, Way::Soon) {
             Box::pin(self.wait_until_serving(cluster, shard, &heading, &asked)).await;
             // A later attempt at a command may have come in meanwhile and have been decided: this one is
             // sent once more instead, behind it.
-            way = if asked.question().stores() {
+            way = if asked.borrowed().stores() {
                 Way::None
             } else {
                 self.way(cluster, from, shard, &heading, &asked)
@@ -84,24 +85,24 @@ impl Router {
         }
         let said = match way {
             Way::Here => {
-                let question = asked.question();
+                let question = asked.borrowed();
                 let term = question.stores().then_some(heading.term);
                 self.here_while_heard(cluster, &heading.stream, question, term)
                     .await
             }
             Way::On(node) => {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let handed = self.hand_on(cluster, spoken, node, heading, &asked, left);
+                let handed = self.hand_on(cluster, node, heading, &asked, left);
                 return Box::pin(handed).await;
             }
-            Way::Soon | Way::None => not_here(cluster, shard),
+            Way::Soon | Way::None => Ok(not_here(cluster, shard)),
         };
         let charge = match &said {
-            Response::Answer(Answer::State(view)) => view.charge.clone(),
-            Response::Compared(compared) => compared.after.charge.clone(),
+            Ok(Response::Answer(Answer::State(view))) => view.charge.clone(),
+            Ok(Response::Compared(compared)) => compared.after.charge.clone(),
             _ => None,
         };
-        let message = self.fitting(said, cluster.limits.answer_bytes, spoken)?;
+        let message = self.fitting(said, cluster.limits.answer_bytes)?;
         Ok(match charge {
             Some(charge) => Bytes::from_owner(Charged {
                 message,
@@ -113,9 +114,8 @@ impl Router {
 
     /// Writes an answer so that it fits into a message. One that does not would end the connection,
     /// and every other call on it.
-    fn fitting(&self, mut said: Response, most: usize, spoken: u32) -> Result<Bytes, ReceiveError> {
-        let write = |said: &Response| self.written(said, spoken);
-        let reason = match write(&said) {
+    fn fitting(&self, mut said: OperationResult, most: usize) -> Result<Bytes, ReceiveError> {
+        let reason = match self.written(&said) {
             Ok(message) if message.len() <= most => return Ok(message),
             Ok(message) => format!(
                 "the response has {} bytes; transport.max_message_bytes allows {most} between \
@@ -125,8 +125,8 @@ impl Router {
             Err(error) => error.to_string(),
         };
         tracing::warn!(%reason, "a response is too long to send to another node");
-        let Response::Answer(Answer::Accepted(accepted)) = &mut said else {
-            return write(&Response::failed(FailureKind::Internal, reason));
+        let Ok(Response::Answer(Answer::Accepted(accepted))) = &mut said else {
+            return self.written(&Err(RequestError::new(FailureKind::Internal, reason)));
         };
         // It is stored, so it is answered: without the events' data, which the client may read.
         let bare = |event: &EventView| EventView {
@@ -134,15 +134,15 @@ impl Router {
             ..event.clone()
         };
         accepted.events = accepted.events.iter().map(bare).collect();
-        let message = write(&said)?;
+        let message = self.written(&said)?;
         if message.len() <= most {
             return Ok(message);
         }
-        write(&Response::failed(FailureKind::OutcomeUnknown, reason))
+        self.written(&Err(RequestError::new(FailureKind::OutcomeUnknown, reason)))
     }
 
-    fn written(&self, said: &Response, spoken: u32) -> Result<Bytes, ReceiveError> {
-        Ok(protocol::said(self.node_id(), said, spoken)?)
+    fn written(&self, said: &OperationResult) -> Result<Bytes, ReceiveError> {
+        Ok(protocol::encode_result(self.node_id(), said)?)
     }
 
     fn way(
@@ -151,9 +151,9 @@ impl Router {
         from: NodeId,
         shard: ShardId,
         heading: &RequestHeader,
-        asked: &Request,
+        asked: &Operation,
     ) -> Way {
-        let any_term = !asked.question().stores();
+        let any_term = !asked.borrowed().stores();
         let serving = self.0.model.serving_term(shard);
         if serving.is_some_and(|term| any_term || term == heading.term) {
             return if cluster.can_answer(self.node_id(), shard, !any_term) {
@@ -181,9 +181,9 @@ impl Router {
         cluster: &Cluster,
         shard: ShardId,
         heading: &RequestHeader,
-        asked: &Request,
+        asked: &Operation,
     ) {
-        let weight = asked.question().weight();
+        let weight = asked.borrowed().weight();
         let Ok(_permit) = self.0.model.admit_elsewhere(&heading.stream, weight) else {
             return;
         };
@@ -202,16 +202,15 @@ impl Router {
     async fn hand_on(
         &self,
         cluster: &Cluster,
-        spoken: u32,
         to: NodeId,
         heading: RequestHeader,
-        asked: &Request,
+        asked: &Operation,
         left: Duration,
     ) -> Result<Bytes, ReceiveError> {
-        let question = asked.question();
+        let question = asked.borrowed();
         if let Some(reason) = too_old(cluster, to, question) {
-            let said = Response::failed(FailureKind::NoLeader, reason);
-            return self.written(&said, spoken);
+            let said = Err(RequestError::new(FailureKind::NoLeader, reason));
+            return self.written(&said);
         }
         let admitted = self
             .0
@@ -220,8 +219,8 @@ impl Router {
         let _permit = match admitted {
             Ok(permit) => permit,
             Err(failure) => {
-                let said = Response::Answer(Answer::Failed(failure));
-                return self.written(&said, spoken);
+                let said = Err(failure.into());
+                return self.written(&said);
             }
         };
         let shard = heading.stream.shard(self.shards());
@@ -230,23 +229,23 @@ impl Router {
             time_left: left,
             ..heading
         };
-        let message = protocol::question(&heading, question, cluster.peers.protocol(to));
-        let message = message?;
+        let message = protocol::encode_operation(&heading, question)?;
         let call = cluster
             .peers
             .call(to, question.lane(), question.kind(), message, left);
         let said = match call.await {
             Ok(bytes) => return Ok(bytes),
-            Err(CallError::NotSent { .. } | CallError::Busy { .. }) => not_here(cluster, shard),
-            Err(error @ CallError::Unknown { .. }) if question.stores() => {
-                Response::failed(FailureKind::OutcomeUnknown, error.to_string())
-            }
+            Err(CallError::NotSent { .. } | CallError::Busy { .. }) => Ok(not_here(cluster, shard)),
+            Err(error @ CallError::Unknown { .. }) if question.stores() => Err(RequestError::new(
+                FailureKind::OutcomeUnknown,
+                error.to_string(),
+            )),
             Err(error @ CallError::Unknown { .. }) => {
-                Response::failed(FailureKind::NoLeader, error.to_string())
+                Err(RequestError::new(FailureKind::NoLeader, error.to_string()))
             }
             Err(CallError::Refused(reason)) => return Err(ReceiveError::Refused(reason)),
         };
-        self.written(&said, spoken)
+        self.written(&said)
     }
 }
 

@@ -5,9 +5,10 @@
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 
 use super::Router;
-use crate::cluster::protocol::Response;
+use crate::cluster::protocol::RequestError;
 use crate::net::NodeId;
 use crate::telemetry::trace::{Span, SpanKind, TraceContext, Tracer};
 
@@ -29,16 +30,16 @@ impl Router {
         kind: SpanKind,
         term: Option<u64>,
         stream: &StreamName,
-        request: &CommandRequest,
-    ) -> Answer {
-        let span = self.start_span("commit", kind, stream, request);
-        let request = below(span.as_ref(), request.clone());
+        command: &CommandEnvelope,
+    ) -> Result<Answer, RequestError> {
+        let span = self.start_span("commit", kind, stream, &command.request);
+        let command = below(span.as_ref(), command.clone());
         let model = &self.0.model;
-        let answer = model.command_in(term, stream.clone(), request).await;
+        let result = RequestError::check(model.submit(term, stream.clone(), command).await);
         if let Some(mut span) = span {
-            record(&mut span, &answer);
+            record(&mut span, &result);
         }
-        answer
+        result
     }
 
     /// Starts the span that covers all attempts to reach the leader.
@@ -77,26 +78,24 @@ impl Router {
     }
 }
 
-/// Ends a `forward` span with the response, and the node that gave it.
-pub(super) fn end_forward(span: Option<Span>, response: &Response, node: NodeId) {
+/// Ends a `forward` span with the result, and the node that gave it.
+pub(super) fn end_forward(span: Option<Span>, result: &Result<Answer, RequestError>, node: NodeId) {
     let Some(mut span) = span else { return };
     span.set("phalanx.answered_by", node.to_string());
-    if let Response::Answer(answer) = response {
-        record(&mut span, answer);
-    }
+    record(&mut span, result);
 }
 
-fn below(span: Option<&Span>, mut request: CommandRequest) -> CommandRequest {
+fn below(span: Option<&Span>, mut command: CommandEnvelope) -> CommandEnvelope {
     if let Some(span) = span {
-        request.traceparent = Some(span.context().to_string().into());
+        command.request.traceparent = Some(span.context().to_string().into());
     }
-    request
+    command
 }
 
 /// Leaves out the details of rejections and failures, which may quote the body.
-fn record(span: &mut Span, answer: &Answer) {
-    let outcome = match answer {
-        Answer::Accepted(accepted) => {
+fn record(span: &mut Span, result: &Result<Answer, RequestError>) {
+    let outcome = match result {
+        Ok(Answer::Accepted(accepted)) => {
             span.set("phalanx.position", accepted.position.to_string());
             if accepted.replayed {
                 "replayed"
@@ -104,17 +103,17 @@ fn record(span: &mut Span, answer: &Answer) {
                 "accepted"
             }
         }
-        Answer::Rejected { code, .. } => {
+        Ok(Answer::Rejected { code, .. }) => {
             span.set("phalanx.rejection", code.clone());
             "rejected"
         }
-        Answer::Failed(failure) => {
-            span.fail(format!("{:?}", failure.kind));
+        Err(error) => {
+            span.fail(format!("{:?}", error.kind()));
             "failed"
         }
-        Answer::SequenceMismatch { .. } => "sequence-mismatch",
-        Answer::KeyReused => "key-reused",
-        Answer::State(_) | Answer::NotFound => return,
+        Ok(Answer::SequenceMismatch { .. }) => "sequence-mismatch",
+        Ok(Answer::KeyReused) => "key-reused",
+        Ok(Answer::State(_) | Answer::NotFound | Answer::Failed(_)) => return,
     };
     span.set("phalanx.outcome", outcome);
 }

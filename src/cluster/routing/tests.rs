@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::{BoxFuture, Proposed};
-use phalanx_actors::request::Precondition;
+use phalanx_actors::request::{CommandRequest, Precondition};
 use tokio::time::Instant;
 
 mod answers;
@@ -20,7 +20,7 @@ mod readiness;
 
 use self::support::{MemoryJournal, Options, World};
 use super::*;
-use crate::cluster::protocol::{self, RequestHeader};
+use crate::cluster::protocol::{self, RequestHeader, RequestRef};
 use crate::net::handshake::PROTOCOL_MAX;
 use crate::net::leader_cache::LeaderInfo;
 use crate::net::rpc::peers::answering::Answering;

@@ -5,12 +5,12 @@ use phalanx_actors::names::StreamName;
 
 use super::Cluster;
 use crate::cluster::membership::members::Members;
-use crate::cluster::protocol::RequestRef;
+use crate::cluster::protocol::OperationRef;
 use crate::net::NodeId;
 use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_WIDE_IDS};
 
 /// Why a node cannot be asked this, if its release is older than the question.
-pub(crate) fn too_old(cluster: &Cluster, to: NodeId, question: RequestRef<'_>) -> Option<String> {
+pub(crate) fn too_old(cluster: &Cluster, to: NodeId, question: OperationRef<'_>) -> Option<String> {
     let spoken = cluster.peers.protocol(to);
     let needed = question.known_since();
     (spoken < needed).then(|| {

@@ -6,7 +6,7 @@ use phalanx_actors::request::{Answer, Failure, FailureKind};
 
 use super::code::Code;
 use super::problem::Problem;
-use crate::cluster::routing::is_state_too_large;
+use crate::cluster::protocol::RequestError;
 
 /// The code of each kind of failure.
 pub(crate) fn code_of(kind: FailureKind) -> Code {
@@ -28,9 +28,18 @@ pub(crate) fn code_of(kind: FailureKind) -> Code {
 
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
-        if is_state_too_large(&failure) {
-            return Self::new(Code::StateTooLarge, failure.detail);
-        }
+        RequestError::from(failure).into()
+    }
+}
+
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
+        let failure = match error {
+            RequestError::StateTooLarge { detail } => {
+                return Self::new(Code::StateTooLarge, detail);
+            }
+            RequestError::FormatGate | RequestError::Plain(_) => Failure::from(error),
+        };
         let problem = Self::new(code_of(failure.kind), failure.detail);
         // Only statuses that tell when to come back carry Retry-After.
         let waits = matches!(

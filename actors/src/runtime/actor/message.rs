@@ -1,12 +1,14 @@
 //! The messages of an aggregate's mailbox.
 
+use std::sync::Arc;
+
 use super::AggregateArguments;
 use crate::api::aggregate::Aggregate;
 use crate::api::request::{Failure, Origin, Precondition};
 use crate::format::effects::EffectId;
 use crate::format::idempotency::{self, Fingerprint};
-use crate::format::lasting::LastingKey;
 use crate::format::record::hash_key;
+use crate::runtime::envelope::Lasting;
 use crate::runtime::sequencer::Reply;
 
 /// One message.
@@ -46,7 +48,7 @@ pub(crate) struct Key {
     /// See [`CommandRequest::request_id`](crate::api::request::CommandRequest::request_id).
     pub(crate) request_id: Option<u64>,
     /// Set if the key never expires.
-    pub(crate) lasting: Option<Box<LastingKey>>,
+    pub(crate) lasting: Option<Arc<Lasting>>,
 }
 
 impl Key {
@@ -55,9 +57,8 @@ impl Key {
         is_new: bool,
         remembered: bool,
         request_id: Option<u64>,
+        lasting: Option<Arc<Lasting>>,
     ) -> Self {
-        let lasting = LastingKey::decode(&text).map(Box::new);
-        let text = lasting.as_ref().map_or(text, |lasting| lasting.key.clone());
         Self {
             hash: hash_key(&text),
             text,

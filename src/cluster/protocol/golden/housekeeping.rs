@@ -9,6 +9,7 @@ use super::Golden;
 use crate::cluster::membership::cache::MembershipSnapshot;
 use crate::cluster::membership::members::{MemberState, MembersState};
 use crate::cluster::protocol::*;
+use crate::net::rpc::transport::CallKind;
 use crate::net::status::{
     Drained, MembershipChangeOutcome, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
     UndrainedShard,

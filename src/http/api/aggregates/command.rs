@@ -14,12 +14,14 @@ use http::{HeaderValue, StatusCode, request};
 use hyper::body::Body;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use serde_json::Value;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::{entity_tags, versioned};
 use crate::cluster::effects::schedule::When;
+use crate::cluster::protocol::RequestError;
 use crate::http::api::Endpoint;
 use crate::http::api::app::App;
 use crate::http::api::body;
@@ -138,36 +140,34 @@ fn parameters() -> Vec<Value> {
 pub(crate) struct Command {
     pub(crate) stream: StreamName,
     /// With the first sequence number that the condition allows.
-    pub(crate) request: CommandRequest,
+    pub(crate) envelope: CommandEnvelope,
     /// The others.
     pub(crate) others: Vec<u64>,
 }
 
 impl Command {
     /// Sends it under each sequence number that its condition allows.
-    pub(crate) async fn route(&self, app: &App, within: Duration) -> Answer {
+    pub(crate) async fn route(&self, app: &App, within: Duration) -> Result<Answer, RequestError> {
         let Self {
             stream,
-            request,
+            envelope,
             others,
         } = self;
-        let mut answer = app.router.command(stream, request, within).await;
+        let mut answer = app.router.submit(stream, envelope, within).await?;
         // A sequence number never comes back, so each is tried at most once.
         for _ in others {
             match answer {
                 Answer::SequenceMismatch {
                     current_sequence_number: current,
                 } if others.contains(&current) => {
-                    let request = CommandRequest {
-                        precondition: Precondition::AtSequence(current),
-                        ..request.clone()
-                    };
-                    answer = app.router.command(stream, &request, within).await;
+                    let mut envelope = envelope.clone();
+                    envelope.request.precondition = Precondition::AtSequence(current);
+                    answer = app.router.submit(stream, &envelope, within).await?;
                 }
                 _ => break,
             }
         }
-        answer
+        Ok(answer)
     }
 }
 
@@ -235,7 +235,7 @@ pub(crate) async fn answer(
     let prefer = headers.prefer;
     let command = Command {
         stream,
-        request: CommandRequest {
+        envelope: CommandEnvelope::new(CommandRequest {
             command: name,
             body: body?,
             idempotency_key: headers.idempotency_key,
@@ -246,7 +246,7 @@ pub(crate) async fn answer(
             dry_run,
             traceparent: headers.trace.map(|trace| trace.as_str().into()),
             origin: headers.origin,
-        },
+        }),
         others: headers.condition.others,
     };
     if let Some(when) = when {
@@ -257,7 +257,7 @@ pub(crate) async fn answer(
         return Box::pin(scheduled::create(
             app,
             command.stream,
-            command.request,
+            command.envelope.request,
             when,
         ))
         .await;
@@ -268,8 +268,9 @@ pub(crate) async fn answer(
         .await;
     crash_point!("http::before_reply");
     let accepted = match answered {
-        Ok(Answer::Accepted(accepted)) => accepted,
-        Ok(other) => return Err(Box::new(refusal(other))),
+        Ok(Ok(Answer::Accepted(accepted))) => accepted,
+        Ok(Ok(other)) => return Err(Box::new(refusal(other))),
+        Ok(Err(error)) => return Err(Box::new(error.into())),
         Err(_) => return Err(Box::new(timed_out(!dry_run, limit))),
     };
     let settled = match wait_until {

@@ -256,7 +256,7 @@ async fn compare(
 ) -> Result<Compared, Box<Problem>> {
     let limit = app.limits.request_timeout();
     let within = app.limits.answer_within();
-    let work = app.router.compare(stream, comparison, within);
+    let work = app.router.read_comparison(stream, comparison, within);
     let found = match timer.within(limit, work).await {
         Ok(found) => found.map_err(|failure| Box::new(failure.into()))?,
         Err(_) => return Err(Box::new(timed_out(false, limit))),

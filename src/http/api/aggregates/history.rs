@@ -120,7 +120,7 @@ async fn read(
     let first = At::Sequence(1);
     let exists = !page.events.is_empty()
         || page.next_sequence.is_some()
-        || router.state_at(stream, first, within).await?.0.is_some();
+        || router.read_past(stream, first, within).await?.0.is_some();
     if exists { Ok(page) } else { Err(not_found()) }
 }
 

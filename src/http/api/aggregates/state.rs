@@ -228,23 +228,24 @@ async fn fresh(
     after: Option<Position>,
 ) -> Result<(StateView, u64), Box<Problem>> {
     let within = app.limits.answer_within();
-    let read = app.router.read(stream, within).await;
+    let (answer, node) = app.router.read_fresh(stream, within).await;
+    let answer = answer.map_err(Problem::from)?;
     // The usual `after` is that of one of the aggregate's own events, which the state proves.
-    let unproven = after.filter(|after| match &read.0 {
+    let unproven = after.filter(|after| match &answer {
         Answer::State(view) => view.position.number < after.number,
         other => matches!(other, Answer::NotFound),
     });
     if let Some(after) = unproven {
         Box::pin(require_reached(app, after, Instant::now() + within)).await?;
-    } else if let (Some(after), Answer::State(view)) = (after, &read.0)
+    } else if let (Some(after), Answer::State(view)) = (after, &answer)
         && after != view.position
         && after.number < app.timeline.start()
     {
         Box::pin(require_kept(app, after, Instant::now() + within)).await?;
     }
-    match read {
-        (Answer::State(view), node) => Ok((view, node)),
-        (other, _) => Err(Box::new(refusal(other))),
+    match answer {
+        Answer::State(view) => Ok((view, node)),
+        other => Err(Box::new(refusal(other))),
     }
 }
 
@@ -256,7 +257,7 @@ async fn of_the_past(
     let within = app.limits.answer_within();
     let (found, node) = app
         .router
-        .state_at(stream, at, within)
+        .read_past(stream, at, within)
         .await
         .map_err(Problem::from)?;
     let view = found.ok_or_else(|| match at {

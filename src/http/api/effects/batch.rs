@@ -11,10 +11,11 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::header::IF_MATCH;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, request};
-use phalanx_actors::format::lasting::{self, LastingKey};
+use phalanx_actors::format::lasting;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::json;
@@ -22,6 +23,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::auth::Need;
+use crate::cluster::protocol::RequestError;
 use crate::http::api::Endpoint;
 use crate::http::api::access;
 use crate::http::api::aggregates::command::{self, Command};
@@ -262,31 +264,28 @@ impl Run<'_> {
             let detail = "`if_match` takes one entity tag under lasting keys";
             return Err(Problem::header("If-Match", detail).into());
         }
-        let lasting = |key: String| {
-            let (cause, timer) = (None, None);
-            LastingKey { key, cause, timer }.encode()
-        };
         let body = item.body.map_or("{}", RawValue::get);
+        let envelope = CommandEnvelope::new(CommandRequest {
+            command: item.command.to_string(),
+            body: Bytes::copy_from_slice(body.as_bytes()),
+            idempotency_key: own.idempotency_key,
+            key_is_new: false,
+            request_id: None,
+            precondition: own.condition.first,
+            representation: self.headers.prefer == Some(Return::Representation),
+            dry_run: false,
+            traceparent: self
+                .headers
+                .trace
+                .as_ref()
+                .map(|trace| trace.as_str().into()),
+            origin: own.origin,
+        });
         Ok(Command {
             stream,
-            request: CommandRequest {
-                command: item.command.to_string(),
-                body: Bytes::copy_from_slice(body.as_bytes()),
-                idempotency_key: match self.is_lasting {
-                    true => own.idempotency_key.map(lasting),
-                    false => own.idempotency_key,
-                },
-                key_is_new: false,
-                request_id: None,
-                precondition: own.condition.first,
-                representation: self.headers.prefer == Some(Return::Representation),
-                dry_run: false,
-                traceparent: self
-                    .headers
-                    .trace
-                    .as_ref()
-                    .map(|trace| trace.as_str().into()),
-                origin: own.origin,
+            envelope: match self.is_lasting {
+                true => envelope.lasting(None, None),
+                false => envelope,
             },
             others: own.condition.others,
         })
@@ -304,16 +303,16 @@ impl Run<'_> {
             return self.refused(timed_out(true, limit));
         };
         let (answer, replayed) = match answer {
-            Answer::Accepted(reply) => {
+            Ok(Answer::Accepted(reply)) => {
                 let replayed = reply.replayed;
-                (lasting::open_receipt(reply), replayed)
+                (RequestError::check(lasting::open_receipt(reply)), replayed)
             }
             other => (other, false),
         };
-        if let Answer::Accepted(accepted) = &answer {
+        if let Ok(Answer::Accepted(accepted)) = &answer {
             self.app.after_write.note(accepted);
         }
-        let name = &command.request.command;
+        let name = &command.envelope.request.command;
         let (status, body) = command_reply(self.app, self.parts, &command.stream, name, answer);
         ItemResult {
             status,
@@ -372,16 +371,17 @@ pub(super) fn command_reply(
     parts: &request::Parts,
     stream: &StreamName,
     command: &str,
-    answer: Answer,
+    answer: Result<Answer, RequestError>,
 ) -> (StatusCode, Bytes) {
     match answer {
-        Answer::Accepted(accepted) => (
+        Ok(Answer::Accepted(accepted)) => (
             command::status_of(&accepted),
             render::accepted(&accepted).body,
         ),
         other => {
             let path = format!("/v1/aggregates/{stream}/commands/{command}");
-            let reply = problem_reply_under(app.public_url.path(), refusal(other), &path, parts);
+            let problem = other.map_or_else(Problem::from, refusal);
+            let reply = problem_reply_under(app.public_url.path(), problem, &path, parts);
             (reply.status(), reply.into_body().0)
         }
     }

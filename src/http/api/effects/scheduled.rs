@@ -222,7 +222,12 @@ async fn permitted(
 }
 
 async fn read(app: &App, stream: &StreamName) -> Result<ScheduleState, Problem> {
-    match app.router.read(stream, app.limits.answer_within()).await.0 {
+    match app
+        .router
+        .read_fresh(stream, app.limits.answer_within())
+        .await
+        .0?
+    {
         Answer::State(view) => serde_json::from_str(view.state.get()).map_err(internal),
         Answer::NotFound => Err(not_found()),
         other => Err(refusal(other)),
@@ -302,7 +307,13 @@ fn render(
     };
     let reply = outcome.map(|outcome| {
         let answer = outcome.into_answer(false);
-        let (_, body) = command_reply(app, parts, &scheduled.target, &scheduled.command, answer);
+        let (_, body) = command_reply(
+            app,
+            parts,
+            &scheduled.target,
+            &scheduled.command,
+            Ok(answer),
+        );
         serde_json::from_slice(&body)
     });
     rendered(&Shown {

@@ -186,7 +186,7 @@ async fn newest(app: &App, stream: &StreamName) -> Result<StateView, Problem> {
 async fn state_at(app: &App, stream: &StreamName, sequence: u64) -> Result<StateView, Problem> {
     let within = app.limits.answer_within();
     let at = At::Sequence(sequence);
-    let found = app.router.state_at(stream, at, within).await;
+    let found = app.router.read_past(stream, at, within).await;
     let (found, _) = found.map_err(Problem::from)?;
     found.ok_or_else(not_found)
 }
@@ -384,7 +384,7 @@ async fn change(
     };
     let within = app.limits.answer_within();
     let at = At::Sequence(last);
-    let found = app.router.state_at(stream, at, within).await;
+    let found = app.router.read_past(stream, at, within).await;
     let (found, _) = found.map_err(Problem::from)?;
     let Some(view) = found.filter(|view| view.sequence_number == last) else {
         return Ok(None);

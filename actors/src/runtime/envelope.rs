@@ -1,0 +1,82 @@
+//! A command as it travels inside a node.
+//!
+//! [`CommandRequest`] is released and cannot gain fields, so whatever else a command carries is a field of
+//! its envelope. Only the released functions and the wire convert between the two.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use crate::api::request::CommandRequest;
+use crate::format::effects::EffectId;
+use crate::format::lasting::{Cause, LastingKey};
+
+/// A request, and what it has no field for.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct CommandEnvelope {
+    /// Its idempotency key is the key as it is stored.
+    pub request: CommandRequest,
+    /// Set only beside a key.
+    pub(crate) lasting: Option<Arc<Lasting>>,
+}
+
+/// What a command under a [lasting key](crate::format::lasting) carries besides the key.
+#[derive(Debug)]
+pub(crate) struct Lasting {
+    /// `None` for a client's command.
+    pub(crate) cause: Option<Cause>,
+    /// The command is dropped unless this effect still is the aggregate's timer of this name.
+    pub(crate) timer: Option<(String, EffectId)>,
+}
+
+impl CommandEnvelope {
+    /// An ordinary command.
+    #[must_use]
+    pub fn new(request: CommandRequest) -> Self {
+        Self {
+            request,
+            lasting: None,
+        }
+    }
+
+    /// Makes the command's key a lasting one, if it has a key. An effect names its `cause`, and a timer
+    /// also its name and id.
+    #[must_use]
+    pub fn lasting(mut self, cause: Option<Cause>, timer: Option<(String, EffectId)>) -> Self {
+        let has_key = self.request.idempotency_key.is_some();
+        self.lasting = has_key.then(|| Arc::new(Lasting { cause, timer }));
+        self
+    }
+
+    /// Whether its key never expires.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        self.lasting.is_some()
+    }
+
+    /// Reads a request in the released form, whose key may be an encoded [`LastingKey`].
+    #[must_use]
+    pub fn from_released(mut request: CommandRequest) -> Self {
+        let encoded = request.idempotency_key.as_deref();
+        let Some(LastingKey { key, cause, timer }) = encoded.and_then(LastingKey::decode) else {
+            return Self::new(request);
+        };
+        request.idempotency_key = Some(key);
+        Self::new(request).lasting(cause, timer)
+    }
+
+    /// The idempotency key in the released form.
+    #[must_use]
+    pub fn released_key(&self) -> Option<Cow<'_, str>> {
+        let key = self.request.idempotency_key.as_deref()?;
+        let Some(lasting) = &self.lasting else {
+            return Some(key.into());
+        };
+        let released = LastingKey {
+            key: key.to_owned(),
+            cause: lasting.cause.clone(),
+            timer: lasting.timer.clone(),
+        };
+        Some(released.encode().into())
+    }
+}

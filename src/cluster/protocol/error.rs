@@ -1,0 +1,77 @@
+//! Why a routed request has no answer, as it travels inside a node.
+//!
+//! [`Failure`] is released and cannot gain kinds, so a newer failure is a variant here. This file alone
+//! knows how each is written as a `Failure`, for the released functions and the wire.
+
+use phalanx_actors::request::{Answer, Failure, FailureKind};
+
+/// With [`FailureKind::Internal`], the released form of [`RequestError::StateTooLarge`].
+const STATE_POINTER: &str = "/state";
+
+/// Why a request has no answer.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum RequestError {
+    /// The command needs a stored form that some member may be unable to read.
+    #[error("{}", Failure::format_gate())]
+    FormatGate,
+    /// The state does not fit into a message between nodes.
+    #[error("{detail}")]
+    StateTooLarge { detail: String },
+    /// Its kind says it all.
+    #[error(transparent)]
+    Plain(Failure),
+}
+
+impl RequestError {
+    pub(crate) fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
+        Self::Plain(Failure::new(kind, detail))
+    }
+
+    /// The released kind, which decides about retries and is all that an older caller knows.
+    pub(crate) fn kind(&self) -> FailureKind {
+        match self {
+            Self::FormatGate => FailureKind::NotReady,
+            Self::StateTooLarge { .. } => FailureKind::Internal,
+            Self::Plain(failure) => failure.kind,
+        }
+    }
+
+    /// Takes the failure out of an answer. `Ok` never holds [`Answer::Failed`].
+    pub(crate) fn check(answer: Answer) -> Result<Answer, Self> {
+        match answer {
+            Answer::Failed(failure) => Err(failure.into()),
+            answer => Ok(answer),
+        }
+    }
+}
+
+impl From<Failure> for RequestError {
+    fn from(failure: Failure) -> Self {
+        match (failure.kind, failure.pointer.as_deref()) {
+            (FailureKind::Internal, Some(STATE_POINTER)) => Self::StateTooLarge {
+                detail: failure.detail,
+            },
+            _ if failure.is_format_gate() => Self::FormatGate,
+            _ => Self::Plain(failure),
+        }
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::FormatGate => Self::format_gate(),
+            RequestError::StateTooLarge { detail } => Self {
+                pointer: Some(STATE_POINTER.to_owned()),
+                ..Self::new(FailureKind::Internal, detail)
+            },
+            RequestError::Plain(failure) => failure,
+        }
+    }
+}
+
+impl From<RequestError> for Answer {
+    fn from(error: RequestError) -> Self {
+        Self::Failed(error.into())
+    }
+}

@@ -1,0 +1,118 @@
+//! What is typed inside a node has the form of release 0.2.0 on the wire.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_actors::format::effects::EffectId;
+use phalanx_actors::format::lasting::Cause;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+
+use crate::cluster::protocol::*;
+
+fn stream() -> StreamName {
+    StreamName::new("account", "a-1").unwrap()
+}
+
+fn command(key: Option<&str>) -> CommandEnvelope {
+    CommandEnvelope::new(CommandRequest {
+        command: "Deposit".to_owned(),
+        body: Bytes::from_static(b"{}"),
+        idempotency_key: key.map(str::to_owned),
+        key_is_new: false,
+        request_id: Some(7),
+        precondition: Precondition::Any,
+        representation: false,
+        dry_run: false,
+        traceparent: None,
+        origin: None,
+    })
+}
+
+fn encode(command: &CommandEnvelope) -> Bytes {
+    let header = RequestHeader {
+        stream: stream(),
+        term: 3,
+        hops: 1,
+        time_left: Duration::from_secs(1),
+    };
+    encode_operation(&header, OperationRef::Command(command)).unwrap()
+}
+
+#[test]
+fn a_lasting_key_is_sent_inside_the_key_and_only_to_version_7() {
+    let cause = Cause {
+        event_id: "account/a-1/4".to_owned(),
+        correlation_id: "c".to_owned(),
+        depth: 2,
+        timer_due_us: Some(5),
+        position: Position {
+            shard: 1,
+            number: 9,
+        },
+    };
+    let id = EffectId {
+        source: stream(),
+        sequence: 4,
+        number: 0,
+    };
+    let of_client = "\0{\"key\":\"k\",\"cause\":null,\"timer\":null}";
+    let of_timer = concat!(
+        "\0",
+        r#"{"key":"k","cause":{"event_id":"account/a-1/4","correlation_id":"c","depth":2,"#,
+        r#""timer_due_us":5,"position":{"shard":1,"number":9}},"#,
+        r#""timer":["due",{"source":"account\u0000a-1","sequence":4,"number":0}]}"#,
+    );
+    for (cause, timer, released) in [
+        (None, None, of_client),
+        (Some(cause), Some(("due".to_owned(), id)), of_timer),
+    ] {
+        let typed = command(Some("k")).lasting(cause, timer);
+        assert_eq!(OperationRef::Command(&typed).known_since(), 7);
+        let message = encode(&command(Some(released)));
+        assert_eq!(encode(&typed), message);
+
+        let Operation::Command(received) = decode_operation(&message).unwrap().1 else {
+            panic!("not a command");
+        };
+        assert_eq!(format!("{received:?}"), format!("{typed:?}"));
+        let Request::Command(request) = read_question(&message).unwrap().1 else {
+            panic!("not a command");
+        };
+        assert_eq!(request.idempotency_key.as_deref(), Some(released));
+        assert_eq!(RequestRef::Command(&request).known_since(), 7);
+    }
+}
+
+#[test]
+fn a_command_without_a_key_is_never_lasting() {
+    assert!(!command(None).lasting(None, None).is_lasting());
+}
+
+#[test]
+fn a_typed_failure_is_sent_as_a_kind_and_a_pointer() {
+    let pointing = |kind, pointer: &str, detail: &str| Failure {
+        pointer: Some(pointer.to_owned()),
+        ..Failure::new(kind, detail)
+    };
+    let too_large = RequestError::StateTooLarge {
+        detail: "x".to_owned(),
+    };
+    let gate = Failure::format_gate().detail;
+    let unstorable = pointing(FailureKind::Internal, "/events/0", "x");
+    for (typed, released) in [
+        (too_large, pointing(FailureKind::Internal, "/state", "x")),
+        (
+            RequestError::FormatGate,
+            pointing(FailureKind::NotReady, "/events", &gate),
+        ),
+        (RequestError::Plain(unstorable.clone()), unstorable),
+    ] {
+        assert_eq!(typed.kind(), released.kind);
+        let message = said(2, &Response::Answer(Answer::Failed(released)), 7).unwrap();
+        assert_eq!(encode_result(2, &Err(typed.clone())).unwrap(), message);
+        let received = decode_result(&stream(), &message).unwrap().1.unwrap_err();
+        assert_eq!(format!("{received:?}"), format!("{typed:?}"));
+    }
+}

@@ -1,0 +1,62 @@
+//! The router's released functions. They convert to and from the node's own request and error types.
+
+use std::time::Duration;
+
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::history::{At, Compared, Comparison};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, StateView};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+
+use super::Router;
+use crate::net::NodeId;
+
+impl Router {
+    /// Decides a command wherever its shard is led, within this time. Dropping the future does not
+    /// undo the command.
+    pub async fn command(
+        &self,
+        stream: &StreamName,
+        request: &CommandRequest,
+        within: Duration,
+    ) -> Answer {
+        let command = CommandEnvelope::from_released(request.clone());
+        let result = self.submit(stream, &command, within).await;
+        result.unwrap_or_else(Answer::from)
+    }
+
+    /// Reads an aggregate's state from memory, wherever its shard is led; gives the node that
+    /// answered as well.
+    pub async fn read(&self, stream: &StreamName, within: Duration) -> (Answer, NodeId) {
+        let (result, node) = self.read_fresh(stream, within).await;
+        (result.unwrap_or_else(Answer::from), node)
+    }
+
+    /// The state as it was; `None` when the aggregate did not exist then. Past the stream's end it
+    /// is the newest state. Gives the node that answered as well.
+    ///
+    /// # Errors
+    /// When no leader can be asked, its storage fails or the events cannot be folded.
+    pub async fn state_at(
+        &self,
+        stream: &StreamName,
+        at: At,
+        within: Duration,
+    ) -> Result<(Option<StateView>, NodeId), Failure> {
+        Ok(self.read_past(stream, at, within).await?)
+    }
+
+    /// Two states of an aggregate side by side; `None` when it does not exist. See
+    /// [`CommandModel::compare`](phalanx_actors::CommandModel::compare). Gives the node that answered as well.
+    ///
+    /// # Errors
+    /// When no leader can be asked or knows the question, its storage fails, the events cannot be
+    /// folded, or the inserted ones do not fit.
+    pub async fn compare(
+        &self,
+        stream: &StreamName,
+        comparison: &Comparison,
+        within: Duration,
+    ) -> Result<(Option<Compared>, NodeId), Failure> {
+        Ok(self.read_comparison(stream, comparison, within).await?)
+    }
+}
