@@ -495,7 +495,8 @@ impl Cluster {
     }
 
     /// Whether this node can answer as a shard's leader. A lease outlasts the connections on which it was
-    /// given, and does for reads; a command that entered the log then would wait for nobody, its outcome unknown.
+    /// granted, which is enough for reads. A command also needs a connected majority: otherwise it would enter
+    /// the log without a chance to commit, and its outcome would be unknown.
     fn can_answer(&self, me: NodeId, shard: ShardId, stores: bool) -> bool {
         !self.leaders.is_cut_off(shard) && (!stores || self.reaches_majority(me, shard))
     }

@@ -349,7 +349,8 @@ impl Identity {
     ) -> Result<Caller, Refusal> {
         let hello: Hello =
             codec::from_stranger(bytes).map_err(|error| Refusal::Unreadable(error.to_string()))?;
-        // Words that fit every release come first: a stranger may mean anything by the rest.
+        // The checks that all releases share come first: in an unknown version the other fields may mean
+        // anything.
         let protocol = self.check(&hello.from)?;
         self.prove(hello.from.node, proof)?;
         if hello.to != self.me.node {

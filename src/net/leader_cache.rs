@@ -172,7 +172,7 @@ impl LeaderCache {
     pub fn hear(&self, shard: ShardId, led: LeaderHint) -> bool {
         let (term, leader) = (led.term, Some(led.node));
         self.update(shard, |old, heard| {
-            // An election that is known here has deposed this node, at least.
+            // This node knows of a later term, so a hint that it leads is outdated.
             let is_deposed = led.node == self.me && term < heard.term;
             (heard.is_news(old, term) && !is_deposed).then_some(LeaderInfo { term, leader })
         })

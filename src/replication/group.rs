@@ -115,7 +115,7 @@ pub struct Group {
     journal: Journal,
     /// What the followers have promised this node.
     leader_lease: Arc<LeaderLease>,
-    /// Until when this node keeps the promises of the process before it; see [`Group::vote`].
+    /// Until when a lease granted before the restart may still be valid; see [`Group::vote`].
     promised_until: Instant,
     /// Whether it stands for elections.
     candidacy: Candidacy,
@@ -255,7 +255,7 @@ impl Group {
         let me = self.options.node_id;
         let voters: BTreeSet<NodeId> = self.raft.voter_ids().collect();
         if voters == BTreeSet::from([me]) && !self.candidacy.is_over(membership) {
-            // The only voter has made no promise to anybody and need not wait for silence.
+            // The only voter has granted no lease, and can campaign at once.
             self.candidacy.promises_are_over(&self.raft);
             self.raft
                 .trigger()
@@ -272,11 +272,11 @@ impl Group {
         Ok(())
     }
 
-    /// Founds the group. Every voter does so with the same voters, which makes it safe; whoever
-    /// comes second finds a log or a vote, and that is as good.
+    /// Bootstraps the group. Every voter does so with the same voter set, which makes it safe. A voter that
+    /// already has a log or a vote has nothing to do.
     async fn initialize(&self) -> Result<(), GroupError> {
-        // Without addresses: members may know each other under different ones, and what they found
-        // the group with must be the same to the byte. The transport knows the addresses.
+        // The first membership must be byte-identical on all voters, so it holds no addresses: members may know
+        // each other under different ones.
         let members: BTreeMap<NodeId, BasicNode> = self
             .options
             .voters
@@ -353,9 +353,9 @@ impl Group {
         true
     }
 
-    /// Serves again in the same term after an incarnation ended by itself: openraft starts no
-    /// election while this node leads. What the incarnation proposed is in the log by now or was
-    /// refused; once all of it is applied, nothing older can surface.
+    /// Serves again in the same term after a `ShardTerm` closed itself, because openraft starts no election
+    /// while this node leads. Each of its proposals is in the log by now or was refused, so once the log is
+    /// applied, none can still appear.
     async fn resume(&self, shard: &ShardHandle) {
         let term = {
             let metrics = self.raft.server_metrics();
@@ -374,8 +374,8 @@ impl Group {
     /// Waits until the whole log, as it is now, is applied, and gives the last position in it.
     /// `None` when this node does not lead in `term` any more, or cannot serve.
     async fn settled(&self, shard: &ShardHandle, term: u64) -> Option<u64> {
-        // Goes the way of the proposals, so it sees all of them. A leader's own first entry is in
-        // its log by the time that it is seen to lead.
+        // This call queues behind the proposals, so it sees all of them. A leader's first entry is in its log
+        // before the metrics show it as leader.
         let log_end = self
             .raft
             .with_raft_state(|state| state.log_ids.last().copied())
@@ -488,10 +488,9 @@ impl Group {
         }
     }
 
-    /// Whether the followers' promises show that nobody else can have led before this call, which
-    /// belongs to a check that `began` then. openraft has found so too, but counts answers for
-    /// requests that they do not answer; see [`LeaderLease`]. It alone knows whether a promise was given
-    /// back, for a leader that hands over.
+    /// Whether the followers' lease grants prove that no other leader existed when the check `began`. This
+    /// repeats openraft's check, which may credit a response to the wrong request; see [`LeaderLease`]. Both
+    /// are needed: only openraft knows whether a leader transfer has released the grants.
     fn is_promised(&self, term: u64, began: Instant) -> bool {
         let metrics = self.raft.server_metrics();
         let voters = metrics.borrow_watched();
@@ -543,7 +542,8 @@ impl Replicator for Group {
                 if self.is_promised(term, began) {
                     return true;
                 }
-                // openraft has gone by the answer to an earlier request; that to its own is on its way.
+                // openraft has counted the response to an earlier request; the one to this check's request is
+                // still in flight.
                 if self.options.reads == ReadMode::Lease || began.elapsed() >= lease {
                     break;
                 }
@@ -587,9 +587,10 @@ fn config(shard: ShardId, options: &GroupOptions) -> Config {
         enable_leader_restore: Some(false),
         // A node that was cut off asks whether it would win before it disturbs anybody.
         enable_pre_vote: Some(true),
-        // Until the promises of the process before have run out; see `Group::begin`.
+        // Until any lease granted before the restart has expired; see `Group::begin`.
         enable_elect: false,
-        // A follower that has forgotten entries would never get any again from this leader, and seem to lack none.
+        // Otherwise a follower that has lost entries would count as up to date, and never get them again from
+        // this leader.
         allow_log_reversion: Some(true),
         ..Config::default()
     }

@@ -157,8 +157,8 @@ pub(crate) struct Way {
 }
 
 impl Way {
-    /// Notes what the answer to a request of this term says, which was sent at this moment or later.
-    /// Only a follower of the term looks at the entries of a request.
+    /// Records the lease grant in the response to a request of `term` that was sent no earlier than `sent`. A
+    /// conflict is a grant too: a node checks the entries only after it has accepted the leader.
     pub(crate) fn note(
         &self,
         term: u64,
@@ -169,7 +169,7 @@ impl Way {
             AppendEntriesResponse::Success
             | AppendEntriesResponse::PartialSuccess(_)
             | AppendEntriesResponse::Conflict => {
-                // An older release does not say; it is taken to be like this node.
+                // An older release does not announce its lease; this node's own then applies.
                 let lease = self.peers.lease(self.target).unwrap_or(Duration::MAX);
                 let promise = LeaseGrant { sent, lease };
                 self.leader_lease.note(term, self.target, promise);

@@ -87,7 +87,8 @@ impl Bootstrap {
             self.tell(self.objection(&poll));
             if poll.is_enough(founders.len()) {
                 let since = *enough.get_or_insert_with(Instant::now);
-                // Where members are written down, who is silent may have the only copy.
+                // Once a membership is stored, the cluster has run, and a silent founder may hold the only
+                // replica.
                 let is_new = self.node.membership.roster.heard().is_none();
                 if poll.silent == 0 || is_new && since.elapsed() >= JOIN_TIMEOUT {
                     return true;

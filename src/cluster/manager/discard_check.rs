@@ -59,7 +59,8 @@ impl DiscardCheck {
 
     /// See [`super::ClusterManager::is_whole`].
     pub(super) async fn is_whole(&self) -> bool {
-        // First, for a leader that was asked before a copy here was thrown away may still have counted it.
+        // Checked first: a leader that answers before a local replica is discarded may still count that
+        // replica.
         if self
             .node
             .groups

@@ -44,8 +44,8 @@ impl LeaderDiscovery {
     /// The shards of which no copy here says who leads and who votes.
     fn gaps(&self) -> BTreeSet<u32> {
         let me = self.node.membership.me;
-        // Whose group has ended hears nothing any more, nor does one that is blank since its damaged copy
-        // was thrown away. What they said last may be that this node leads.
+        // A stopped group gets no updates, nor does an empty one after a discard. Its last report may still
+        // name this node as the leader.
         let is_deaf = |view: &ShardView| view.refusal.is_some() || view.last_log_index.is_none();
         let is_gap = |view: &ShardView| {
             let shard = view.shard;
@@ -112,8 +112,7 @@ impl LeaderDiscovery {
         // Where the own copy has spoken up meanwhile, it knows better than who was asked before.
         for shard in self.gaps().into_iter().filter(|shard| gaps.contains(shard)) {
             let view = leader_view(&views, shard);
-            // Without a leader nobody can say that this node does not count, and its vote may be
-            // the one that is needed.
+            // Only a leader can report that this node was removed. Without one, this node's vote may be needed.
             let without =
                 view.filter(|view| !view.voters.contains(&me) && !view.learners.contains(&me));
             self.retire(shard, without.map(ShardView::log_end));

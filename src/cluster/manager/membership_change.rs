@@ -85,7 +85,7 @@ impl MembersClient {
     ) -> Result<MemberChange, ChangeError> {
         let is_member = self.node.membership.roster.standing(id) == Some(MembershipStatus::Member);
         if is_member && self.node.peers.is_emptied(id) && !self.node.peers.is_connected(id) {
-            // The members would take it for a repetition.
+            // The membership aggregate would accept this as a repeated join.
             return Err(ChangeError::Rejected {
                 code: "id-taken".to_owned(),
                 detail: format!(
@@ -285,7 +285,7 @@ impl MembersClient {
 
     /// Goes by these members from now on, if they are news.
     pub(super) fn hear(&self, heard: MembershipSnapshot) {
-        // One after another: whoever took the older news must not be the last to say whom to know.
+        // Serialised, so that an older membership cannot overwrite the peers of a newer one.
         let _one = self.hearing.lock();
         match self.node.membership.roster.hear(heard) {
             Ok(false) => {}

@@ -190,7 +190,7 @@ impl MembershipSync {
             address,
             zone: zone.clone(),
             incarnation: incarnation.clone(),
-            // Not said where it goes without saying: an older release does not know the word.
+            // The default is left out, because an older release does not know this field.
             roles: if *roles == roles::all() {
                 BTreeSet::new()
             } else {

@@ -144,7 +144,7 @@ fn does_without(views: &[NodeView], shard: ShardId, me: NodeId) -> Option<bool> 
     let copies = views
         .iter()
         .filter_map(|view| Some((view, view.shards.iter().find(|at| at.shard == shard)?)));
-    // It need not serve: it may lack nothing for that but this node's confirmation.
+    // The leader need not be serving yet: it may only be waiting for this node's acknowledgement.
     let elected = copies
         .clone()
         .filter(|(view, at)| at.leader == Some(view.node));
@@ -153,7 +153,7 @@ fn does_without(views: &[NodeView], shard: ShardId, me: NodeId) -> Option<bool> 
         let last = at.last_log_index.map(|last| last + MAX_LAG);
         leads.voters.contains(&view.node) && at.refusal.is_none() && last >= leads.last_log_index
     });
-    // Another one without space may count on this copy in turn.
+    // Another full node does not count, because it may in turn rely on this replica.
     let is_counted_on = whole.clone().any(|(view, _)| view.node == me);
     let others = whole.filter(|(view, _)| view.node != me && !(view.full && is_counted_on));
     Some(others.count() * 2 > leads.voters.len())

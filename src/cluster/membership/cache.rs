@@ -115,7 +115,7 @@ impl MembershipCache {
         is_blank: bool,
     ) -> io::Result<Self> {
         let stored = open_and_restore(&dir.join(FILE), Stored::read)?;
-        // A file that was mistaken may be corrected.
+        // Until a log or a membership is stored, the settings may still correct the list of founders.
         let stored = stored.filter(|stored| stored.heard.is_some() || !is_blank);
         let found = stored.is_some();
         let mut roster = Self::in_memory(me, configured, founds);

@@ -84,10 +84,9 @@ struct Sent {
     indirect: bool,
 }
 
-/// Attempts of unknown outcome, which may still be on their way. A leader decides what arrives on one
-/// line in the order of its arrival, and takes nothing from a line any more once its sender has opened
-/// another; a new term ends all attempts of those before it. What another node hands on comes on a line
-/// of its own, before or after.
+/// Attempts of unknown outcome, which may still be in flight. A leader decides the requests of one connection
+/// in their order of arrival, and ignores a connection once its peer has opened a newer one. A new term ends
+/// all attempts of earlier terms. A relayed attempt takes another connection, so it may arrive in any order.
 #[derive(Debug, Default)]
 struct Unresolved {
     /// The newest term of those that went straight to its leader.
@@ -112,7 +111,7 @@ impl Unresolved {
         self.direct.is_some() || self.indirect.is_some()
     }
 
-    /// Whether one of them may take effect after an attempt that came back.
+    /// Whether one of them may still take effect after the attempt `sent` was answered.
     fn may_follow(&self, sent: Sent) -> bool {
         self.indirect >= Some(sent.term) || (sent.indirect && self.direct >= Some(sent.term))
     }
@@ -348,7 +347,7 @@ impl<'a> ForwardingAttempts<'a> {
         let (lane, kind) = (self.question.lane(), self.question.kind());
         let started = Instant::now();
         let left = self.span.deadline.saturating_duration_since(started);
-        // Giving up on a command that is handed on would keep every rejection of its term from being the last word.
+        // An abandoned relayed command might still arrive, so no rejection in its term could be final.
         let is_patient = self.sent.indirect && self.question.stores();
         let is_in_vain = |known: &LeaderInfo| {
             known.is_after(term) || !is_patient && self.cluster.leaders.is_silent(to)
@@ -388,7 +387,7 @@ impl<'a> ForwardingAttempts<'a> {
         }
     }
 
-    /// What was said, if it is the last word; otherwise notes what it means for the next attempt.
+    /// Returns the result if it is final; otherwise records it for the next attempt.
     fn judge(&mut self, said: OperationResult, node: NodeId) -> Option<OperationResult> {
         let here = node == self.router.node_id();
         if self.question.stores() && stores_nothing(&said) && self.unresolved.may_follow(self.sent)
@@ -420,7 +419,7 @@ impl<'a> ForwardingAttempts<'a> {
                     self.last = Some(error.to_string());
                     None
                 }
-                // These may come without a look at the key, so they say nothing about attempts before.
+                // These can occur before the key is looked up, so they say nothing about earlier attempts.
                 FailureKind::Internal
                 | FailureKind::Quarantined
                 | FailureKind::MalformedBody

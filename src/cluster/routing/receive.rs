@@ -75,8 +75,8 @@ impl Router {
         let mut way = self.way(cluster, from, shard, &heading, &asked);
         if matches!(way, Way::Soon) {
             Box::pin(self.wait_until_serving(cluster, shard, &heading, &asked)).await;
-            // A later attempt at a command may have come in meanwhile and have been decided: this one is
-            // sent once more instead, behind it.
+            // A later attempt at this command may have been decided during the wait. To keep their order, this
+            // one is refused and its sender retries.
             way = if asked.borrowed().stores() {
                 Way::None
             } else {

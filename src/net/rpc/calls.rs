@@ -241,7 +241,7 @@ impl Pending {
         let reason = match tokio::time::timeout_at(self.deadline, &mut self.answer).await {
             Ok(Ok(answer)) => return answer,
             Ok(Err(_)) => "the connection was dropped".to_owned(),
-            // Its frame may have left.
+            // The request may have been sent, so its outcome is unknown.
             Err(_) => format!("no answer within {} ms", self.timeout.as_millis()),
         };
         Err(CallError::Unknown { to, reason })

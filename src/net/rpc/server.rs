@@ -397,7 +397,7 @@ impl Server {
         } else {
             &self.services.command
         };
-        // Begun here, in the order of arrival; the rest goes on beside others.
+        // Calls are first polled here, in their order of arrival, and then run concurrently.
         let mut payload = Some(frame.payload);
         let begun = poll_fn(|context| {
             let begun = line.if_newest(|| {

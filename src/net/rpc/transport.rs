@@ -400,7 +400,7 @@ impl Transport {
     /// node is connected to them: this one must end. Safe to cancel.
     pub async fn displaced(&self) {
         let options = &self.0.options;
-        // What a process that is gone leaves behind has ended after one of these at the latest.
+        // By then the connections of a dead predecessor have timed out, so a duplicate that remains is alive.
         let patience = 4 * (options.keepalive_interval + options.keepalive_timeout);
         self.0.identity.duplicates.displaced(patience).await;
     }

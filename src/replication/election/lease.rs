@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use crate::net::NodeId;
 
-/// One follower's newest promise.
+/// One follower's newest lease grant: its promise to vote for no other leader.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaseGrant {
-    /// When the request was sent that it answered with it.
+    /// When the acknowledged request was sent. The lease counts from here.
     pub(crate) sent: Instant,
-    /// For how long it keeps it, by its own setting.
+    /// The lease's length, by the follower's own setting.
     pub(crate) lease: Duration,
 }
 
@@ -53,8 +53,7 @@ impl LeaderLease {
         term < self.revoked_before.load(Ordering::SeqCst)
     }
 
-    /// Notes that `follower` answered, as a follower of this node in `term`, a request that was sent
-    /// at the promise's moment or later.
+    /// Records that `follower` acknowledged, in `term`, a request that was sent no earlier than `promise.sent`.
     pub(crate) fn note(&self, term: u64, follower: NodeId, promise: LeaseGrant) {
         let mut kept = self.state.lock();
         if term < kept.term {
@@ -72,8 +71,7 @@ impl LeaderLease {
         }
     }
 
-    /// Whether promises of `term` that hold were given by a majority of each of these sets of voters, `me`
-    /// counted in.
+    /// Whether a majority of each voter set, counting `me`, has given grants in `term` that are still valid.
     pub(crate) fn hold(
         &self,
         term: u64,
@@ -129,7 +127,7 @@ mod tests {
         assert!(!hold(&[&[1, 2, 3], &[1, 4, 5]], 10));
         leader_lease.note(7, 4, promise(at(12)));
         assert!(hold(&[&[1, 2, 3], &[1, 4, 5]], 10));
-        // An answer that comes late takes nothing back.
+        // A late response does not shorten the lease.
         leader_lease.note(7, 2, promise(at(3)));
         assert!(hold(&[&[1, 2, 3]], 10));
     }

@@ -12,14 +12,15 @@ use crate::replication::storage::types::RaftLogId;
 /// Reasons not to stand for election.
 #[derive(Debug)]
 struct Reasons {
-    /// The process before this one may have promised a leader its silence.
+    /// A lease granted before the restart may still be valid.
     promised: bool,
     /// The node hands over what it leads and takes no further leadership.
     aside: bool,
-    /// The shard's leader does not count this node: the newest membership that was known here then.
+    /// The leader reports that this node is not in the group. Holds the newest membership known here at that
+    /// time.
     retired: Option<Option<RaftLogId>>,
-    /// A copy was thrown away, and this one is built from the begin of the log. Up to here, it reads of
-    /// memberships that counted the one before it.
+    /// This replica replaces a discarded one and replays the log from its start. Memberships up to here refer
+    /// to the discarded replica.
     behind: Option<LogEnd>,
     /// The data directory is a copy, and its log may lack entries that this node acknowledged.
     restored: bool,
@@ -86,19 +87,19 @@ impl Candidacy {
         }
     }
 
-    /// Whether a membership that counts this node is one of the past, because this node was retired
-    /// after it, or its copy was thrown away.
+    /// Whether a membership that includes this node is obsolete, because the node was removed after it or its
+    /// replica was discarded.
     pub(super) fn is_over(&self, membership: Option<RaftLogId>) -> bool {
         self.reasons.lock().are_over(membership)
     }
 
-    /// Whether a log that ends there may lack what the copy had confirmed that was thrown away here.
+    /// Whether a log that ends at `last` may lack entries that the discarded replica acknowledged.
     pub(super) fn may_lack(&self, last: Option<RaftLogId>) -> bool {
         let behind = self.reasons.lock().behind;
         behind.is_some_and(|end| last.is_none_or(|at| end_at(at) <= end))
     }
 
-    /// Changes the reasons; nobody else does meanwhile, so the last one to change them decides.
+    /// Changes the reasons and tells Raft under one lock, so that Raft ends up with the latest change.
     fn change<T>(&self, raft: &ShardRaft, change: impl FnOnce(&mut Reasons) -> T) -> T {
         let mut reasons = self.reasons.lock();
         let outcome = change(&mut reasons);

@@ -83,7 +83,7 @@ impl Group {
             return Err("the group is not initialized".to_owned());
         };
         if shape.configs.len() > 1 {
-            // A leader before this one died half-way.
+            // An earlier leader died during a joint change.
             self.change(ChangeMembers::ReplaceAllVoters(voters.clone()))
                 .await?;
             return Ok(None);
@@ -128,7 +128,7 @@ impl Group {
         Ok(Some(MembershipChangeOutcome::HandOver { to }))
     }
 
-    /// Lets go whoever has no vote, once it knows that it has none.
+    /// Removes the learners, after former voters among them have learned that they no longer vote.
     async fn say_farewell(
         &self,
         shape: &Shape,
@@ -150,8 +150,8 @@ impl Group {
             "the departing voters have learned of their removal",
         );
         if told.await.is_err() {
-            // It lacks a lot, or is dead and nobody knows yet. It may stand for elections that the
-            // others refuse, as they hear from a leader.
+            // It is far behind or dead. It may go on campaigning, which the others refuse while they hear from
+            // a leader.
             tracing::debug!(
                 shard = self.shard,
                 "removing a voter that has not learned of its removal"
@@ -173,7 +173,7 @@ impl Group {
                 let is_near = |node: &NodeId| {
                     let matched = m.replication.iter().flatten().find(|(id, _)| *id == node);
                     let has = matched.and_then(|(_, matched)| matched.map(|id| id.index() + 1));
-                    // One that has confirmed nothing may not be there at all, however short the log is.
+                    // A learner that has acknowledged nothing may be down, however short the log is.
                     has.is_some_and(|has| last.saturating_sub(has) <= MAX_LAG)
                 };
                 m.state != ServerState::Leader || nodes.iter().all(is_near)

@@ -111,8 +111,8 @@ fn refused(reason: String) -> Answer {
 impl Service for RaftCalls {
     fn handle(&self, _from: NodeId, kind: CallKind, request: Bytes) -> Answer {
         let mut answer = self.start(kind, request);
-        // The first step hands the message to the group; doing it here keeps the order. It must not
-        // be put off because the task that reads the connection has used up its turn.
+        // The first poll hands the message to the group, so polling here keeps the order of arrival. It is
+        // unconstrained, so that Tokio's cooperative budget cannot defer it.
         let mut first = tokio::task::unconstrained(answer.as_mut());
         let step = std::pin::Pin::new(&mut first).poll(&mut Context::from_waker(Waker::noop()));
         match step {

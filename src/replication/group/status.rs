@@ -183,10 +183,10 @@ impl Group {
         handed.map_err(|error| error.to_string())
     }
 
-    /// Stands for no election while its copy is none any more, as its leader says. A node that was
-    /// away when its copy moved would ask for votes for ever; nobody sends it the news. `without` is
-    /// the end of the leader's log when it said so: what it said may be older than the copy. It ends
-    /// with `None`, and as well when the log brings a membership that counts this node.
+    /// Stops campaigning because the leader reports that this node is not in the group. A node that was down
+    /// while its replica moved gets no more entries, and would campaign for ever. `without` is the leader's log
+    /// end at the time of the report, by which an outdated report is ignored. `None` lifts this, and so does a
+    /// newer membership that includes this node.
     pub fn retire(&self, without: Option<LogEnd>) {
         let news = match without {
             Some(end) => {
@@ -194,8 +194,7 @@ impl Group {
                 let now = metrics.borrow_watched();
                 let membership = *now.membership_config.log_id();
                 let is_newer = membership.is_some_and(|at| end_at(at) > end);
-                // Whoever says that a leader does not count is behind, or the leader finds out by
-                // itself.
+                // If this node leads, either the report is outdated or Raft will depose it.
                 let holds = now.state != ServerState::Leader && !is_newer;
                 holds && self.candidacy.retire(&self.raft, membership)
             }

@@ -15,8 +15,8 @@ use crate::replication::network::wire;
 use crate::replication::storage::types::RaftLogId;
 
 impl Group {
-    /// Votes, but not while the process before this one may have promised a leader not to. That
-    /// promise, the lease by which a leader answers reads, is not on disk; openraft forgets it.
+    /// Votes, unless a lease granted before the restart may still be valid. A leader serves reads on such
+    /// grants, and they are not on disk.
     pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
@@ -65,16 +65,16 @@ impl Group {
                 .await
                 .map_err(RaftCallError::raft)?;
         }
-        // Afterwards: the request may have waited behind a vote.
+        // Checked last, because the request may have queued behind a vote.
         self.vote_guard
             .allows_another()
             .map_err(RaftCallError::ElectionUnderWay)?;
         Ok(wire::vote_answer_to_bytes(&answer)?)
     }
 
-    /// An error where the copy here stands for one that was thrown away, and a candidate's log ends before
-    /// everybody had to know that. The copy before may have confirmed its own removal; to an empty log,
-    /// whoever lacks that and all that came after it looks complete.
+    /// Refuses a candidate whose log does not go beyond the removal of this node's discarded replica. That
+    /// replica may have acknowledged entries up to its removal, and against the empty log of its successor a
+    /// candidate without them would look up to date.
     fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), RaftCallError> {
         if self.candidacy.may_lack(last) {
             return Err(RaftCallError::CandidateBehindDiscard(self.shard));

@@ -16,8 +16,8 @@ use super::types::{self, RaftVote};
 use crate::net::NodeId;
 use crate::net::status::LogEnd;
 
-/// The later one of the vote that was `stored`, if it can be read, and one for the leader `node` of
-/// `term`.
+/// The vote that survives a discard: the `stored` one if it is readable and of a later term, otherwise a vote
+/// for `node`, the leader of `term`.
 ///
 /// # Errors
 /// When it cannot be represented.
@@ -28,8 +28,8 @@ pub fn vote_to_keep(stored: Option<&[u8]>, node: NodeId, term: u64) -> Result<By
     types::vote_to_bytes(&vote)
 }
 
-/// What the next group must know of the copy that is thrown away: where the leader's log ended when it did
-/// not count this node any more.
+/// What the next replica must know of the discarded one: the leader's log end when it showed a membership
+/// without this node.
 ///
 /// # Errors
 /// When it cannot be represented.

@@ -44,7 +44,7 @@ impl<T> ProposalResponder<T> {
         if let Some(done) = self.done.take() {
             done(outcome);
         }
-        // After the outcome is known, so that nothing is proposed behind a refusal.
+        // Signalled after the outcome, so that no batch is proposed behind a refused one.
         if let Some(entered) = self.entered.take() {
             entered.signal();
         }
@@ -58,8 +58,8 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
     }
 
     fn on_complete(mut self, result: T) {
-        // A refusal to forward comes from the door, before anything was appended. Everything else
-        // that arrives here without a commit may have left traces.
+        // `ForwardToLeader` is returned before anything is appended. After any other result without a commit,
+        // the entry may be in the log.
         let refused = (&result as &dyn Any)
             .downcast_ref::<ClientWriteResult<TypeConfig>>()
             .is_some_and(|r| matches!(r, Err(ClientWriteError::ForwardToLeader(_))));
