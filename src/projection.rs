@@ -154,13 +154,13 @@ impl Projections {
     pub async fn start(
         registry: &ProjectionRegistry,
         options: ProjectionOptions,
-        ground: ProjectionDeps,
+        deps: ProjectionDeps,
     ) -> Result<Self, StartError> {
         let timeline = Timeline::default();
         // Views wait for the whole check.
         let check_wait = Duration::MAX;
         Box::pin(Self::start_on(
-            &timeline, check_wait, registry, options, ground,
+            &timeline, check_wait, registry, options, deps,
         ))
         .await
     }
@@ -172,7 +172,7 @@ impl Projections {
         check_wait: Duration,
         registry: &ProjectionRegistry,
         options: ProjectionOptions,
-        ground: ProjectionDeps,
+        deps: ProjectionDeps,
     ) -> Result<Self, StartError> {
         let owner = Owner::new(&options.cluster, options.shards, timeline.clone());
         let was_there = options.path.exists();
@@ -197,13 +197,13 @@ impl Projections {
             reader_activity: reader_activity.clone(),
             cache_rows: options.cache_rows,
         };
-        let clock = Arc::clone(&ground.clock);
-        let (writer, handle) = Writer::new(store, writing, ground.streams, clock);
+        let clock = Arc::clone(&deps.clock);
+        let (writer, handle) = Writer::new(store, writing, deps.streams, clock);
         let tasks = Tasks::current();
         let writing_task = tasks.spawn("view-writer", writer.run());
-        let room = Arc::new(DiskQuota::new(ground.journal, &options.path));
+        let room = Arc::new(DiskQuota::new(deps.journal, &options.path));
         let context = ProjectorContext {
-            feed: Arc::clone(&ground.feed),
+            feed: Arc::clone(&deps.feed),
             room: Arc::clone(&room),
             writer: handle.clone(),
             batch_bytes: options.batch_bytes,
@@ -219,8 +219,8 @@ impl Projections {
             .map_err(|error| StartError::Actor(error.to_string()))?;
         let views = Views(Arc::new(Shared {
             entries,
-            feed: ground.feed,
-            clock: ground.clock,
+            feed: deps.feed,
+            clock: deps.clock,
             writer: handle.clone(),
             reader_activity,
             readers,

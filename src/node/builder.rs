@@ -312,19 +312,19 @@ impl NodeBuilder {
         let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
-        let roster = Arc::new(members::roster(&settings, &journal)?);
+        let member_cache = Arc::new(members::member_cache(&settings, &journal)?);
         let timeline = members::timeline(&settings, &journal)?;
-        let members = members::connect(&settings, &journal, &roster, &timeline)?;
-        let ground = CoreDeps {
+        let members = members::connect(&settings, &journal, &member_cache, &timeline)?;
+        let deps = CoreDeps {
             types,
             journal: journal.clone(),
             clock: Arc::clone(&clock),
             peers: members.peers(),
-            roster,
+            roster: member_cache,
             key_seed: rand::random(),
         };
-        let peers = Arc::clone(&ground.peers);
-        let mut core = Core::start(&settings, ground).await?;
+        let peers = Arc::clone(&deps.peers);
+        let mut core = Core::start(&settings, deps).await?;
         if let Some(tracer) = tracer {
             sinks.trace_with(&tracer);
             core.router.trace_with(tracer);
@@ -334,21 +334,13 @@ impl NodeBuilder {
         let definitions = read_side::described(&settings, &projections);
         let running = {
             let missing = Arc::clone(&missing_shards);
-            let ground = ProjectionDeps {
+            let deps = ProjectionDeps {
                 feed: Arc::clone(&feed),
                 journal: Arc::new(journal.clone()),
                 streams: Arc::new(core.streams.clone()),
                 clock,
             };
-            read_side::start(
-                &settings,
-                &projections,
-                &journal,
-                &timeline,
-                missing,
-                ground,
-            )
-            .await?
+            read_side::start(&settings, &projections, &journal, &timeline, missing, deps).await?
         };
         let outbox = outbox::start(&settings, &mut core, &journal, publications, sinks);
         let services = core.services();

@@ -94,10 +94,10 @@ impl Core {
     ///
     /// # Errors
     /// When a shard's actor cannot be started.
-    pub async fn start(settings: &Settings, mut ground: CoreDeps) -> Result<Self, NodeError> {
+    pub async fn start(settings: &Settings, mut deps: CoreDeps) -> Result<Self, NodeError> {
         let services = Services::new(
-            Arc::new(ground.journal.clone()),
-            Arc::clone(&ground.clock),
+            Arc::new(deps.journal.clone()),
+            Arc::clone(&deps.clock),
             residency_limits(settings),
             Admission::new(admission_limits(settings)),
         );
@@ -106,60 +106,60 @@ impl Core {
                 .with_state_cache(settings.actors.state_cache_bytes)
                 .with_max_resident_bytes(settings.actors.max_resident_bytes),
         );
-        let mut types = std::mem::take(&mut ground.types);
+        let mut types = std::mem::take(&mut deps.types);
         hidden_types::register(&mut types)?;
-        let placed = members::founding_placement(settings, &ground.roster);
+        let placed = members::founding_placement(settings, &deps.roster);
         // Who founds a cluster alone need not ask anybody.
-        let alone = members::is_alone(settings, &ground.roster);
+        let alone = members::is_alone(settings, &deps.roster);
         let (consent, consented) = watch::channel(alone);
         if !alone {
-            ground.journal.gate_format_2();
+            deps.journal.gate_format_2();
             // Their voters are not known yet, and starting a group reads old entries. Better a shard that is
             // refused than a node that cannot start.
             for shard in 0..settings.cluster.shards {
-                ground.journal.set_replaceable(shard, true);
+                deps.journal.set_replaceable(shard, true);
             }
         }
-        let starter = GroupStarter::new(settings, &ground.journal, &ground.peers, consented);
-        let started = start_shards(settings, &ground, &services, &starter, &placed);
+        let starter = GroupStarter::new(settings, &deps.journal, &deps.peers, consented);
+        let started = start_shards(settings, &deps, &services, &starter, &placed);
         let started = Box::pin(started).await?;
         let model = CommandModel::new(
             settings.node.id,
             types,
             started.shards.clone(),
             Arc::clone(&services),
-            ground.key_seed,
+            deps.key_seed,
         );
         model.limit_effects(settings.effects.max_per_command);
         if settings.auth.is_on() {
             model.restrict_replays();
         }
-        let peers = Arc::clone(&ground.peers);
+        let peers = Arc::clone(&deps.peers);
         let format_gate = format_gate::watch(
-            ground.journal.clone(),
+            deps.journal.clone(),
             Arc::clone(&peers),
-            Arc::clone(&ground.roster),
+            Arc::clone(&deps.roster),
         );
-        let vote_peers = Arc::clone(&ground.peers);
+        let vote_peers = Arc::clone(&deps.peers);
         let routing = Routing::start(
             settings,
-            &ground.journal,
+            &deps.journal,
             model.clone(),
             &started.shards,
             &started.groups,
-            ground.peers,
-            ground.roster,
+            deps.peers,
+            deps.roster,
         );
-        let copies = NodeReplicas::new(&routing, ground.journal.clone());
+        let copies = NodeReplicas::new(&routing, deps.journal.clone());
         let copies: Arc<dyn LocalReplicas> = Arc::new(copies);
         let feed = ClusterFeed::new(
             settings.cluster.shards,
-            Arc::new(ground.journal.clone()),
+            Arc::new(deps.journal.clone()),
             Arc::clone(&copies),
             Arc::clone(&peers),
         );
         let streams =
-            ClusterStreams::new(Arc::new(ground.journal.clone()), copies, Arc::clone(&peers));
+            ClusterStreams::new(Arc::new(deps.journal.clone()), copies, Arc::clone(&peers));
         let queries = Queries::new(
             settings.node.id,
             peers,
@@ -168,15 +168,15 @@ impl Core {
         );
         let tasks = Tasks::current();
         let mut background = started.background;
-        let searches = listing::serve(&routing.router, ground.journal.clone());
+        let searches = listing::serve(&routing.router, deps.journal.clone());
         background.push(tasks.spawn("listing", searches));
         background.extend(effects::start(
             &settings.effects,
             EffectsDeps {
                 router: routing.router.clone(),
                 manager: Arc::clone(&routing.manager),
-                journal: ground.journal.clone(),
-                clock: Arc::clone(&ground.clock),
+                journal: deps.journal.clone(),
+                clock: Arc::clone(&deps.clock),
             },
         ));
         if routing.router.has_peers() {
@@ -186,7 +186,7 @@ impl Core {
             let agree = manager.bootstrap(placed, consent);
             background.push(tasks.spawn("bootstrap", agree));
             let repair = Repair::new(
-                ground.journal.clone(),
+                deps.journal.clone(),
                 starter,
                 Arc::clone(&started.groups),
                 started.shards.clone(),
@@ -199,7 +199,7 @@ impl Core {
         background.push(tasks.spawn(
             "vote-floor",
             copied::catch_up(
-                ground.journal.clone(),
+                deps.journal.clone(),
                 Arc::clone(&started.groups),
                 Arc::clone(&routing.manager),
                 vote_peers,
@@ -219,12 +219,12 @@ impl Core {
             passivation::run(Arc::clone(&services), started.shards.clone()),
         ));
         let interval = settings.actors.snapshot_every_events;
-        let snapshotter = Snapshotter::new(ground.journal.clone(), model.clone(), interval);
+        let snapshotter = Snapshotter::new(deps.journal.clone(), model.clone(), interval);
         background.push(tasks.spawn("snapshots", snapshotter.run()));
         background.push(tasks.spawn(
             "damage-watch",
             watch_health(
-                ground.journal,
+                deps.journal,
                 services,
                 started.shards.clone(),
                 Arc::clone(&started.groups),
@@ -313,7 +313,7 @@ const DISK_CHECK_INTERVAL: Duration = GRANULARITY.saturating_mul(2);
 
 async fn start_shards(
     settings: &Settings,
-    ground: &CoreDeps,
+    deps: &CoreDeps,
     services: &Arc<Services>,
     starter: &GroupStarter,
     placed: &[Vec<NodeId>],
@@ -322,7 +322,7 @@ async fn start_shards(
     let mut started = Started::default();
     let holds_replicas = settings.node.has(Role::Command);
     if !holds_replicas {
-        check_without_copies(settings, ground)?;
+        check_without_copies(settings, deps)?;
     }
     let limits = SequencerLimits {
         batch_commands: settings.raft.max_batch_commands,
@@ -364,14 +364,14 @@ async fn start_shards(
 
 /// A node that has confirmed entries must not fall silent because of an edited file: the copies that
 /// are counted on would be fewer than anybody knows.
-fn check_without_copies(settings: &Settings, ground: &CoreDeps) -> Result<(), NodeError> {
+fn check_without_copies(settings: &Settings, deps: &CoreDeps) -> Result<(), NodeError> {
     let refused = |what: String| Err(NodeError::HoldsCopies { what });
-    if ground.roster.founders().contains(&settings.node.id) {
+    if deps.roster.founders().contains(&settings.node.id) {
         return refused("this node bootstrapped the cluster".to_owned());
     }
     for shard in 0..settings.cluster.shards {
         // What cannot be read may have been a copy.
-        if !matches!(ground.journal.log_bounds(shard), Ok(None)) {
+        if !matches!(deps.journal.log_bounds(shard), Ok(None)) {
             return refused(format!("its data directory holds entries of shard {shard}"));
         }
     }

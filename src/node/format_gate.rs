@@ -15,7 +15,11 @@ use crate::net::rpc::peers::Peers;
 use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// Ends when the directory is at format 2.
-pub(super) async fn watch(journal: Journal, peers: Arc<dyn Peers>, roster: Arc<MembershipCache>) {
+pub(super) async fn watch(
+    journal: Journal,
+    peers: Arc<dyn Peers>,
+    member_cache: Arc<MembershipCache>,
+) {
     let is_raised = journal.format_2_flag();
     let mut upgraded = BTreeSet::new();
     let mut rounds = AlignedInterval::every(GRANULARITY);
@@ -32,12 +36,13 @@ pub(super) async fn watch(journal: Journal, peers: Arc<dyn Peers>, roster: Arc<M
             }
         }
         // Until the members are known, a joining node has heard only of those in its configuration.
-        let Some(heard) = roster.heard() else {
+        let Some(heard) = member_cache.heard() else {
             continue;
         };
         // A node that was added and never started holds no data, and is refused if it is older.
-        let is_ready =
-            |id: &u64| *id == roster.me() || upgraded.contains(id) || heard.members.is_silent(*id);
+        let is_ready = |id: &u64| {
+            *id == member_cache.me() || upgraded.contains(id) || heard.members.is_silent(*id)
+        };
         if heard.members.nodes.keys().all(is_ready)
             && let Err(error) = journal.raise_format()
         {

@@ -57,9 +57,9 @@ impl Members {
 }
 
 /// Whether there are no other members and none to be looked for.
-pub(crate) fn is_alone(settings: &Settings, roster: &MembershipCache) -> bool {
+pub(crate) fn is_alone(settings: &Settings, member_cache: &MembershipCache) -> bool {
     let cluster = &settings.cluster;
-    cluster.bootstrap && cluster.peers.is_empty() && roster.members().len() <= 1
+    cluster.bootstrap && cluster.peers.is_empty() && member_cache.members().len() <= 1
 }
 
 /// The timeline of the data directory.
@@ -75,10 +75,13 @@ pub(crate) fn timeline(settings: &Settings, journal: &Journal) -> Result<Timelin
 }
 
 /// What this node knows of the members; a new data directory notes the founders.
-pub(crate) fn roster(settings: &Settings, journal: &Journal) -> Result<MembershipCache, NodeError> {
+pub(crate) fn member_cache(
+    settings: &Settings,
+    journal: &Journal,
+) -> Result<MembershipCache, NodeError> {
     // What cannot be read may have been a log.
     let is_blank = |shard| matches!(journal.log_bounds(shard), Ok(None));
-    let roster = MembershipCache::open(
+    let member_cache = MembershipCache::open(
         &settings.node.data_dir,
         settings.node.id,
         addresses(settings),
@@ -87,13 +90,13 @@ pub(crate) fn roster(settings: &Settings, journal: &Journal) -> Result<Membershi
     )
     .map_err(NodeError::KnownMembers)?;
     let cluster = &settings.cluster;
-    if cluster.bootstrap || roster.members().len() > 1 {
-        return Ok(roster);
+    if cluster.bootstrap || member_cache.members().len() > 1 {
+        return Ok(member_cache);
     }
-    match (roster.founders().len(), cluster.peers.is_empty()) {
-        (0, true) if roster.heard().is_none() => Err(NodeError::NobodyToJoin),
-        (1, false) if roster.contacts().removed.is_empty() => Err(NodeError::FoundedAlone),
-        _ => Ok(roster),
+    match (member_cache.founders().len(), cluster.peers.is_empty()) {
+        (0, true) if member_cache.heard().is_none() => Err(NodeError::NobodyToJoin),
+        (1, false) if member_cache.contacts().removed.is_empty() => Err(NodeError::FoundedAlone),
+        _ => Ok(member_cache),
     }
 }
 
@@ -106,11 +109,11 @@ pub(crate) fn is_replicated(settings: &Settings) -> bool {
 pub(crate) fn connect(
     settings: &Settings,
     journal: &Journal,
-    roster: &MembershipCache,
+    member_cache: &MembershipCache,
     timeline: &Timeline,
 ) -> Result<Members, NodeError> {
     let security = security(settings)?;
-    let alone = is_alone(settings, roster);
+    let alone = is_alone(settings, member_cache);
     let who = TransportIdentity {
         node: settings.node.id,
         cluster: settings.cluster.name.clone(),
@@ -118,7 +121,7 @@ pub(crate) fn connect(
         incarnation: journal.incarnation(),
         process: rand::random_range(1..=u64::MAX),
         data_dir: settings.node.data_dir.clone(),
-        contacts: roster.contacts(),
+        contacts: member_cache.contacts(),
         security: security.clone(),
         lease: Duration::from_millis(settings.raft.election_timeout_max_ms),
         copies: factor(settings),
@@ -159,9 +162,9 @@ pub(super) fn addresses(settings: &Settings) -> BTreeMap<NodeId, String> {
 /// as a node knows that joined later.
 pub(crate) fn founding_placement(
     settings: &Settings,
-    roster: &MembershipCache,
+    member_cache: &MembershipCache,
 ) -> Vec<Vec<NodeId>> {
-    let founders: Vec<NodeId> = roster.founders().into_iter().collect();
+    let founders: Vec<NodeId> = member_cache.founders().into_iter().collect();
     place(settings.cluster.shards, &founders, factor(settings))
 }
 

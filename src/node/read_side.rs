@@ -65,7 +65,7 @@ pub(crate) async fn start(
     journal: &Journal,
     timeline: &Timeline,
     missing_shards: Arc<AtomicUsize>,
-    ground: ProjectionDeps,
+    deps: ProjectionDeps,
 ) -> Result<Option<Projections>, NodeError> {
     let wanted = settings.projections.enabled && settings.node.has(Role::Query);
     if registry.is_empty() || !wanted {
@@ -94,6 +94,6 @@ pub(crate) async fn start(
         check_interval: Duration::from_secs(settings.projections.check_interval_s),
     };
     let check_wait = Duration::from_millis(settings.projections.check_wait_ms);
-    let starting = Projections::start_on(timeline, check_wait, registry, options, ground);
+    let starting = Projections::start_on(timeline, check_wait, registry, options, deps);
     Ok(Some(Box::pin(starting).await?))
 }

@@ -37,11 +37,11 @@ impl Routing {
         shards: &[ShardHandle],
         groups: &Arc<RaftCalls>,
         peers: Arc<dyn Peers>,
-        roster: Arc<MembershipCache>,
+        member_cache: Arc<MembershipCache>,
     ) -> Self {
         let leaders = Arc::new(LeaderCache::new(
             settings.node.id,
-            first_voters(settings, &roster),
+            first_voters(settings, &member_cache),
         ));
         let node_groups = NodeGroups::new(
             shards,
@@ -62,7 +62,7 @@ impl Routing {
         // A leader hears from its followers once per heartbeat; this is as long as they wait for it.
         let silence = Duration::from_millis(settings.raft.election_timeout_max_ms);
         background.push(tasks.spawn("quorum-watch", node_groups.clone().watch(silence)));
-        let router = if members::is_alone(settings, &roster) {
+        let router = if members::is_alone(settings, &member_cache) {
             // There is no other clock to ask.
             journal.set_clock_lead(Duration::ZERO, false);
             Router::alone(model)
@@ -78,7 +78,7 @@ impl Routing {
         };
         background.push(tasks.spawn("readiness", router.clone().watch_readiness()));
         let manager = Arc::new(ClusterManager::new(
-            membership(settings, journal, roster),
+            membership(settings, journal, member_cache),
             peers,
             Arc::clone(&leaders),
             Arc::new(node_groups),
@@ -93,16 +93,20 @@ impl Routing {
 }
 
 /// The voters of each shard, until its group or another node says who they are now.
-fn first_voters(settings: &Settings, roster: &MembershipCache) -> Vec<Vec<NodeId>> {
-    let mut placed = members::founding_placement(settings, roster);
-    if roster.heard().is_some() {
+fn first_voters(settings: &Settings, member_cache: &MembershipCache) -> Vec<Vec<NodeId>> {
+    let mut placed = members::founding_placement(settings, member_cache);
+    if member_cache.heard().is_some() {
         // Copies may have moved since.
         placed.fill(Vec::new());
     }
     placed
 }
 
-fn membership(settings: &Settings, journal: &Journal, roster: Arc<MembershipCache>) -> Membership {
+fn membership(
+    settings: &Settings,
+    journal: &Journal,
+    member_cache: Arc<MembershipCache>,
+) -> Membership {
     Membership {
         name: settings.cluster.name.clone(),
         me: settings.node.id,
@@ -110,6 +114,6 @@ fn membership(settings: &Settings, journal: &Journal, roster: Arc<MembershipCach
         zone: settings.node.zone.clone(),
         roles: settings.node.roles.iter().copied().collect(),
         replication_factor: members::factor(settings),
-        roster,
+        roster: member_cache,
     }
 }

@@ -49,7 +49,7 @@ impl<A> AggregateActor<A> {
 /// What an actor is started with.
 pub(crate) struct AggregateArguments {
     pub(crate) stream: StreamName,
-    pub(crate) incarnation: Arc<ShardTerm>,
+    pub(crate) shard_term: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
     pub(crate) cached: Option<CachedState>,
@@ -58,7 +58,7 @@ pub(crate) struct AggregateArguments {
 /// What an actor holds.
 pub(crate) struct AggregateState<A: Aggregate> {
     pub(crate) stream: StreamName,
-    pub(crate) incarnation: Arc<ShardTerm>,
+    pub(crate) shard_term: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
     pub(crate) phase: Phase<A>,
@@ -70,7 +70,7 @@ impl<A: Aggregate> From<AggregateArguments> for AggregateState<A> {
     fn from(arguments: AggregateArguments) -> Self {
         Self {
             stream: arguments.stream,
-            incarnation: arguments.incarnation,
+            shard_term: arguments.shard_term,
             metrics: arguments.metrics,
             occupancy: arguments.occupancy,
             phase: Phase::Cold,
@@ -81,7 +81,7 @@ impl<A: Aggregate> From<AggregateArguments> for AggregateState<A> {
 
 impl<A: Aggregate> Drop for AggregateState<A> {
     fn drop(&mut self) {
-        self.incarnation.services().resize(&self.occupancy, 0);
+        self.shard_term.services().resize(&self.occupancy, 0);
     }
 }
 
@@ -118,7 +118,7 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
         let message = match message {
             AggregateMessage::Passivate => {
                 state.passivate();
-                (state.incarnation).offer_spare(TypeId::of::<A>(), myself.get_cell());
+                (state.shard_term).offer_spare(TypeId::of::<A>(), myself.get_cell());
                 return Ok(());
             }
             AggregateMessage::Assign(arguments) => {
@@ -129,14 +129,14 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
         };
         if state.has_been_quarantined_for_long() {
             state.phase = Phase::Cold;
-            let clock = &state.incarnation.services().clock;
+            let clock = &state.shard_term.services().clock;
             state.occupancy.count_uses(clock.monotonic_ns());
         }
         if let Phase::Live(live) = &state.phase
             && live.is_stale
         {
             // Loading reads only what is committed. This is rare, so polling will do.
-            let (ticket, sequencer) = (live.ticket, state.incarnation.sequencer());
+            let (ticket, sequencer) = (live.ticket, state.shard_term.sequencer());
             while !sequencer.has_committed(ticket) && !sequencer.is_closed() {
                 Box::pin(tokio::time::sleep(Duration::from_millis(1))).await;
             }
@@ -151,7 +151,7 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
         }
         let lookup = message.key().and_then(|key| state.lookup(key));
         let stored = match lookup {
-            Some(lookup) => Box::pin(lookup.run(&state.incarnation, &state.stream)).await,
+            Some(lookup) => Box::pin(lookup.run(&state.shard_term, &state.stream)).await,
             None => Ok(Stored::default()),
         };
         match stored {
@@ -165,7 +165,7 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
 
 impl<A: Aggregate> AggregateState<A> {
     async fn activate(&mut self) -> Result<(), Failure> {
-        match Live::activate(&self.stream, &self.incarnation, self.cached.take()).await {
+        match Live::activate(&self.stream, &self.shard_term, self.cached.take()).await {
             Ok(live) => self.phase = Phase::Live(Box::new(live)),
             Err(failure) if failure.kind == FailureKind::Quarantined => {
                 self.quarantine(failure.detail);
@@ -181,7 +181,7 @@ impl<A: Aggregate> AggregateState<A> {
             Phase::Quarantined(_, keys, _) => keys,
             Phase::Cold => return None,
         };
-        Lookup::of(key, keys.hashes_to_look_up(&self.incarnation, key))
+        Lookup::of(key, keys.hashes_to_look_up(&self.shard_term, key))
     }
 
     fn handle(&mut self, message: AggregateMessage<A>, stored: &Stored) {
@@ -192,7 +192,7 @@ impl<A: Aggregate> AggregateState<A> {
                     AggregateMessage::Command(command) => keys
                         .answer_again(
                             &self.stream,
-                            &self.incarnation,
+                            &self.shard_term,
                             &self.metrics,
                             command,
                             &stored.records,
@@ -202,7 +202,7 @@ impl<A: Aggregate> AggregateState<A> {
                 };
                 if let Some(reply) = message.and_then(AggregateMessage::into_reply) {
                     // Whoever leads by now may have stored the command, or have no trouble with the state.
-                    self.incarnation
+                    self.shard_term
                         .sequencer()
                         .answer_after(*ticket, quarantined(reason), reply);
                 }
@@ -217,14 +217,14 @@ impl<A: Aggregate> AggregateState<A> {
                 let _deciding = self.occupancy.decide();
                 live.command(
                     &self.stream,
-                    &self.incarnation,
+                    &self.shard_term,
                     &self.metrics,
                     command,
                     stored,
                 )
             }
             AggregateMessage::Read(reply) => {
-                live.read(&self.stream, &self.incarnation, &self.occupancy, reply)
+                live.read(&self.stream, &self.shard_term, &self.occupancy, reply)
             }
             AggregateMessage::Passivate | AggregateMessage::Assign(_) => Ok(()),
         };
@@ -235,7 +235,7 @@ impl<A: Aggregate> AggregateState<A> {
 
     fn quarantine(&mut self, reason: String) {
         tracing::error!(stream = %self.stream, %reason, "aggregate quarantined");
-        self.incarnation.services().metrics.quarantines.increment(1);
+        self.shard_term.services().metrics.quarantines.increment(1);
         // It is loaded anew after the idle time, also where somebody asks for it all the time: by passivation,
         // or by the next message where there is always one in flight.
         self.occupancy.ignore_uses();
@@ -251,22 +251,22 @@ impl<A: Aggregate> AggregateState<A> {
         let Phase::Quarantined(_, _, ticket) = &self.phase else {
             return false;
         };
-        let services = self.incarnation.services();
+        let services = self.shard_term.services();
         let unused_ns = services
             .clock
             .monotonic_ns()
             .saturating_sub(self.occupancy.last_used_ns());
-        unused_ns > services.limits.idle_ns && self.incarnation.sequencer().has_committed(*ticket)
+        unused_ns > services.limits.idle_ns && self.shard_term.sequencer().has_committed(*ticket)
     }
 
     fn passivate(&mut self) {
         let state = match std::mem::replace(&mut self.phase, Phase::Cold) {
-            Phase::Live(live) => live.passivate(&self.stream, &self.incarnation),
+            Phase::Live(live) => live.passivate(&self.stream, &self.shard_term),
             // Its only requests may have been refused before they reached the mailbox.
             Phase::Cold => self.cached.take(),
             Phase::Quarantined(..) => None,
         };
-        (self.incarnation).cache_state(&self.stream, &self.occupancy, state);
+        (self.shard_term).cache_state(&self.stream, &self.occupancy, state);
         self.report_size();
     }
 
@@ -275,7 +275,7 @@ impl<A: Aggregate> AggregateState<A> {
             Phase::Live(live) => live.large_bytes(),
             Phase::Cold | Phase::Quarantined(..) => 0,
         };
-        self.incarnation.services().resize(&self.occupancy, bytes);
+        self.shard_term.services().resize(&self.occupancy, bytes);
     }
 }
 

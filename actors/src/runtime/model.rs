@@ -51,7 +51,7 @@ struct Inner {
 
 /// A request that may enter its aggregate's mailbox.
 struct Admitted<'a> {
-    incarnation: Arc<ShardTerm>,
+    shard_term: Arc<ShardTerm>,
     erased: &'a Arc<dyn ErasedType>,
     reply: Reply,
     receiver: AnswerReceiver,
@@ -62,7 +62,7 @@ struct Admitted<'a> {
 impl Admitted<'_> {
     /// Gives what the answer comes through.
     fn enter(self, enter: impl FnOnce(&dyn ErasedType, &Arc<ShardTerm>, Reply)) -> AnswerReceiver {
-        enter(&**self.erased, &self.incarnation, self.reply);
+        enter(&**self.erased, &self.shard_term, self.reply);
         self.receiver
     }
 }
@@ -257,8 +257,8 @@ impl CommandModel {
             Some(key) => Key::new(key, request.key_is_new, true, request.request_id, lasting),
             None => Key::new(self.generate_key(), true, false, None, None),
         };
-        let receiver = admitted.enter(|erased, incarnation, reply| {
-            erased.command(incarnation, &stream, request, key, reply);
+        let receiver = admitted.enter(|erased, shard_term, reply| {
+            erased.command(shard_term, &stream, request, key, reply);
         });
         receiver.await.unwrap_or_else(|_| {
             Answer::Failed(Failure::new(
@@ -279,8 +279,8 @@ impl CommandModel {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
-        let receiver = admitted.enter(|erased, incarnation, reply| {
-            erased.read(incarnation, &stream, reply);
+        let receiver = admitted.enter(|erased, shard_term, reply| {
+            erased.read(shard_term, &stream, reply);
         });
         receiver.await.unwrap_or_else(|_| {
             Answer::Failed(Failure::new(
@@ -297,8 +297,8 @@ impl CommandModel {
         bytes: usize,
     ) -> Result<Admitted<'_>, Failure> {
         let erased = self.erased(stream)?;
-        let (handle, incarnation) = self.serving(stream)?;
-        if term.is_some_and(|term| term != incarnation.term()) {
+        let (handle, shard_term) = self.serving(stream)?;
+        if term.is_some_and(|term| term != shard_term.term()) {
             return Err(Failure::new(
                 FailureKind::NoLeader,
                 "the shard's leader changed; nothing was stored",
@@ -310,16 +310,16 @@ impl CommandModel {
             .admit(handle.load(), bytes)
             .map_err(|exhausted| overloaded(services, exhausted))?;
         let has_room =
-            services.resident() < services.hard_bound() || incarnation.is_resident(stream);
+            services.resident() < services.hard_bound() || shard_term.is_resident(stream);
         let turn = if !has_room || services.turns.is_taken(stream) {
             // Boxed, so that the usual way stays small.
-            Some(Box::pin(self.wait_for_room(&incarnation, stream)).await?)
+            Some(Box::pin(self.wait_for_room(&shard_term, stream)).await?)
         } else {
             None
         };
         let (reply, receiver) = Reply::new(permit);
         Ok(Admitted {
-            incarnation,
+            shard_term,
             erased,
             reply,
             receiver,
@@ -329,7 +329,7 @@ impl CommandModel {
 
     async fn wait_for_room(
         &self,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         stream: &StreamName,
     ) -> Result<ActivationPermit, Failure> {
         let services = &self.0.services;
@@ -337,7 +337,7 @@ impl CommandModel {
             let turn = services.turns.take(stream).await;
             loop {
                 let notified = services.room.notified();
-                if incarnation.is_resident(stream) {
+                if shard_term.is_resident(stream) {
                     return turn;
                 }
                 if services.resident() < services.hard_bound() {
@@ -371,8 +371,8 @@ impl CommandModel {
             return Err(shutting_down());
         }
         let handle = self.handle(stream)?;
-        if let Some(incarnation) = handle.serving() {
-            return Ok((handle, incarnation));
+        if let Some(shard_term) = handle.serving() {
+            return Ok((handle, shard_term));
         }
         Err(match handle.refusal() {
             Some(reason) => Failure::new(FailureKind::NotReady, reason),

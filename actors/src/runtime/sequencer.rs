@@ -109,7 +109,7 @@ struct Inner {
     closed: bool,
 }
 
-/// One incarnation of one shard's FIFO.
+/// The FIFO of one `ShardTerm`.
 pub struct Sequencer {
     shard: ShardId,
     term: u64,
@@ -191,7 +191,7 @@ impl Sequencer {
         })
     }
 
-    /// The leader's term that this incarnation belongs to.
+    /// The leader's term that this sequencer belongs to.
     pub fn term(&self) -> u64 {
         self.term
     }
@@ -321,7 +321,7 @@ impl Sequencer {
         None
     }
 
-    /// Proposes what waits until the sequencer is closed. One task per incarnation runs this.
+    /// Proposes what waits until the sequencer is closed. One task per `ShardTerm` runs this.
     pub async fn run_proposals(self: Arc<Self>) {
         loop {
             let idle = {
@@ -478,7 +478,7 @@ impl Sequencer {
         }
     }
 
-    /// Lets answers from state through the gate, one check for all that wait. One task per incarnation runs
+    /// Lets answers from state through the gate, one check for all that wait. One task per `ShardTerm` runs
     /// this.
     pub async fn run_gate(self: Arc<Self>) {
         loop {
@@ -527,7 +527,7 @@ impl Sequencer {
         }
     }
 
-    /// Ends this incarnation: commands that were proposed have an unknown outcome, everything else
+    /// Closes the sequencer: commands that were proposed have an unknown outcome, everything else
     /// did not happen.
     pub fn close(&self) {
         self.close_refusing(NOTHING);

@@ -29,7 +29,7 @@ pub enum ShardMessage {
         /// Position number of the last event in the log.
         last_position: u64,
     },
-    /// As `Lead`, in the term that the last incarnation abandoned: nothing of it can surface any
+    /// As `Lead`, in the term that the last `ShardTerm` abandoned: nothing of it can surface any
     /// more.
     LeadAgain {
         /// The leader's term.
@@ -39,7 +39,7 @@ pub enum ShardMessage {
     },
     /// This node does not lead any more.
     StepDown,
-    /// The incarnation of `term` closed itself after a failed proposal.
+    /// The `ShardTerm` of `term` closed itself after a failed proposal.
     Closed {
         /// Its term.
         term: u64,
@@ -60,7 +60,7 @@ struct Shared {
     serving: RwLock<Option<Arc<ShardTerm>>>,
     refusal: RwLock<Option<String>>,
     abandoned: Notify,
-    /// Wakes those who wait for an incarnation.
+    /// Wakes those who wait for a `ShardTerm`.
     began: Notify,
 }
 
@@ -109,8 +109,8 @@ impl ShardHandle {
         });
     }
 
-    /// Says that this node still leads in the term of the incarnation that was
-    /// [abandoned](Self::abandoned), and that everything which that incarnation proposed is applied
+    /// Says that this node still leads in the term of the `ShardTerm` that was
+    /// [abandoned](Self::abandoned), and that everything which that `ShardTerm` proposed is applied
     /// or can never be.
     pub fn lead_again(&self, term: u64, last_position: u64) {
         self.cast(ShardMessage::LeadAgain {
@@ -149,12 +149,12 @@ impl ShardHandle {
         self.shared.refusal.read().clone()
     }
 
-    /// The incarnation that serves now.
+    /// The `ShardTerm` that serves now.
     pub fn serving(&self) -> Option<Arc<ShardTerm>> {
         self.shared.serving.read().clone()
     }
 
-    /// Waits until an incarnation serves in this term or a later one.
+    /// Waits until a `ShardTerm` serves in this term or a later one.
     pub async fn began(&self, term: u64) {
         loop {
             let began = self.shared.began.notified();
@@ -182,7 +182,7 @@ impl ShardHandle {
         }
     }
 
-    /// Waits until an incarnation ended by itself, not because this node stepped down. It proposes
+    /// Waits until a `ShardTerm` ended by itself, not because this node stepped down. It proposes
     /// nothing more by then, but what it proposed may still be on its way: the shard needs a new
     /// term to serve again, or [`Self::lead_again`] once all of that is settled.
     pub async fn abandoned(&self) {
@@ -214,10 +214,10 @@ struct ShardState {
     services: Arc<Services>,
     replicator: Arc<dyn Replicator>,
     limits: SequencerLimits,
-    /// The newest term in which an incarnation was started: another one in the same term could not
+    /// The newest term in which a `ShardTerm` was started: another one in the same term could not
     /// know what the first one left behind.
     led: u64,
-    /// The task that proposes for the newest incarnation.
+    /// The task that proposes for the newest `ShardTerm`.
     proposals: Option<JoinHandle<()>>,
     tasks: Tasks,
 }
@@ -332,18 +332,18 @@ impl ShardState {
             watched.closed().await;
             let _stopped = actor.send_message(ShardMessage::Closed { term });
         });
-        let incarnation = ShardTerm::new(
+        let shard_term = ShardTerm::new(
             self.shared.shard,
             sequencer,
             Arc::clone(&self.services),
             myself.get_cell(),
         );
-        *self.shared.serving.write() = Some(incarnation);
+        *self.shared.serving.write() = Some(shard_term);
         self.shared.began.notify_waiters();
         tracing::debug!(shard = self.shared.shard, term, last_position, "serving");
     }
 
-    /// Ends the incarnation and says so once it cannot propose any more.
+    /// Ends the `ShardTerm` and says so once it cannot propose any more.
     async fn abandon(&mut self) {
         if self.serving_term().is_none() {
             // Whoever ended it knows.
@@ -358,14 +358,14 @@ impl ShardState {
     }
 
     fn retire(&mut self) {
-        let Some(incarnation) = self.shared.serving.write().take() else {
+        let Some(shard_term) = self.shared.serving.write().take() else {
             return;
         };
         tracing::debug!(
             shard = self.shared.shard,
-            term = incarnation.term(),
+            term = shard_term.term(),
             "retired"
         );
-        incarnation.retire();
+        shard_term.retire();
     }
 }

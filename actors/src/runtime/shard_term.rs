@@ -312,7 +312,7 @@ impl ShardTerm {
             Err(failure) => return reply.fail(failure),
         };
         if let Err(MessagingErr::SendErr(message)) = cell.send_message(message(reply)) {
-            // The actor stopped with its incarnation between the look-up and now.
+            // The actor stopped with its `ShardTerm` between the look-up and now.
             message.fail(closed());
         }
     }
@@ -339,7 +339,7 @@ impl ShardTerm {
         let occupancy = Arc::<Occupancy>::default();
         let arguments = AggregateArguments {
             stream: stream.clone(),
-            incarnation: Arc::clone(self),
+            shard_term: Arc::clone(self),
             metrics: Arc::clone(metrics),
             occupancy: Arc::clone(&occupancy),
             cached: self.services.cache.take(&self.cached, stream),

@@ -120,10 +120,10 @@ impl MembershipSync {
 
     /// Removes the members that `phalanx recover` gave up.
     async fn remove_lost(&self, router: &Router) {
-        let roster = &self.node.membership.roster;
-        for &id in roster.lost() {
+        let cache = &self.node.membership.roster;
+        for &id in cache.lost() {
             let stays = matches!(
-                roster.standing(id),
+                cache.standing(id),
                 Some(MembershipStatus::Joining | MembershipStatus::Member)
             );
             if !stays {

@@ -118,17 +118,17 @@ impl MembershipCache {
         // Until a log or a membership is stored, the settings may still correct the list of founders.
         let stored = stored.filter(|stored| stored.heard.is_some() || !is_blank);
         let found = stored.is_some();
-        let mut roster = Self::in_memory(me, configured, founds);
+        let mut cache = Self::in_memory(me, configured, founds);
         if let Some(stored) = stored {
-            roster.founders = Mutex::new(stored.founders);
-            roster.heard.send_replace(stored.heard.map(Arc::new));
+            cache.founders = Mutex::new(stored.founders);
+            cache.heard.send_replace(stored.heard.map(Arc::new));
         }
-        roster.lost = read_lost(dir)?;
-        roster.dir = Some(dir.to_owned());
+        cache.lost = read_lost(dir)?;
+        cache.dir = Some(dir.to_owned());
         if !found {
-            roster.save(None)?;
+            cache.save(None)?;
         }
-        Ok(roster)
+        Ok(cache)
     }
 
     /// The membership that a data directory has cached. Changes nothing.
@@ -442,16 +442,16 @@ mod tests {
     #[test]
     fn whoever_is_let_in_later_founds_nothing_whatever_its_file_said() {
         let dir = tempfile::tempdir().unwrap();
-        let roster =
+        let cache =
             MembershipCache::open(dir.path(), 4, configured(&[1, 2, 3, 4]), true, false).unwrap();
         let mut news = heard(3, &[1, 2, 3, 4], &[]);
-        assert!(roster.hear(news.clone()).unwrap());
-        assert_eq!(roster.founders().len(), 4, "it is a member from the first");
+        assert!(cache.hear(news.clone()).unwrap());
+        assert_eq!(cache.founders().len(), 4, "it is a member from the first");
         news.sequence = 4;
         news.members.nodes.get_mut(&4).unwrap().standing = MembershipStatus::Joining;
-        assert!(roster.hear(news).unwrap());
-        assert!(roster.founders().is_empty());
-        drop(roster);
+        assert!(cache.hear(news).unwrap());
+        assert!(cache.founders().is_empty());
+        drop(cache);
         let again =
             MembershipCache::open(dir.path(), 4, configured(&[1, 2, 3, 4]), true, false).unwrap();
         assert!(again.founders().is_empty() && again.left_out().is_empty());
@@ -460,19 +460,17 @@ mod tests {
     #[test]
     fn news_are_kept_across_a_restart_and_older_ones_are_none() {
         let dir = tempfile::tempdir().unwrap();
-        let roster =
-            MembershipCache::open(dir.path(), 1, configured(&[1, 2]), true, false).unwrap();
-        assert_eq!(roster.standing(2), Some(MembershipStatus::Member));
-        assert!(roster.hear(heard(5, &[1, 2, 4], &[3])).unwrap());
-        assert!(!roster.hear(heard(5, &[1], &[])).unwrap());
-        assert!(!roster.hear(heard(4, &[1], &[])).unwrap());
-        drop(roster);
-        let roster =
-            MembershipCache::open(dir.path(), 1, configured(&[1, 2]), true, false).unwrap();
-        assert_eq!(roster.standing(3), Some(MembershipStatus::Removed));
-        assert_eq!(roster.standing(5), None);
+        let cache = MembershipCache::open(dir.path(), 1, configured(&[1, 2]), true, false).unwrap();
+        assert_eq!(cache.standing(2), Some(MembershipStatus::Member));
+        assert!(cache.hear(heard(5, &[1, 2, 4], &[3])).unwrap());
+        assert!(!cache.hear(heard(5, &[1], &[])).unwrap());
+        assert!(!cache.hear(heard(4, &[1], &[])).unwrap());
+        drop(cache);
+        let cache = MembershipCache::open(dir.path(), 1, configured(&[1, 2]), true, false).unwrap();
+        assert_eq!(cache.standing(3), Some(MembershipStatus::Removed));
+        assert_eq!(cache.standing(5), None);
         // The file's addresses stay in force for those whom it names.
-        let contacts = roster.contacts();
+        let contacts = cache.contacts();
         let addresses: Vec<&str> = contacts
             .peers
             .values()
@@ -484,10 +482,10 @@ mod tests {
 
     #[test]
     fn founders_whom_the_cluster_does_not_know_are_left_out_and_those_that_left_are_not() {
-        let roster = MembershipCache::in_memory(1, configured(&[1, 2, 3, 4]), true);
-        assert!(roster.left_out().is_empty(), "nothing was heard yet");
-        assert!(roster.hear(heard(1, &[1, 3], &[4])).unwrap());
-        assert_eq!(roster.left_out(), [2]);
+        let cache = MembershipCache::in_memory(1, configured(&[1, 2, 3, 4]), true);
+        assert!(cache.left_out().is_empty(), "nothing was heard yet");
+        assert!(cache.hear(heard(1, &[1, 3], &[4])).unwrap());
+        assert_eq!(cache.left_out(), [2]);
         let joined = MembershipCache::in_memory(5, configured(&[1, 2, 5]), false);
         assert!(joined.hear(heard(1, &[1, 5], &[])).unwrap());
         assert!(joined.left_out().is_empty());
@@ -497,20 +495,20 @@ mod tests {
     fn of_news_that_come_at_once_the_newest_stay() {
         for round in 0..20_u64 {
             let dir = tempfile::tempdir().unwrap();
-            let roster =
+            let cache =
                 MembershipCache::open(dir.path(), 1, configured(&[1]), true, false).unwrap();
             let start = std::sync::Barrier::new(4);
             std::thread::scope(|scope| {
                 for sequence in 1..=4 {
-                    let (roster, start) = (&roster, &start);
+                    let (cache, start) = (&cache, &start);
                     scope.spawn(move || {
                         start.wait();
-                        roster.hear(heard(sequence, &[1, sequence], &[])).unwrap();
+                        cache.hear(heard(sequence, &[1, sequence], &[])).unwrap();
                     });
                 }
             });
-            assert_eq!(roster.heard().unwrap().sequence, 4, "round {round}");
-            drop(roster);
+            assert_eq!(cache.heard().unwrap().sequence, 4, "round {round}");
+            drop(cache);
             let kept = MembershipCache::open(dir.path(), 1, configured(&[1]), true, false).unwrap();
             assert_eq!(kept.heard().unwrap().sequence, 4, "round {round}");
         }

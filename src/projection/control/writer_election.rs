@@ -40,16 +40,16 @@ use crate::util::Backoff;
 /// How often a node that writes looks what others have asked for.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a node that follows looks while nobody waits, and reaches for the pen.
+/// How often a node that follows looks while nobody waits, and tries to take the writer lock.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a node leaves the pen to who has asked for it.
+/// How long a node leaves the writer lock to who has asked for it.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
-/// How long the pen must have been free until a node with older projections takes it.
+/// How long the writer lock must have been free until a node with older projections takes it.
 const OLDER_VERSION_DELAY: Duration = Duration::from_secs(30);
 
-/// How long somebody waits for the pen.
+/// How long somebody waits for the writer lock.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The pause after the first failure, and the longest one.
@@ -75,12 +75,12 @@ pub(crate) struct WriterElection {
     firsts: Vec<Option<String>>,
     connection: Option<PgConnection>,
     trouble: Trouble,
-    /// Until when the pen is left to others.
+    /// Until when the writer lock is left to others.
     rest_until: Instant,
     next_reach: Instant,
     /// Whether projectors run.
     fills: bool,
-    /// Since when the pen could have been taken by a node with newer projections.
+    /// Since when the writer lock could have been taken by a node with newer projections.
     free_since: Option<Instant>,
 }
 
@@ -161,7 +161,7 @@ impl WriterElection {
         loop {
             let writes = self.shared.standing.is(StoreRole::Writing);
             if self.fills && !writes {
-                // The pen was lost in a moment when nobody looked.
+                // The writer lock was lost in a moment when nobody looked.
                 self.step_down().await;
             }
             let done = if writes {
@@ -300,14 +300,14 @@ impl WriterElection {
         Ok(())
     }
 
-    /// Reaches for the pen; with it, begins to write.
+    /// Tries to take the writer lock; with it, begins to write.
     async fn reach(&mut self, wanted: bool) -> Result<(), StoreError> {
         self.next_reach = Instant::now() + IDLE_POLL_INTERVAL;
         if wanted {
             let wished = self
                 .shared
                 .writer
-                .ask(|reply| Control::WishForPen { reply });
+                .ask(|reply| Control::RequestLock { reply });
             wished.await.unwrap_or(Err(StoreError::Stopping))?;
         }
         let definitions = self.shared.entries.values();
@@ -316,7 +316,7 @@ impl WriterElection {
         let patient = self
             .free_since
             .is_some_and(|since| since.elapsed() > OLDER_VERSION_DELAY);
-        let taken = self.shared.writer.ask(|reply| Control::TakePen {
+        let taken = self.shared.writer.ask(|reply| Control::AcquireLock {
             ends,
             definitions,
             patient,
@@ -368,7 +368,7 @@ impl WriterElection {
         }
     }
 
-    /// Stops to write, whether this node still holds the pen or not.
+    /// Stops to write, whether this node still holds the writer lock or not.
     async fn step_down(&mut self) {
         self.fills = false;
         let (reply, left) = tokio::sync::oneshot::channel();
@@ -424,8 +424,8 @@ async fn first_record(feed: &dyn Feed, shard: ShardId) -> Option<String> {
 }
 
 impl Shared {
-    /// Returns when this node writes: at once with a file of its own, and after another one has laid
-    /// the pen down with a database that they share.
+    /// Returns when this node writes: at once with a file of its own, and after another one has released
+    /// the writer lock of a database that they share.
     pub(crate) async fn begin_to_write(&self) -> Result<(), OperationError> {
         let Some(wanted) = &self.wanted else {
             return Ok(());

@@ -66,8 +66,8 @@ pub(crate) enum Control {
         definitions: Vec<Arc<ProjectionDefinition>>,
         reply: oneshot::Sender<Result<Vec<Planned>, StoreError>>,
     },
-    /// Reaches for the pen of a database that nodes share; with it comes what is to be filled.
-    TakePen {
+    /// Tries to take the writer lock of a database that nodes share; with it comes what is to be filled.
+    AcquireLock {
         ends: Vec<ShardEnd>,
         definitions: Vec<Arc<ProjectionDefinition>>,
         patient: bool,
@@ -77,8 +77,8 @@ pub(crate) enum Control {
     LayPenDown {
         reply: oneshot::Sender<()>,
     },
-    /// Asks whoever has it to lay it down.
-    WishForPen {
+    /// Asks whoever has it to release it.
+    RequestLock {
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
     /// Looks whether the connection is good, and notes how histories begin.

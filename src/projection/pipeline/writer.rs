@@ -159,7 +159,7 @@ impl Writer {
             self.commit(batches).await;
         }
         if let Some(ping) = ping {
-            Box::pin(self.pen(ping)).await;
+            Box::pin(self.handle_lock(ping)).await;
         }
     }
 

@@ -68,7 +68,7 @@ pub(crate) struct Shared {
     pub(crate) standing: StoreStatusCell,
     /// Where damage of the file is reported, if it is a file.
     pub(crate) alarm: Option<CorruptionAlarm>,
-    /// How to ask for the pen of a database that nodes share.
+    /// How to ask for the writer lock of a database that nodes share.
     pub(crate) wanted: Option<Arc<Wanted>>,
     /// Shards whose events can be had from nowhere at the moment.
     pub(crate) missing: Arc<AtomicUsize>,

@@ -85,7 +85,7 @@ async fn postgres_holds_1600_columns_and_what_it_cannot_hold_is_refused_at_the_s
         (registry::<Wide<2, true>>(), "column name `xmin`"),
         (registry::<Wide<1601, false>>(), "at most 1600 columns"),
     ] {
-        let started = Projections::start(&registry, world.options(), world.ground()).await;
+        let started = Projections::start(&registry, world.options(), world.deps()).await;
         let error = started.unwrap_err().to_string();
         assert!(
             error.contains(reason) && error.contains("`wide`"),

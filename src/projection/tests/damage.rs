@@ -250,7 +250,7 @@ async fn watchful(world: &World) -> Projections {
         ..world.options()
     };
     let registry = registry();
-    let projections = Projections::start(&registry, options, world.ground());
+    let projections = Projections::start(&registry, options, world.deps());
     let projections = projections.await.unwrap();
     super::kit::writes(&projections).await;
     projections

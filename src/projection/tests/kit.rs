@@ -109,7 +109,7 @@ impl World {
         server.sql(database, text)
     }
 
-    /// A store beside those of read sides, without the pen.
+    /// A store beside those of read sides, without the writer lock.
     pub(super) async fn store(&self) -> Store {
         let options = self.options();
         match &options.address {
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    pub(super) fn ground(&self) -> ProjectionDeps {
+    pub(super) fn deps(&self) -> ProjectionDeps {
         ProjectionDeps {
             feed: Arc::new(self.journal.clone()),
             journal: Arc::new(self.journal.clone()),
@@ -238,7 +238,7 @@ impl World {
             node: node.to_owned(),
             ..self.options()
         };
-        Projections::start(registry, options, self.ground())
+        Projections::start(registry, options, self.deps())
             .await
             .unwrap()
     }

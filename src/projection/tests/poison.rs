@@ -233,7 +233,7 @@ async fn many_dead_letters_hold_back_their_own_aggregates_only(mut world: World)
         batch_bytes: 1 << 20,
         ..world.options()
     };
-    let projections = Projections::start(&registry(), options, world.ground()).await;
+    let projections = Projections::start(&registry(), options, world.deps()).await;
     let projections = projections.unwrap();
     super::kit::writes(&projections).await;
     let views = projections.views();

@@ -227,7 +227,7 @@ async fn what_cannot_be_answered_says_why(mut world: World) {
         missing_shards: Arc::clone(&missing),
         ..world.options()
     };
-    let projections = Projections::start(&registry, options, world.ground())
+    let projections = Projections::start(&registry, options, world.deps())
         .await
         .unwrap();
     // With PostgreSQL, a node looks for its tables only after it has started.

@@ -177,18 +177,18 @@ async fn of_two_writers_that_begin_at_the_same_offset_one_wins(world: World) {
     let registry = registry();
     let definition = registry.get("accounts").unwrap();
     if one.is_shared() {
-        let pen = one
+        let lock = one
             .try_acquire_writer_lock(&[], [&**definition], false)
             .await;
-        assert!(matches!(pen, Ok(WriterLock::Held)), "{pen:?}");
+        assert!(matches!(lock, Ok(WriterLock::Held)), "{lock:?}");
     }
     let build = one.create(definition, BuildState::Live).await.unwrap();
     let mut other = world.store().await;
     if other.is_shared() {
-        let pen = other
+        let lock = other
             .try_acquire_writer_lock(&[], [&**definition], false)
             .await;
-        assert!(matches!(pen, Ok(WriterLock::Elsewhere)), "{pen:?}");
+        assert!(matches!(lock, Ok(WriterLock::Elsewhere)), "{lock:?}");
     }
     let moved = |from, to| OffsetMove {
         build: build.id,
@@ -230,7 +230,7 @@ async fn a_file_that_is_gone_or_broken_or_of_another_journal_is_built_again() {
         if harm == 3 {
             options.journal = "another".to_owned();
         }
-        let projections = Projections::start(&registry(), options, world.ground())
+        let projections = Projections::start(&registry(), options, world.deps())
             .await
             .unwrap();
         let rows = all(projections.views(), "accounts", &world).await;

@@ -117,7 +117,7 @@ async fn the_log_begins_anew_although_somebody_reads_all_the_time() {
 async fn a_log_that_cannot_begin_anew_does_not_grow_for_ever() {
     let world = World::new();
     let path = world.options().path;
-    let room = DiskQuota::new(world.ground().journal, &path);
+    let room = DiskQuota::new(world.deps().journal, &path);
     let registry = registry();
     let build = Build::unknown(registry.iter().next().unwrap(), SHARDS);
     assert_eq!(room.lack(&build), None);

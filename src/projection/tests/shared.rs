@@ -108,7 +108,7 @@ async fn of_two_nodes_one_writes_both_answer_and_each_may_be_told_what_to_do() {
         &all(other.views(), "account_totals", &world).await,
         &BTreeMap::from([("EUR", (20, 51))]),
     );
-    // Dead letters are dealt with by whoever is asked: the pen goes there.
+    // Dead letters are dealt with by whoever is asked: the writer lock goes there.
     let third = world.start_as(&registry(), "3").await;
     until("the third one reads", async || {
         part(&third) == StoreRole::Following
@@ -116,7 +116,7 @@ async fn of_two_nodes_one_writes_both_answer_and_each_may_be_told_what_to_do() {
     .await;
     let none = third.views().retry("accounts", 7, false).await;
     assert!(matches!(none, Err(OperationError::NoLetter)), "{none:?}");
-    until("the pen has gone there", async || {
+    until("the writer lock has gone there", async || {
         (part(&third), part(&other)) == (StoreRole::Writing, StoreRole::Following)
     })
     .await;
@@ -281,7 +281,7 @@ async fn read_models_of_another_cluster_or_history_are_refused_and_left_alone() 
         cluster: "another".to_owned(),
         ..world.options()
     };
-    let node = Projections::start(&registry(), options, world.ground())
+    let node = Projections::start(&registry(), options, world.deps())
         .await
         .unwrap();
     refuses(&node, "another").await;
@@ -581,7 +581,7 @@ async fn connections_are_encrypted_and_servers_verified_as_the_address_says() {
             address: StoreAddress::parse(&text).unwrap(),
             ..world.options()
         };
-        let node = Projections::start(&registry(), options, world.ground())
+        let node = Projections::start(&registry(), options, world.deps())
             .await
             .unwrap();
         let mut stand = node.views().standing();
@@ -646,7 +646,7 @@ async fn a_rebuild_takes_many_events_in_with_few_statements() {
     let mut registry = ProjectionRegistry::default();
     registry.register::<Accounts>().unwrap();
     let began = Instant::now();
-    let node = Projections::start(&registry, options, world.ground())
+    let node = Projections::start(&registry, options, world.deps())
         .await
         .unwrap();
     writes(&node).await;

@@ -18,7 +18,7 @@ async fn start(world: &World) -> Projections {
         unread_interval: NEVER,
         ..world.options()
     };
-    let projections = Projections::start(&registry, options, world.ground());
+    let projections = Projections::start(&registry, options, world.deps());
     let projections = projections.await.unwrap();
     writes(&projections).await;
     projections

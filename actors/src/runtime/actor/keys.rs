@@ -62,10 +62,10 @@ impl Keys {
     /// The hashes under which the journal may know a key. Call it before each [`Keys::answer_again`].
     pub(crate) fn hashes_to_look_up(
         &mut self,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         key: &Key,
     ) -> [Option<u128>; 2] {
-        self.forget_indexed(incarnation);
+        self.forget_indexed(shard_term);
         // An aggregate without events may have receipts.
         if key.is_new || !(self.in_journal || key.lasting.is_some()) {
             return [None; 2];
@@ -81,16 +81,16 @@ impl Keys {
     pub(crate) fn answer_again<A: Aggregate>(
         &self,
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         metrics: &CommandMetrics,
         message: Box<CommandMessage<A>>,
         stored: &[Record],
     ) -> Option<Box<CommandMessage<A>>> {
-        match self.earlier_reply(stream, incarnation, &message, stored) {
+        match self.earlier_reply(stream, shard_term, &message, stored) {
             Ok(None) => return Some(message),
             Ok(Some((ticket, answer))) => {
                 metrics.replayed.increment(1);
-                let sequencer = incarnation.sequencer();
+                let sequencer = shard_term.sequencer();
                 let answer = match answer {
                     Answer::Accepted(reply) if message.key.lasting.is_none() => {
                         lasting::open_receipt(reply)
@@ -112,7 +112,7 @@ impl Keys {
     fn earlier_reply<A: Aggregate>(
         &self,
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         message: &CommandMessage<A>,
         stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
@@ -121,13 +121,13 @@ impl Keys {
         }
         let key = &message.key;
         let earlier =
-            self.reply_under((&key.text, key.hash), stream, incarnation, message, stored)?;
+            self.reply_under((&key.text, key.hash), stream, shard_term, message, stored)?;
         if earlier.is_some() {
             return Ok(earlier);
         }
         match key.other_spelling() {
             Some((text, hash)) => {
-                self.reply_under((&text, hash), stream, incarnation, message, stored)
+                self.reply_under((&text, hash), stream, shard_term, message, stored)
             }
             None => Ok(None),
         }
@@ -138,18 +138,13 @@ impl Keys {
         &self,
         (text, hash): (&str, u128),
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         message: &CommandMessage<A>,
         stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
         let key = &message.key;
         if let Some(pending) = self.pending.iter().find(|pending| pending.hash == hash) {
-            let answer = if is_retry(
-                incarnation,
-                message,
-                &pending.fingerprint,
-                pending.principal,
-            ) {
+            let answer = if is_retry(shard_term, message, &pending.fingerprint, pending.principal) {
                 Answer::Accepted(Accepted {
                     replayed: key.replays(pending.request_id),
                     ..pending.accepted.clone()
@@ -163,18 +158,18 @@ impl Keys {
             return Ok(None);
         };
         let answer =
-            fold::guarded(|| replay_answer::<A>(stream, incarnation, record, text, message))
+            fold::guarded(|| replay_answer::<A>(stream, shard_term, record, text, message))
                 .map_err(|reason| Failure::new(FailureKind::Internal, reason))?;
         Ok(answer.map(|answer| (0, answer)))
     }
 
     /// Drops the keys that the journal knows by now.
-    fn forget_indexed(&mut self, incarnation: &ShardTerm) {
+    fn forget_indexed(&mut self, shard_term: &ShardTerm) {
         let Some(oldest) = self.pending.front() else {
             return;
         };
-        let journal = &incarnation.services().journal;
-        let indexed = journal.indexed_position(incarnation.shard());
+        let journal = &shard_term.services().journal;
+        let indexed = journal.indexed_position(shard_term.shard());
         if oldest.accepted.position.number > indexed {
             return;
         }
@@ -216,7 +211,7 @@ fn is_retry<A: Aggregate>(
 /// Renders the stored reply of a record; `None` when another key happens to have the same hash.
 fn replay_answer<A: Aggregate>(
     stream: &StreamName,
-    incarnation: &ShardTerm,
+    shard_term: &ShardTerm,
     record: &Record,
     key: &str,
     message: &CommandMessage<A>,
@@ -228,12 +223,12 @@ fn replay_answer<A: Aggregate>(
     let fingerprint = view.fingerprint().map_err(|error| error.to_string())?;
     let metadata = view.metadata().map_err(|error| error.to_string())?;
     let principal = principal_hash(metadata.principal);
-    if !is_retry(incarnation, message, &fingerprint, principal) {
+    if !is_retry(shard_term, message, &fingerprint, principal) {
         return Ok(Some(Answer::KeyReused));
     }
     let stored_by = view.request_id().map_err(|error| error.to_string())?;
     let position = Position {
-        shard: incarnation.shard(),
+        shard: shard_term.shard(),
         number: record.last_position(),
     };
     if record.stream != *stream {

@@ -67,7 +67,7 @@ impl<A: Aggregate> Live<A> {
     pub(crate) fn read(
         &mut self,
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         occupancy: &Occupancy,
         reply: Reply,
     ) -> Result<(), String> {
@@ -77,13 +77,13 @@ impl<A: Aggregate> Live<A> {
             let state = match fold::to_json(&self.folded.state) {
                 Ok(state) => state,
                 Err(reason) => {
-                    incarnation
+                    shard_term
                         .sequencer()
                         .answer_after(self.ticket, quarantined(&reason), reply);
                     return Err(reason);
                 }
             };
-            let services = incarnation.services();
+            let services = shard_term.services();
             let charge = match services.admission.charge(state.get().len()) {
                 Ok(charge) => charge,
                 Err(exhausted) => {
@@ -94,18 +94,18 @@ impl<A: Aggregate> Live<A> {
             let view = StateView {
                 stream: stream.clone(),
                 sequence_number: self.folded.sequence,
-                position: self.position(incarnation),
+                position: self.position(shard_term),
                 state,
-                term: incarnation.term(),
+                term: shard_term.term(),
                 charge,
             };
             // Only large states are charged; keeping those would double their memory.
-            if view.charge.is_none() && incarnation.sequencer().has_committed(self.ticket) {
+            if view.charge.is_none() && shard_term.sequencer().has_committed(self.ticket) {
                 occupancy.keep_rendered(&view);
             }
             Answer::State(view)
         };
-        incarnation
+        shard_term
             .sequencer()
             .read_after(self.ticket, answer, reply);
         Ok(())
@@ -115,31 +115,31 @@ impl<A: Aggregate> Live<A> {
     pub(super) fn command(
         &mut self,
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         metrics: &CommandMetrics,
         message: Box<CommandMessage<A>>,
         stored: &Stored,
     ) -> Result<(), String> {
         let again = self
             .keys
-            .answer_again(stream, incarnation, metrics, message, &stored.records);
+            .answer_again(stream, shard_term, metrics, message, &stored.records);
         let Some(message) = again else {
             return Ok(());
         };
         let timer = message.key.timer();
         let answer = match timer.map(|timer| self.timers.is_current(timer, stored.timer)) {
             // A deposed leader whose clock is ahead may have sent it, or the clock was set back since.
-            Some(true) if is_early(incarnation, &message.key) => {
+            Some(true) if is_early(shard_term, &message.key) => {
                 let reason = "the timer is not due by the clock of the shard's leader";
                 Answer::Failed(Failure::new(FailureKind::NotReady, reason))
             }
             None | Some(true) => {
-                return self.decide_and_store(stream, incarnation, metrics, *message);
+                return self.decide_and_store(stream, shard_term, metrics, *message);
             }
             // A replaced timer never becomes current again, so dropping it needs no receipt.
-            Some(false) => Answer::Accepted(self.accepted(stream, incarnation, Vec::new())),
+            Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Vec::new())),
         };
-        let sequencer = incarnation.sequencer();
+        let sequencer = shard_term.sequencer();
         sequencer.answer_after(self.ticket, answer, message.reply);
         Ok(())
     }
@@ -147,7 +147,7 @@ impl<A: Aggregate> Live<A> {
     fn decide_and_store(
         &mut self,
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         metrics: &CommandMetrics,
         message: CommandMessage<A>,
     ) -> Result<(), String> {
@@ -173,26 +173,25 @@ impl<A: Aggregate> Live<A> {
             circumstances: origin.as_deref().map(circumstances).unwrap_or_default(),
         };
         let plan = if holds(precondition, self.folded.sequence) {
-            fold::guarded(|| self.plan(stream, incarnation, metrics, command, &request))
+            fold::guarded(|| self.plan(stream, shard_term, metrics, command, &request))
         } else {
             Ok(Plan::Answer(Answer::SequenceMismatch {
                 current_sequence_number: self.folded.sequence,
             }))
         };
         match plan {
-            Ok(Plan::Answer(answer)) => self.answer(stream, incarnation, answer, &request, reply),
+            Ok(Plan::Answer(answer)) => self.answer(stream, shard_term, answer, &request, reply),
             Ok(Plan::Store(record, accepted, effects)) => {
                 let first_sequence = record.first_sequence;
-                if let Some(position) = self.append(incarnation, record, accepted, &request, reply)
-                {
+                if let Some(position) = self.append(shard_term, record, accepted, &request, reply) {
                     self.folded.position = position;
                     self.timers
-                        .note(incarnation, effects, first_sequence, position);
-                    self.snapshot_if_due(stream, incarnation);
+                        .note(shard_term, effects, first_sequence, position);
+                    self.snapshot_if_due(stream, shard_term);
                 }
             }
             Err(reason) => {
-                incarnation
+                shard_term
                     .sequencer()
                     .answer_after(self.ticket, quarantined(&reason), reply);
                 return Err(reason);
@@ -206,12 +205,12 @@ impl<A: Aggregate> Live<A> {
     fn plan(
         &mut self,
         stream: &StreamName,
-        incarnation: &ShardTerm,
+        shard_term: &ShardTerm,
         metrics: &CommandMetrics,
         command: A::Command,
         request: &Request<'_>,
     ) -> Result<Plan, String> {
-        let services = incarnation.services();
+        let services = shard_term.services();
         let circumstances = request.circumstances;
         let now_us = services
             .clock
@@ -240,18 +239,18 @@ impl<A: Aggregate> Live<A> {
         };
         let store = !events.is_empty() && !request.dry_run;
         let is_lasting = request.key.lasting.is_some();
-        if store && let Err(failure) = check_room(incarnation, stream, is_lasting) {
+        if store && let Err(failure) = check_room(shard_term, stream, is_lasting) {
             // A newer leader may have stored the command without this node knowing.
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         let views = event_views::<A>(&events, self.folded.sequence + 1, request.representation)?;
-        let mut accepted = self.accepted(stream, incarnation, views);
+        let mut accepted = self.accepted(stream, shard_term, views);
         if !store {
             metrics.accepted.increment(1);
             return Ok(Plan::Answer(Answer::Accepted(accepted)));
         }
         accepted.created = self.folded.sequence == 0;
-        let effects = match self.evolve(incarnation, &events, &context) {
+        let effects = match self.evolve(shard_term, &events, &context) {
             Ok(effects) => effects,
             Err(failure) => {
                 self.is_stale = true;
@@ -374,9 +373,9 @@ impl<A: Aggregate> Live<A> {
         Some(ticket.last_position)
     }
 
-    fn position(&self, incarnation: &ShardTerm) -> Position {
+    fn position(&self, shard_term: &ShardTerm) -> Position {
         Position {
-            shard: incarnation.shard(),
+            shard: shard_term.shard(),
             number: self.folded.position,
         }
     }

@@ -38,8 +38,8 @@ impl CommandModel {
     ) -> Result<HistoryPage, Failure> {
         let erased = self.erased(stream)?;
         let expected_bytes = limit.saturating_mul(EXPECTED_EVENT_BYTES).min(max_bytes);
-        let (incarnation, _permit) = self.settled(stream, expected_bytes, Past::Told).await?;
-        let shard = incarnation.shard();
+        let (shard_term, _permit) = self.settled(stream, expected_bytes, Past::Told).await?;
+        let shard = shard_term.shard();
         let journal = &self.0.services.journal;
         let mut page = HistoryPage::default();
         let mut next = from_sequence.max(1);
@@ -50,7 +50,7 @@ impl CommandModel {
                 .fetch_stream(shard, stream, next, chunk)
                 .await
                 .map_err(|error| LoadError::from(error).into_failure(stream))?;
-            still_serves(&incarnation)?;
+            still_serves(&shard_term)?;
             for record in &records {
                 let full = page.events.len() >= limit || bytes >= max_bytes;
                 if full && !page.events.is_empty() {
@@ -101,13 +101,13 @@ impl CommandModel {
             At::Time(_) => Past::Decided,
             At::Sequence(_) => Past::Told,
         };
-        let (incarnation, _permit) = self.settled(stream, EXPECTED_EVENT_BYTES, past).await?;
+        let (shard_term, _permit) = self.settled(stream, EXPECTED_EVENT_BYTES, past).await?;
         let found = erased
-            .state_at(&*self.0.services.journal, incarnation.shard(), stream, at)
+            .state_at(&*self.0.services.journal, shard_term.shard(), stream, at)
             .await
             .map_err(|error| error.into_failure(stream))?;
-        still_serves(&incarnation)?;
-        let term = incarnation.term();
+        still_serves(&shard_term)?;
+        let term = shard_term.term();
         let charge = self.charge(found.as_ref().map_or(0, |view| view.state.get().len()))?;
         Ok(found.map(|view| StateView {
             term,
@@ -130,13 +130,13 @@ impl CommandModel {
     ) -> Result<Option<Compared>, Failure> {
         let erased = self.erased(stream)?;
         let bytes = comparison_weight(comparison);
-        let (incarnation, _permit) = self.settled(stream, bytes, Past::Told).await?;
-        let (shard, term) = (incarnation.shard(), incarnation.term());
+        let (shard_term, _permit) = self.settled(stream, bytes, Past::Told).await?;
+        let (shard, term) = (shard_term.shard(), shard_term.term());
         let _slot = self.0.comparisons.acquire().await;
         let mut found = erased
             .compare(&*self.0.services.journal, shard, stream, comparison)
             .await?;
-        still_serves(&incarnation)?;
+        still_serves(&shard_term)?;
         if let Some(Compared { before, after, .. }) = &mut found {
             (before.term, after.term) = (term, term);
             // They travel together.
@@ -160,7 +160,7 @@ impl CommandModel {
         bytes: usize,
         past: Past,
     ) -> Result<(Arc<ShardTerm>, Permit), Failure> {
-        let (handle, incarnation) = self.serving(stream)?;
+        let (handle, shard_term) = self.serving(stream)?;
         let services = &self.0.services;
         let admit = |bytes| {
             let admitted = services.admission.admit(handle.load(), bytes);
@@ -168,12 +168,12 @@ impl CommandModel {
         };
         let (reply, receiver) = Reply::new(admit(0)?);
         match past {
-            Past::Told => incarnation
+            Past::Told => shard_term
                 .sequencer()
                 .read_after(0, Answer::NotFound, reply),
             Past::Decided => {
-                incarnation.decided(stream).await;
-                incarnation.sequencer().answer_after_all(reply);
+                shard_term.decided(stream).await;
+                shard_term.sequencer().answer_after_all(reply);
             }
         }
         match receiver.await {
@@ -188,13 +188,13 @@ impl CommandModel {
         }
         // The one before has been given back: with room for one request, this one is answered.
         let permit = admit(bytes)?;
-        let released = incarnation.sequencer().released_position();
+        let released = shard_term.sequencer().released_position();
         services
             .journal
             .wait_indexed(handle.shard(), released)
             .await
             .map_err(|error| LoadError::from(error).into_failure(stream))?;
-        Ok((incarnation, permit))
+        Ok((shard_term, permit))
     }
 }
 
@@ -211,8 +211,8 @@ enum Past {
 
 /// What was read of the past is whole only if the shard was served until then: a damaged copy is thrown
 /// away once it is not, and what begins in its place is a part.
-fn still_serves(incarnation: &ShardTerm) -> Result<(), Failure> {
-    if incarnation.sequencer().is_closed() {
+fn still_serves(shard_term: &ShardTerm) -> Result<(), Failure> {
+    if shard_term.sequencer().is_closed() {
         return Err(Failure::new(
             FailureKind::NoLeader,
             "the shard's leader changed while its history was being read",

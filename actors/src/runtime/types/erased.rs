@@ -31,7 +31,7 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
     /// Parses a command and sends it to its aggregate.
     fn command(
         &self,
-        incarnation: &Arc<ShardTerm>,
+        shard_term: &Arc<ShardTerm>,
         stream: &StreamName,
         request: CommandRequest,
         key: Key,
@@ -42,7 +42,7 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure>;
 
     /// Asks the aggregate for its state.
-    fn read(&self, incarnation: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
+    fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
 
     /// The events of a stored record, from sequence number `from` on.
     fn events(
@@ -136,7 +136,7 @@ impl<A: Aggregate> Typed<A> {
 impl<A: Aggregate> ErasedType for Typed<A> {
     fn command(
         &self,
-        incarnation: &Arc<ShardTerm>,
+        shard_term: &Arc<ShardTerm>,
         stream: &StreamName,
         request: CommandRequest,
         key: Key,
@@ -152,7 +152,7 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         } else {
             Fingerprint::of_value(&request.command, &request.body)
         };
-        incarnation.deliver::<A>(stream, &self.metrics, reply, |reply| {
+        shard_term.deliver::<A>(stream, &self.metrics, reply, |reply| {
             AggregateMessage::Command(Box::new(CommandMessage {
                 command,
                 name: request.command,
@@ -172,8 +172,8 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         self.parse(name, body, is_effect).map(drop)
     }
 
-    fn read(&self, incarnation: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
-        incarnation.deliver::<A>(stream, &self.metrics, reply, AggregateMessage::Read);
+    fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
+        shard_term.deliver::<A>(stream, &self.metrics, reply, AggregateMessage::Read);
     }
 
     fn events(

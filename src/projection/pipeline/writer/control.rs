@@ -73,10 +73,10 @@ impl Writer {
                 self.spaces.clear();
                 let _gone = reply.send(Box::pin(self.start_over(&definitions)).await);
             }
-            pen @ (Control::TakePen { .. }
+            lock @ (Control::AcquireLock { .. }
             | Control::LayPenDown { .. }
-            | Control::WishForPen { .. }
-            | Control::Ping { .. }) => Box::pin(self.pen(pen)).await,
+            | Control::RequestLock { .. }
+            | Control::Ping { .. }) => Box::pin(self.handle_lock(lock)).await,
             // The loop sees to it.
             Control::Close { .. } => {}
         }
@@ -91,10 +91,10 @@ impl Writer {
         Box::pin(plan(&mut self.store, definitions)).await
     }
 
-    /// What concerns the pen. Rows in memory are good only while it is held.
-    pub(super) async fn pen(&mut self, work: Control) {
+    /// What concerns the writer lock. Rows in memory are good only while it is held.
+    pub(super) async fn handle_lock(&mut self, work: Control) {
         match work {
-            Control::TakePen {
+            Control::AcquireLock {
                 ends,
                 definitions,
                 patient,
@@ -113,7 +113,7 @@ impl Writer {
                 self.store.lay_pen_down().await;
                 let _gone = reply.send(());
             }
-            Control::WishForPen { reply } => {
+            Control::RequestLock { reply } => {
                 let _gone = reply.send(self.store.request_writer_lock().await);
             }
             Control::Ping { ends, reply } => {
@@ -166,10 +166,10 @@ async fn acquire_writer_lock(
     patient: bool,
 ) -> Result<(WriterLock, Vec<Planned>), StoreError> {
     let wanted = definitions.iter().map(|definition| &**definition);
-    let pen = store.try_acquire_writer_lock(ends, wanted, patient).await?;
-    let planned = match pen {
+    let lock = store.try_acquire_writer_lock(ends, wanted, patient).await?;
+    let planned = match lock {
         WriterLock::Held => Box::pin(plan(store, definitions)).await?,
         WriterLock::Elsewhere | WriterLock::NotYet(_) => Vec::new(),
     };
-    Ok((pen, planned))
+    Ok((lock, planned))
 }

@@ -28,7 +28,7 @@ use crate::projection::store::{FORMAT, Place, Store};
 use crate::settings::values::store_address::SCHEMA;
 use crate::timeline::Timeline;
 
-/// Names the pen among the advisory locks of the database.
+/// Names the writer lock among the advisory locks of the database.
 const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
 
 /// A database, and what this node is to it.
@@ -39,8 +39,8 @@ pub(crate) struct Server {
     /// What this node is called in the database.
     node: String,
     pub(crate) standing: StoreStatusCell,
-    holds_pen: bool,
-    /// What is left to do beside the transactions of whoever holds the pen.
+    holds_lock: bool,
+    /// What is left to do beside the transactions of whoever holds the writer lock.
     pub(crate) deferred: Vec<DeferredDdl>,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Debug for Server {
         // Without the options: they hold the password.
         f.debug_struct("Server")
             .field("node", &self.node)
-            .field("holds_pen", &self.holds_pen)
+            .field("holds_lock", &self.holds_lock)
             .finish_non_exhaustive()
     }
 }
@@ -64,7 +64,7 @@ pub(crate) struct ShardEnd {
     pub(crate) first: Option<String>,
 }
 
-/// What reaching for the pen came to.
+/// What trying to take the writer lock came to.
 #[derive(Debug)]
 pub(crate) enum WriterLock {
     /// This node writes.
@@ -87,7 +87,7 @@ impl Server {
             owner,
             node,
             standing,
-            holds_pen: false,
+            holds_lock: false,
             deferred: Vec::new(),
         }
     }
@@ -171,12 +171,12 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the connection up, and the pen with it.
+    /// Gives the connection up, and the writer lock with it.
     pub(crate) fn let_go(&mut self) {
         if let Place::Server(server) = &mut self.place {
             // Dropping the connection ends the session.
             self.database = None;
-            server.holds_pen = false;
+            server.holds_lock = false;
             server.standing.lost(None);
         }
     }
@@ -184,7 +184,7 @@ impl Store {
     /// An error unless this node may change rows.
     pub(crate) fn may_write(&self) -> Result<(), StoreError> {
         match &self.place {
-            Place::Server(server) if !server.holds_pen => {
+            Place::Server(server) if !server.holds_lock => {
                 Err(StoreError::Away("another node writes".to_owned()))
             }
             _ => Ok(()),
@@ -198,7 +198,7 @@ impl Store {
         Ok(())
     }
 
-    /// Reaches for the pen. After an error the connection is to be let go.
+    /// Tries to take the writer lock. After an error the connection is to be let go.
     ///
     /// A node whose projections are older than what is stored takes it only when it is `patient`:
     /// nobody with newer ones seems to be left.
@@ -219,7 +219,7 @@ impl Store {
             return Ok(WriterLock::NotYet(reason));
         }
         if let Place::Server(server) = &mut self.place {
-            server.holds_pen = true;
+            server.holds_lock = true;
             // Whatever another node has left, too, is found when it is planned what to fill.
             server.deferred.clear();
             let node = server.node.clone();
@@ -231,13 +231,13 @@ impl Store {
         Ok(WriterLock::Held)
     }
 
-    /// Gives the pen back.
+    /// Releases the writer lock.
     pub(crate) async fn lay_pen_down(&mut self) {
         let unlocked = self
             .run("SELECT pg_advisory_unlock(?)", &[WRITER_LOCK_KEY.into()])
             .await;
         if let Place::Server(server) = &mut self.place {
-            server.holds_pen = false;
+            server.holds_lock = false;
         }
         if unlocked.is_err() {
             self.let_go();
@@ -324,7 +324,7 @@ impl Store {
         Ok(())
     }
 
-    /// Asks whoever holds the pen to lay it down for this node.
+    /// Asks whoever holds the writer lock to release it for this node.
     pub(crate) async fn request_writer_lock(&mut self) -> Result<(), StoreError> {
         self.ensure().await?;
         let Place::Server(server) = &self.place else {
