@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jiff::SignedDuration;
+use jiff::{Span, SpanRelativeTo};
 
 /// Each unit in milliseconds. The first suffix that matches counts.
 const UNITS: [(&str, u32); 5] = [
@@ -13,15 +13,22 @@ const UNITS: [(&str, u32); 5] = [
     ("d", 86_400_000),
 ];
 
-/// Parses a number with a unit (`250ms`, `1.5s`, `30d`), a combination of units up to
-/// hours (`1h30m`), or ISO 8601 (`PT90S`). `None` for other text, a negative duration or an overflow.
+/// The longest value of a command-line option, a hundred years. Deadlines are computed from these.
+const MAX_ARGUMENT: Duration = Duration::from_hours(36_500 * 24);
+
+/// Parses a number with a unit (`250ms`, `1.5s`, `30d`), a combination of units (`1d12h`), or ISO 8601
+/// (`PT90S`, `P1D`). A day has 24 hours. `None` for other text, months, years, a negative duration or an overflow.
 ///
 /// Only `0` needs no unit: a client that sends `delay=5000` may mean milliseconds.
 pub(crate) fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    let combined = || text.parse::<SignedDuration>().ok()?.try_into().ok();
+    let combined = || {
+        let span: Span = text.parse().ok()?;
+        let signed = span.to_duration(SpanRelativeTo::days_are_24_hours());
+        signed.ok()?.try_into().ok()
+    };
     number_with_unit(text).or_else(combined)
 }
 
@@ -30,7 +37,8 @@ pub(crate) fn parse_argument(text: &str) -> Result<Duration, &'static str> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
     parse(text)
         .or_else(seconds)
-        .ok_or("expected a duration such as 500ms, 10s or 2m")
+        .filter(|duration| *duration <= MAX_ARGUMENT)
+        .ok_or("expected a duration of at most 36500d, such as 500ms, 10s or 2m")
 }
 
 fn number_with_unit(text: &str) -> Option<Duration> {
@@ -67,6 +75,10 @@ mod tests {
             ("2 seconds", 2000),
             ("5000us", 5),
             ("PT90S", 90_000),
+            ("P1D", 86_400_000),
+            ("P1DT1H", 90_000_000),
+            ("1d12h", 129_600_000),
+            ("P1W", 604_800_000),
             ("18446744073709551615ms", u64::MAX),
         ] {
             assert_eq!(parse(text), Some(Duration::from_millis(millis)), "{text}");
@@ -82,6 +94,7 @@ mod tests {
             assert_eq!(parse_argument(text), Ok(Duration::from_millis(millis)));
         }
         assert!(parse_argument("-1").is_err());
+        assert!(parse_argument("10000000000000000000s").is_err());
     }
 
     #[test]
@@ -95,6 +108,8 @@ mod tests {
             "-1",
             "-1s",
             "-PT1S",
+            "P1M",
+            "P1Y",
             "1s ago",
             "inf",
             "NaNs",
