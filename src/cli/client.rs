@@ -28,7 +28,10 @@ const MAX_BYTES: usize = 64 * 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
     /// Not an address of a node.
-    #[error("`{url}` is not a node's address: expected http://host:port or https://host:port")]
+    #[error(
+        "`{url}` is not a node's address: --url or PHALANX_URL takes http://host:port or \
+         https://host:port, followed by a proxy's path prefix if there is one"
+    )]
     Url {
         /// What was given.
         url: String,
@@ -165,13 +168,13 @@ fn ask(
     json: Option<&str>,
     patience: Duration,
 ) -> Result<Page, AskError> {
-    let origin = origin(url).ok_or_else(|| AskError::Url {
+    let base = base(url).ok_or_else(|| AskError::Url {
         url: url.to_owned(),
     })?;
     let (method, path) = line.split_once(' ').unwrap_or((line, "/"));
     let mut request = Request::builder()
         .method(method)
-        .uri(format!("{origin}{path}"))
+        .uri(format!("{base}{path}"))
         .header(CONNECTION, "close");
     for (name, value) in headers {
         if value.contains(['\r', '\n']) {
@@ -202,6 +205,16 @@ fn ask(
     // On a thread of its own, because the caller may be inside another runtime.
     let page = std::thread::scope(|scope| scope.spawn(run).join());
     page.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// The [`origin`] and a proxy's path prefix, without a trailing slash. A path into the API is no prefix.
+fn base(url: &str) -> Option<String> {
+    let (scheme, rest) = url.trim().split_once("://")?;
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let prefix = path.trim_end_matches('/');
+    let is_prefix = !prefix.contains(['?', '#', ' ']) && prefix.split('/').nth(1) != Some("v1");
+    let origin = origin(&format!("{scheme}://{authority}"))?;
+    is_prefix.then(|| origin + prefix)
 }
 
 /// `scheme://host:port` of a URL that has nothing more but a trailing slash.
@@ -364,6 +377,15 @@ mod tests {
         });
         let told = get(&url, "/x", PATIENCE).unwrap_err().to_string();
         assert!(told.contains("`cluster.listen`"), "{told}");
+    }
+
+    #[test]
+    fn a_path_is_a_prefix_unless_it_leads_into_the_api() {
+        assert_eq!(base("http://a:81/").as_deref(), Some("http://a:81"));
+        assert_eq!(base("https://a/b/c/").as_deref(), Some("https://a/b/c"));
+        for bad in ["http://a/v1", "http://a/v1/cluster", "http://a/b?c", "a/b"] {
+            assert_eq!(base(bad), None, "{bad}");
+        }
     }
 
     #[test]
