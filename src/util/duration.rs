@@ -13,7 +13,7 @@ const UNITS: [(&str, u32); 5] = [
     ("d", 86_400_000),
 ];
 
-/// The longest value of a command-line option, a hundred years. Deadlines are computed from these.
+/// A hundred years. A longer command-line value is cut to this, so that no deadline overflows.
 const MAX_ARGUMENT: Duration = Duration::from_hours(36_500 * 24);
 
 /// Parses a number with a unit (`250ms`, `1.5s`, `30d`), a combination of units (`1d12h`), or ISO 8601
@@ -37,8 +37,8 @@ pub(crate) fn parse_argument(text: &str) -> Result<Duration, &'static str> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
     parse(text)
         .or_else(seconds)
-        .filter(|duration| *duration <= MAX_ARGUMENT)
-        .ok_or("expected a duration of at most 36500d, such as 500ms, 10s or 2m")
+        .map(|duration| duration.min(MAX_ARGUMENT))
+        .ok_or("expected a duration such as 500ms, 10s or 2m")
 }
 
 fn number_with_unit(text: &str) -> Option<Duration> {
@@ -94,7 +94,7 @@ mod tests {
             assert_eq!(parse_argument(text), Ok(Duration::from_millis(millis)));
         }
         assert!(parse_argument("-1").is_err());
-        assert!(parse_argument("10000000000000000000s").is_err());
+        assert_eq!(parse_argument("10000000000000000000s"), Ok(MAX_ARGUMENT));
     }
 
     #[test]
