@@ -26,8 +26,10 @@ const REPLICA_POLL_INTERVAL: Duration = GRANULARITY;
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// What an answer may take beyond that.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
-/// What an answer may take that a client waits for.
+/// What an answer may take that a client waits for, before the question is repeated.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+/// For how long it is repeated to a member that counts as connected.
+const REFRESH_LIMIT: Duration = Duration::from_secs(3);
 /// Between two questions to a member that always has news.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Before a member that did not answer is asked again.
@@ -152,7 +154,7 @@ impl Inner {
             .await
     }
 
-    /// Asks every member once how far all shards are.
+    /// Asks every member how far all shards are.
     pub(super) async fn look_around(&self) {
         let question = ReplicasRequest {
             wanted: (0..)
@@ -162,8 +164,7 @@ impl Inner {
             wait_ms: 0,
         };
         let members = self.peers.peers().into_iter();
-        let answers =
-            join_all(members.map(|member| self.ask(member, &question, REFRESH_TIMEOUT))).await;
+        let answers = join_all(members.map(|member| self.insist(member, &question))).await;
         for (shard, head) in answers
             .into_iter()
             .flatten()
@@ -174,6 +175,19 @@ impl Inner {
                 state.known = state.known.max(head);
             }
         }
+    }
+
+    /// A connected member may be the only one that knows the newest positions. It may be busy for a moment, or its
+    /// bulk lane may open later than its others.
+    async fn insist(&self, member: NodeId, question: &ReplicasRequest) -> Option<ReplicasResponse> {
+        let deadline = Instant::now() + REFRESH_LIMIT;
+        while self.peers.is_connected(member) && Instant::now() < deadline {
+            if let Some(answer) = self.ask(member, question, REFRESH_TIMEOUT).await {
+                return Some(answer);
+            }
+            tokio::time::sleep(RETRY_BACKOFF).await;
+        }
+        None
     }
 
     async fn ask(

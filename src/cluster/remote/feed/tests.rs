@@ -115,6 +115,8 @@ struct Member {
     /// It leaves a record out of what it tells.
     lies: AtomicBool,
     asked: AtomicUsize,
+    /// It answers nothing before this time.
+    stalled_until: Mutex<Instant>,
     feed: ClusterFeed,
 }
 
@@ -130,6 +132,7 @@ impl Member {
             alive: watch::Sender::new(true),
             lies: AtomicBool::new(false),
             asked: AtomicUsize::new(0),
+            stalled_until: Mutex::new(Instant::now()),
             feed: ClusterFeed::new(1, local, copies, nobody),
         })
     }
@@ -168,6 +171,8 @@ impl Answering for Net {
             }
             member.asked.fetch_add(1, Ordering::Relaxed);
             let answered = async {
+                let stalled_until = *member.stalled_until.lock();
+                tokio::time::sleep_until(stalled_until).await;
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 member.feed.receive(kind, &request).await
             };
@@ -462,5 +467,21 @@ fn a_stranded_copy_is_as_old_as_the_last_word_of_anybody() {
         }
         tokio::time::sleep(lasts).await;
         assert!(world.feed.isolated_for() >= lasts);
+    });
+}
+
+#[test]
+fn a_look_around_outlasts_a_short_stall_but_not_a_long_one() {
+    paused().block_on(async {
+        for (stall_s, is_heard) in [(1, true), (60, false)] {
+            let world = World::new(30, 0, ReplicaState::Full);
+            let (leader, began) = (world.member(2), Instant::now());
+            leader.log.committed.send_replace(30);
+            *leader.stalled_until.lock() = began + Duration::from_secs(stall_s);
+            world.feed.look_around().await;
+            let expected = if is_heard { leader.log.end(30) } else { 0 };
+            assert_eq!(world.feed.committed_position(0), expected);
+            assert!(began.elapsed() < Duration::from_secs(4));
+        }
     });
 }
