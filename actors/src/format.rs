@@ -11,3 +11,4 @@ pub(crate) mod payload;
 pub mod record;
 pub mod state_hash;
 pub mod variant;
+pub mod version;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,7 +37,7 @@ pub(super) mod unauthenticated;
 pub const PROTOCOL_MIN: u32 = 5;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
-pub const PROTOCOL_MAX: u32 = 7;
+pub const PROTOCOL_MAX: u32 = 8;
 /// The first version in which a node says whether it has space.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -65,6 +65,11 @@ pub const PROTOCOL_WITH_RELAY: u32 = 5;
 pub(crate) const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
 /// The first version whose nodes read data format 2: effects, lasting keys and the hidden types beside them.
 pub(crate) const PROTOCOL_WITH_FORMAT_2: u32 = 7;
+/// The first version whose nodes read data format 3; see `phalanx_actors::format::version`.
+pub(crate) const PROTOCOL_WITH_FORMAT_3: u32 = 8;
+/// Each data format after the first, with the first version whose nodes read it.
+pub(crate) const FORMAT_PROTOCOLS: [(u32, u32); 2] =
+    [(2, PROTOCOL_WITH_FORMAT_2), (3, PROTOCOL_WITH_FORMAT_3)];
 
 /// The header in which a caller tells [`peer_addresses::PeerAddresses::founders`]. Older releases
 /// neither send nor read it.
@@ -174,8 +179,8 @@ pub(crate) struct Identity {
     /// directions and all lanes: it follows from what the two processes speak, and a process that
     /// was replaced has lost its connections.
     pub(crate) spoken: RwLock<BTreeMap<NodeId, u32>>,
-    /// Set once this node's data is at format 2, which older peers must not receive.
-    pub(crate) has_format_2: Arc<AtomicBool>,
+    /// The format of this node's data, which older peers must not receive.
+    pub(crate) format_version: Arc<AtomicU32>,
     /// This node's.
     ways: Ways,
     /// Those of others, as they said when they were connected last.
@@ -190,10 +195,11 @@ impl Identity {
             protocol_max,
             ..
         } = self.me;
-        match self.has_format_2.load(Ordering::Acquire) {
-            true => protocol_min.max(PROTOCOL_WITH_FORMAT_2.min(protocol_max)),
-            false => protocol_min,
-        }
+        let current = self.format_version.load(Ordering::Acquire);
+        let reached = (FORMAT_PROTOCOLS.iter()).rfind(|(format, _)| *format <= current);
+        reached.map_or(protocol_min, |(_, protocol)| {
+            protocol_min.max(protocol_max.min(*protocol))
+        })
     }
 
     fn introduce(&self) -> Introduction {
@@ -212,7 +218,7 @@ impl Identity {
         pins: KnownPeers,
     ) -> Self {
         Self {
-            has_format_2: Arc::default(),
+            format_version: Arc::default(),
             ways: Ways::default(),
             others: RwLock::default(),
             me,

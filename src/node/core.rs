@@ -113,7 +113,7 @@ impl Core {
         let alone = members::is_alone(settings, &deps.roster);
         let (consent, consented) = watch::channel(alone);
         if !alone {
-            deps.journal.gate_format_2();
+            deps.journal.gate_formats();
             // Their voters are not known yet, and starting a group reads old entries. Better a shard that is
             // refused than a node that cannot start.
             for shard in 0..settings.cluster.shards {

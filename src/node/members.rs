@@ -129,7 +129,7 @@ pub(crate) fn connect(
     let transport = Transport::start_gated(
         who,
         options(settings),
-        journal.format_2_flag(),
+        journal.shared_format_version(),
         timeline.clone(),
     )
     .map_err(NodeError::KnownMembers)?;

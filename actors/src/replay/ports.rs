@@ -156,6 +156,11 @@ pub trait Journal: Debug + Send + Sync + 'static {
         true
     }
 
+    /// Whether every member can read format 3; see [`crate::format::version`].
+    fn accepts_format_3(&self) -> bool {
+        true
+    }
+
     /// Saves a snapshot some time soon. It is a cache: losing it costs a replay.
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>);
 

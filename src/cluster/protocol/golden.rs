@@ -29,8 +29,8 @@ impl Golden {
     pub(crate) fn version(version: u32) -> Self {
         let lines = match version {
             // Version 6 differs in the ids that it accepts, and in no message. The leader calls of
-            // version 7 are pinned in `leader_calls`.
-            5..=7 => include_str!("../../../tests/golden/protocol_5.txt"),
+            // version 7 are pinned in `leader_calls`, and version 8 keeps their envelope.
+            5..=8 => include_str!("../../../tests/golden/protocol_5.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {

@@ -30,9 +30,9 @@ use crate::journal::format::types::{Identity, OpenError};
 use crate::util::files::{read_or_backup, replace_with_backup, restore};
 
 /// The newest format that this release reads.
-const FORMAT_VERSION: u32 = 2;
+pub(super) const FORMAT_VERSION: u32 = 3;
 /// That of a new directory, which may join a cluster of an earlier release. See `format_version`.
-const INITIAL_FORMAT_VERSION: u32 = 1;
+pub(super) const INITIAL_FORMAT_VERSION: u32 = 1;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
 pub(super) const FORMAT: &str = "format";
@@ -74,8 +74,8 @@ impl Format {
         Uuid::from_bytes(self.incarnation)
     }
 
-    pub(crate) fn is_format_2(&self) -> bool {
-        self.version >= 2
+    pub(crate) fn version(&self) -> u32 {
+        self.version
     }
 
     #[cfg(test)]
@@ -213,10 +213,10 @@ impl Directory {
         })
     }
 
-    /// Rewrites the format file, so that releases which know only format 1 refuse the directory.
-    pub(crate) fn write_format_2(&self) -> std::io::Result<()> {
+    /// Rewrites the format file, so that releases which know only older formats refuse the directory.
+    pub(crate) fn write_format(&self, version: u32) -> std::io::Result<()> {
         let format = Format {
-            version: 2,
+            version,
             ..self.format.clone()
         };
         let bytes = format.seal().map_err(std::io::Error::other)?;

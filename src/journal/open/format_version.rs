@@ -1,80 +1,89 @@
-//! Raises a data directory from format 1 to format 2, which earlier releases refuse to open.
+//! Raises a data directory to a newer format, which earlier releases refuse to open.
 //!
-//! Invariant: the directory is at format 2 before its log holds a record with effects or a lasting
-//! key. An earlier release could read such a record, but would index it wrongly.
+//! Invariant: the directory is at a format before its log holds a record that needs it. An earlier release
+//! could read such a record, but would index or interpret it wrongly.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
-use phalanx_actors::format::record::{FLAG_EFFECTS, FLAG_LASTING_KEY};
+use phalanx_actors::format::version;
 
-use super::directory::Directory;
+use super::directory::{Directory, FORMAT_VERSION, INITIAL_FORMAT_VERSION};
 use crate::journal::Journal;
 use crate::journal::format::types::{LogEntry, LogPayload};
 
-/// Whether a journal is at format 2, and whether it may be.
+/// The format of a journal, and whether it may be raised.
 #[derive(Debug)]
 pub(crate) struct FormatVersion {
-    is_raised: Arc<AtomicBool>,
-    /// Set on a node with peers: it stores format 2 only after the cluster has moved to it.
+    current: Arc<AtomicU32>,
+    /// Set on a node with peers: it stores a format only after the cluster has moved to it.
     is_gated: AtomicBool,
     raising: Mutex<()>,
 }
 
 impl FormatVersion {
     pub(crate) fn of(directory: Option<&Directory>) -> Self {
-        let is_raised = directory.is_some_and(|directory| directory.format.is_format_2());
+        let current = directory.map_or(INITIAL_FORMAT_VERSION, |it| it.format.version());
         Self {
-            is_raised: Arc::new(AtomicBool::new(is_raised)),
+            current: Arc::new(AtomicU32::new(current)),
             is_gated: AtomicBool::new(false),
             raising: Mutex::default(),
         }
     }
 
-    pub(crate) fn accepts_format_2(&self) -> bool {
-        self.is_raised.load(Ordering::Acquire) || !self.is_gated.load(Ordering::Acquire)
+    pub(crate) fn accepts(&self, version: u32) -> bool {
+        self.current.load(Ordering::Acquire) >= version || !self.is_gated.load(Ordering::Acquire)
     }
 }
 
 impl Journal {
-    /// Set once the directory is at format 2.
-    pub(crate) fn format_2_flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0.format.is_raised)
+    /// The format of the directory.
+    pub(crate) fn format_version(&self) -> u32 {
+        self.0.format.current.load(Ordering::Acquire)
     }
 
-    /// Refuses commands that need format 2 until the directory has been raised to it.
-    pub(crate) fn gate_format_2(&self) {
+    /// The same, for a reader that does not hold the journal.
+    pub(crate) fn shared_format_version(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.0.format.current)
+    }
+
+    /// Refuses commands that need a format until the directory has been raised to it.
+    pub(crate) fn gate_formats(&self) {
         self.0.format.is_gated.store(true, Ordering::Release);
     }
 
-    /// Raises the directory to format 2. It syncs a file, once.
-    pub(crate) fn raise_format(&self) -> io::Result<()> {
+    /// Raises the directory to at least this format. It syncs a file, once for each format.
+    pub(crate) fn raise_format(&self, version: u32) -> io::Result<()> {
         let format = &self.0.format;
         let _alone = format.raising.lock();
-        if format.is_raised.load(Ordering::Acquire) {
+        if self.format_version() >= version {
             return Ok(());
         }
         if let Some(directory) = &self.0.directory {
-            directory.write_format_2()?;
-            tracing::info!("the data directory is at format 2; earlier releases no longer open it");
+            directory.write_format(version)?;
+            tracing::info!(
+                "the data directory is at format {version}; earlier releases no longer open it"
+            );
         }
-        format.is_raised.store(true, Ordering::Release);
+        format.current.store(version, Ordering::Release);
         Ok(())
     }
 
     /// Raises the directory if these entries need it.
     pub(crate) fn raise_format_for(&self, entries: &[LogEntry]) -> io::Result<()> {
-        let is_new = |entry: &LogEntry| match &entry.payload {
-            LogPayload::Records(records) => records
-                .iter()
-                .any(|record| record.flags & (FLAG_EFFECTS | FLAG_LASTING_KEY) != 0),
-            LogPayload::Other(_) => false,
-        };
-        if self.0.format.is_raised.load(Ordering::Acquire) || !entries.iter().any(is_new) {
+        let current = self.format_version();
+        if current >= FORMAT_VERSION {
             return Ok(());
         }
-        self.raise_format()
+        let required = entries.iter().filter_map(|entry| match &entry.payload {
+            LogPayload::Records(records) => records.iter().map(version::required).max(),
+            LogPayload::Other(_) => None,
+        });
+        match required.max() {
+            Some(required) if required > current => self.raise_format(required),
+            _ => Ok(()),
+        }
     }
 }

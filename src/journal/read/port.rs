@@ -113,7 +113,11 @@ impl ports::Journal for Journal {
     }
 
     fn accepts_format_2(&self) -> bool {
-        self.0.format.accepts_format_2()
+        self.0.format.accepts(2)
+    }
+
+    fn accepts_format_3(&self) -> bool {
+        self.0.format.accepts(3)
     }
 
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>) {

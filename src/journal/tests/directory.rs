@@ -132,11 +132,11 @@ fn a_newer_format_is_refused() {
     let file = bench.path().join("format");
     let mut format =
         crate::journal::open::directory::Format::open(&fs::read(&file).unwrap()).unwrap();
-    format.set_version(3);
+    format.set_version(4);
     fs::write(&file, format.seal().unwrap()).unwrap();
     let refused = bench.try_open(&options).unwrap_err();
     assert!(
-        matches!(refused, OpenError::Newer { found: 3, .. }),
+        matches!(refused, OpenError::Newer { found: 4, .. }),
         "{refused}"
     );
 }

@@ -303,12 +303,12 @@ impl Transport {
         Self::start_gated(who, options, Arc::default(), Timeline::default())
     }
 
-    /// As [`Self::start`]. Once `has_format_2` is set, peers that cannot read that format are refused.
+    /// As [`Self::start`]. Peers that cannot read the data format in `format_version` are refused.
     /// So are peers on another timeline.
     pub(crate) fn start_gated(
         who: TransportIdentity,
         options: TransportOptions,
-        has_format_2: Arc<std::sync::atomic::AtomicBool>,
+        format_version: Arc<std::sync::atomic::AtomicU32>,
         timeline: Timeline,
     ) -> io::Result<Self> {
         let (protocol_min, protocol_max) = spoken();
@@ -324,7 +324,7 @@ impl Transport {
         let mut identity = Identity::new(me, who.process, who.security, pins)
             .with_ways(Ways::new(who.lease, who.copies))
             .on_timeline(timeline);
-        identity.has_format_2 = has_format_2;
+        identity.format_version = format_version;
         let transport = Self(Arc::new(Inner {
             identity: Arc::new(identity),
             options,
@@ -502,7 +502,7 @@ impl Transport {
         let calls = self.calls(to, lane).map_err(not_sent)?;
         // The connection may be older than the new format.
         if (self.protocol_of(to)).is_some_and(|spoken| spoken < self.0.identity.protocol_min()) {
-            return Err(not_sent("its release cannot read data format 2".to_owned()));
+            return Err(not_sent("its release cannot read this node's data format".to_owned()));
         }
         calls.begin(kind, request, timeout)
     }

@@ -82,7 +82,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     });
     assert_eq!(state(&mut http, "account", "a")["balance_cents"], 30);
 
-    cluster.wait_log(3, "at format 2");
+    cluster.wait_log(3, "at format 3");
     cluster.kill(3);
     cluster.setups[2] = older(&upgraded);
     if std::env::var("PHALANX_OLDER").is_ok() {
@@ -93,7 +93,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
         );
     } else {
         cluster.start(3);
-        cluster.wait_log(1, "versions 7 to 7");
+        cluster.wait_log(1, "versions 8 to 8");
     }
     // The gate stays open without that member, also across a restart.
     cluster.kill(1);
