@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::format::schedule_id;
+
 /// A shard's number, from 0.
 pub type ShardId = u32;
 
@@ -83,7 +85,8 @@ impl StreamName {
         &self.0
     }
 
-    /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`.
+    /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`. A scheduled command belongs to
+    /// the shard of its target.
     #[must_use]
     pub fn shard(&self, shards: u32) -> ShardId {
         shard_of(self.0.as_bytes(), shards)
@@ -94,8 +97,12 @@ impl StreamName {
 /// bulk lookups.
 #[must_use]
 pub fn shard_of(name: &[u8], shards: u32) -> ShardId {
-    let hash = xxhash_rust::xxh3::xxh3_64(name);
+    let hash = schedule_id::target_hash(name).unwrap_or_else(|| hash_name(name));
     u32::try_from(hash % u64::from(shards.max(1))).unwrap_or(0)
+}
+
+pub(crate) fn hash_name(name: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(name)
 }
 
 impl Serialize for StreamName {

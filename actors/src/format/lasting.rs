@@ -5,18 +5,21 @@
 //! events is stored as a *receipt*.
 //!
 //! The released functions and the wire take a lasting key inside `CommandRequest::idempotency_key`; within
-//! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`. This file alone
-//! knows both encodings.
+//! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to
+//! store a refusal as a command. This file alone knows these encodings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::effects::{BOOKKEEPING_TYPE, EffectId};
+use super::effects::{BOOKKEEPING_TYPE, EffectId, JsonCommand};
 use crate::api::names::{Position, StreamName};
-use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind};
+use crate::api::request::{Accepted, Answer, CommandRequest, EventView, Failure, FailureKind};
 
 /// Starts an encoded [`LastingKey`]. No transport lets it into a client's key.
 const MARKER: char = '\0';
+
+/// The name of [`Refusal::command`]. Release 0.2.0 answers that it has no such command.
+const REFUSE_COMMAND: &str = "_refuse";
 
 /// Why an effect sent a command. Stored in bincode: never reorder its fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +72,7 @@ impl LastingKey {
 pub struct Receipt {
     /// The aggregate that decided the command.
     pub target: StreamName,
-    /// Its sequence number then.
+    /// Its sequence number then; 0 if it had no usable state.
     pub sequence_number: u64,
     /// `None` for a command that was accepted and needed no event.
     pub refusal: Option<Refusal>,
@@ -89,6 +92,62 @@ pub enum Refusal {
     },
     /// Its precondition did not hold.
     SequenceMismatch,
+}
+
+impl Refusal {
+    /// A rejection without fields.
+    #[must_use]
+    pub fn rejection(code: &str, detail: &str) -> Self {
+        Self::Rejected {
+            code: code.to_owned(),
+            detail: detail.to_owned(),
+            fields: "{}".to_owned(),
+        }
+    }
+
+    /// The code that a reply to the source is given.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Rejected { code, .. } => code,
+            Self::SequenceMismatch => "sequence-mismatch",
+        }
+    }
+
+    /// A command that makes this the outcome of the lasting key under which it is sent, unless the key has
+    /// one. Any aggregate takes it, also one that is quarantined or of a type that its leader does not have.
+    #[must_use]
+    pub fn command(&self) -> JsonCommand {
+        JsonCommand {
+            name: REFUSE_COMMAND.to_owned(),
+            // Strings always have a JSON form.
+            body: serde_json::to_string(self).unwrap_or_default(),
+        }
+    }
+
+    /// The answer that a [`Refusal::command`] asks for; `None` for any other request.
+    pub(crate) fn asked_by(request: &CommandRequest) -> Option<Answer> {
+        let body = (request.command == REFUSE_COMMAND).then_some(&request.body)?;
+        let refusal: Self = serde_json::from_slice(body).ok()?;
+        Some(refusal.into_answer(0))
+    }
+
+    fn into_answer(self, sequence_number: u64) -> Answer {
+        match self {
+            Self::Rejected {
+                code,
+                detail,
+                fields,
+            } => Answer::Rejected {
+                code,
+                detail,
+                fields: serde_json::from_str(&fields).unwrap_or_default(),
+            },
+            Self::SequenceMismatch => Answer::SequenceMismatch {
+                current_sequence_number: sequence_number,
+            },
+        }
+    }
 }
 
 impl Receipt {
@@ -187,18 +246,7 @@ impl Outcome {
     #[must_use]
     pub fn into_answer(self, replayed: bool) -> Answer {
         match self.refusal {
-            Some(Refusal::Rejected {
-                code,
-                detail,
-                fields,
-            }) => Answer::Rejected {
-                code,
-                detail,
-                fields: serde_json::from_str(&fields).unwrap_or_default(),
-            },
-            Some(Refusal::SequenceMismatch) => Answer::SequenceMismatch {
-                current_sequence_number: self.sequence_number,
-            },
+            Some(refusal) => refusal.into_answer(self.sequence_number),
             None => {
                 let first = (self.sequence_number + 1).saturating_sub(self.events.len() as u64);
                 let events = (first..).zip(self.events).map(|(number, name)| EventView {

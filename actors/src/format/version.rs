@@ -1,14 +1,22 @@
 //! The data format that a record needs. A replica raises its directory to it before it stores the record.
 
-use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record};
+use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
+use super::schedule_id;
 
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
 
+/// The type and command of the stock node whose event release 0.2.0 cannot read. The samples change with the
+/// node, so their users cannot hold it back during an upgrade.
+pub(crate) const NEW_SAMPLE_COMMAND: (&str, &str) = ("standing_order", "FailPayment");
+
 /// The oldest data format whose releases handle this record correctly.
 #[must_use]
 pub fn required(record: &Record) -> u32 {
-    if record.stream.aggregate_type() == SHAPES_TYPE {
+    let kind = record.stream.aggregate_type();
+    let is_new_sample = kind == NEW_SAMPLE_COMMAND.0
+        && RecordView::open(&record.bytes).is_ok_and(|it| it.head.command == NEW_SAMPLE_COMMAND.1);
+    if kind == SHAPES_TYPE || is_new_sample || schedule_id::group(&record.stream).is_some() {
         3
     } else if record.flags & (FLAG_EFFECTS | FLAG_LASTING_KEY) != 0 {
         2

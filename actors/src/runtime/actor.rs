@@ -12,6 +12,7 @@ mod keys;
 mod live;
 mod lookup;
 mod message;
+mod refusal;
 mod request;
 pub(super) mod room;
 mod size;
@@ -165,6 +166,9 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
 
 impl<A: Aggregate> AggregateState<A> {
     async fn activate(&mut self) -> Result<(), Failure> {
+        if A::TYPE != self.stream.aggregate_type() {
+            return self.stand_in().await;
+        }
         match Live::activate(&self.stream, &self.shard_term, self.cached.take()).await {
             Ok(live) => self.phase = Phase::Live(Box::new(live)),
             Err(failure) if failure.kind == FailureKind::Quarantined => {
@@ -172,6 +176,19 @@ impl<A: Aggregate> AggregateState<A> {
             }
             Err(failure) => return Err(failure),
         }
+        Ok(())
+    }
+
+    /// Serves the keys of a stream whose type this node does not have, without loading it. Only refusals are
+    /// sent to such an actor.
+    async fn stand_in(&mut self) -> Result<(), Failure> {
+        let term = &self.shard_term;
+        let released = term.sequencer().released_position();
+        let indexed = (term.services().journal).wait_indexed(term.shard(), released);
+        let indexed = indexed.await;
+        indexed.map_err(|error| LoadError::from(error).into_failure(&self.stream))?;
+        let reason = "its type is not registered on this node".to_owned();
+        self.phase = Phase::Quarantined(reason, Keys::default(), 0);
         Ok(())
     }
 
@@ -188,23 +205,16 @@ impl<A: Aggregate> AggregateState<A> {
         let live = match &mut self.phase {
             Phase::Live(live) => live,
             Phase::Quarantined(reason, keys, ticket) => {
-                let message = match message {
-                    AggregateMessage::Command(command) => keys
-                        .answer_again(
-                            &self.stream,
-                            &self.shard_term,
-                            &self.metrics,
-                            command,
-                            &stored.records,
-                        )
-                        .map(AggregateMessage::Command),
-                    other => Some(other),
-                };
-                if let Some(reply) = message.and_then(AggregateMessage::into_reply) {
-                    // Whoever leads by now may have stored the command, or have no trouble with the state.
-                    self.shard_term
-                        .sequencer()
-                        .answer_after(*ticket, quarantined(reason), reply);
+                let (stream, term) = (&self.stream, &self.shard_term);
+                if let AggregateMessage::Command(command) = message {
+                    let again =
+                        keys.answer_again(stream, term, &self.metrics, command, &stored.records);
+                    if let Some(command) = again {
+                        refusal::store_or_fail(stream, term, (reason, keys, ticket), *command);
+                    }
+                } else if let Some(reply) = message.into_reply() {
+                    // Whoever leads by now may have no trouble with the state.
+                    (term.sequencer()).answer_after(*ticket, quarantined(reason), reply);
                 }
                 return;
             }
@@ -241,7 +251,7 @@ impl<A: Aggregate> AggregateState<A> {
         self.occupancy.ignore_uses();
         let (keys, ticket) = match std::mem::replace(&mut self.phase, Phase::Cold) {
             Phase::Live(live) => (live.keys, live.ticket),
-            Phase::Cold | Phase::Quarantined(..) => (Keys::of_stream(true), 0),
+            Phase::Cold | Phase::Quarantined(..) => (Keys::default(), 0),
         };
         self.phase = Phase::Quarantined(reason, keys, ticket);
     }

@@ -21,11 +21,10 @@ use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
 
 /// The idempotency keys of one aggregate's answered commands.
+#[derive(Default)]
 pub(crate) struct Keys {
     /// Keys whose index rows may not be visible yet, oldest first.
     pending: VecDeque<PendingKey>,
-    /// Whether the journal may know keys of this stream.
-    in_journal: bool,
 }
 
 /// A command whose record was handed to the sequencer.
@@ -40,14 +39,6 @@ pub(crate) struct PendingKey {
 }
 
 impl Keys {
-    /// Those of a stream that was just loaded.
-    pub(crate) fn of_stream(in_journal: bool) -> Self {
-        Self {
-            pending: VecDeque::new(),
-            in_journal,
-        }
-    }
-
     /// Remembers the key of a command until the journal knows it.
     pub(crate) fn push(&mut self, key: PendingKey) {
         self.pending.push_back(key);
@@ -66,11 +57,8 @@ impl Keys {
         key: &Key,
     ) -> [Option<u128>; 2] {
         self.forget_indexed(shard_term);
-        // An aggregate without events may have receipts.
-        if key.is_new || !(self.in_journal || key.lasting.is_some()) {
-            return [None; 2];
-        }
-        if self.pending.iter().any(|pending| pending.hash == key.hash) {
+        // Also for an aggregate without events, which may have receipts.
+        if key.is_new || self.pending.iter().any(|pending| pending.hash == key.hash) {
             return [None; 2];
         }
         [Some(key.hash), key.other_spelling().map(|(_, hash)| hash)]
@@ -177,7 +165,6 @@ impl Keys {
             .pending
             .partition_point(|key| key.accepted.position.number <= indexed);
         self.pending.drain(..gone);
-        self.in_journal = true;
     }
 }
 
@@ -240,14 +227,28 @@ fn replay_answer<A: Aggregate>(
         })));
     }
     let representation = view.head.flags & FLAG_REPRESENTATION != 0;
+    let events = match A::TYPE == stream.aggregate_type() {
+        true => stored_views::<A>(&view, representation)?,
+        false => nameless_views(record),
+    };
     Ok(Some(Answer::Accepted(Accepted {
         stream: stream.clone(),
         sequence_number: record.first_sequence + u64::from(record.event_count) - 1,
         position,
         created: view.head.flags & FLAG_CREATED != 0,
         replayed: message.key.replays(stored_by),
-        events: stored_views::<A>(&view, representation)?.into(),
+        events: events.into(),
     })))
+}
+
+/// The events of a record whose type this node does not have.
+fn nameless_views(record: &Record) -> Vec<EventView> {
+    let view = |index| EventView {
+        event_type: "unknown".into(),
+        sequence_number: record.first_sequence + u64::from(index),
+        data: None,
+    };
+    (0..record.event_count).map(view).collect()
 }
 
 /// The events of a stored record as the first reply showed them, whatever became of their types since.

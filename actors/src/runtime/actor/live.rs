@@ -13,7 +13,7 @@ use super::keys::{Keys, PendingKey, principal_hash};
 use super::lookup::Stored;
 use super::message::CommandMessage;
 use super::quarantined;
-use super::request::{Content, Request};
+use super::request::{Content, Request, circumstances, receipt_record};
 use super::room::{check_format_gate, check_room};
 use super::size::StateSize;
 use super::timers::{RecentTimers, is_early};
@@ -22,12 +22,13 @@ use crate::api::effects::{EffectError, Effects, Reactor};
 use crate::api::evolution::EventSchema;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{
-    Accepted, Answer, EventView, Failure, FailureKind, Origin, Precondition, StateView,
+    Accepted, Answer, EventView, Failure, FailureKind, Precondition, StateView,
 };
 use crate::format::codec::CodecError;
 use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
-use crate::format::record::{CommandMetadata, EncodedEvents};
+use crate::format::record::EncodedEvents;
+use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
 use crate::format::variant;
 use crate::replay::fold::{self, Folded};
@@ -172,12 +173,14 @@ impl<A: Aggregate> Live<A> {
             traceparent: traceparent.as_deref().unwrap_or_default(),
             circumstances: origin.as_deref().map(circumstances).unwrap_or_default(),
         };
-        let plan = if holds(precondition, self.folded.sequence) {
-            fold::guarded(|| self.plan(stream, shard_term, metrics, command, &request))
-        } else {
-            Ok(Plan::Answer(Answer::SequenceMismatch {
+        let plan = match command {
+            Err(answer) => Ok(Plan::Answer(*answer)),
+            Ok(command) if holds(precondition, self.folded.sequence) => {
+                fold::guarded(|| self.plan(stream, shard_term, metrics, command, &request))
+            }
+            Ok(_) => Ok(Plan::Answer(Answer::SequenceMismatch {
                 current_sequence_number: self.folded.sequence,
-            }))
+            })),
         };
         match plan {
             Ok(Plan::Answer(answer)) => self.answer(stream, shard_term, answer, &request, reply),
@@ -311,7 +314,11 @@ impl<A: Aggregate> Live<A> {
             A::evolve(&mut self.folded.state, event);
             effects.collect(reactors, &self.folded.state, event);
         }
-        let effects = effects.finish().and_then(|list| deliverable(term, list));
+        let effects = match effects.finish() {
+            // The node that took a scheduled command had its target's type. This one may not have it yet.
+            Ok(list) if A::TYPE != SCHEDULE_TYPE => deliverable(term, list),
+            effects => effects,
+        };
         let effects = effects.map_err(|(index, error)| {
             let detail = format!("nothing was stored: an effect is invalid: {error}");
             Failure {
@@ -403,25 +410,6 @@ fn deliverable(
     Ok(effects)
 }
 
-fn receipt_record(
-    term: &ShardTerm,
-    request: &Request<'_>,
-    receipt: Receipt,
-) -> Result<NewRecord, Failure> {
-    check_room(term, &receipt.target, true)?;
-    let services = term.services();
-    let record = request.receipt(receipt, services.clock.now().as_microsecond());
-    let fitting = record.ok();
-    let fitting = fitting.filter(|r| r.draft.weight() <= services.limits.max_record_bytes);
-    fitting.ok_or_else(|| Failure {
-        pointer: Some("/events".to_owned()),
-        ..Failure::new(
-            FailureKind::Internal,
-            "nothing was stored: the rejection is too large to be replicated",
-        )
-    })
-}
-
 fn event_views<A: Aggregate>(
     events: &[A::Event],
     first_sequence: u64,
@@ -470,13 +458,6 @@ fn rejected<R: std::error::Error + serde::Serialize>(rejection: &R) -> Result<An
         detail: rejection.to_string(),
         fields,
     })
-}
-
-fn circumstances(origin: &Origin) -> CommandMetadata<'_> {
-    CommandMetadata {
-        principal: origin.principal.as_deref().unwrap_or_default(),
-        occurred_at_us: origin.occurred_at.map(Timestamp::as_microsecond),
-    }
 }
 
 fn holds(precondition: Precondition, sequence: u64) -> bool {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use super::AggregateArguments;
 use crate::api::aggregate::Aggregate;
-use crate::api::request::{Failure, Origin, Precondition};
+use crate::api::request::{Answer, CommandRequest, Failure, Origin, Precondition};
 use crate::format::effects::EffectId;
 use crate::format::idempotency::{self, Fingerprint};
+use crate::format::lasting::Refusal;
 use crate::format::record::hash_key;
 use crate::runtime::envelope::Lasting;
 use crate::runtime::sequencer::Reply;
@@ -25,7 +26,8 @@ pub(crate) enum AggregateMessage<A: Aggregate> {
 
 /// A parsed command with everything that its decision depends on.
 pub(crate) struct CommandMessage<A: Aggregate> {
-    pub(crate) command: A::Command,
+    /// `Err` is the answer to a command that is not to be decided. A stored reply comes before it.
+    pub(crate) command: Result<A::Command, Box<Answer>>,
     pub(crate) name: String,
     pub(crate) key: Key,
     pub(crate) fingerprint: Fingerprint,
@@ -77,6 +79,12 @@ impl Key {
     /// The name and id of the timer that sent the command, if one did.
     pub(crate) fn timer(&self) -> Option<&(String, EffectId)> {
         self.lasting.as_ref()?.timer.as_ref()
+    }
+
+    /// The answer that a request asks to store under this key, if it is a [`Refusal::command`].
+    pub(crate) fn refusal(&self, request: &CommandRequest) -> Option<Answer> {
+        self.lasting.as_ref()?;
+        Refusal::asked_by(request)
     }
 
     /// The key's other spelling and its hash, if the key may have been used before.

@@ -1,7 +1,11 @@
 //! Builds the records of a decided command: that of its events, or its receipt.
 
+use jiff::Timestamp;
+
 use super::message::Key;
+use super::room::check_room;
 use crate::api::names::StreamName;
+use crate::api::request::{Failure, FailureKind, Origin};
 use crate::format::codec::CodecError;
 use crate::format::effects::{self, BOOKKEEPING_TYPE, Section};
 use crate::format::idempotency::Fingerprint;
@@ -13,6 +17,7 @@ use crate::format::record::{
 };
 use crate::format::state_hash::StateHash;
 use crate::runtime::sequencer::NewRecord;
+use crate::runtime::shard_term::ShardTerm;
 
 /// A command but for its content.
 pub(super) struct Request<'a> {
@@ -78,7 +83,7 @@ impl Request<'_> {
 
     /// A key has at most one receipt, so each is the only event of a stream named after target and key.
     /// The journal indexes it under the target's key.
-    pub(super) fn receipt(&self, receipt: Receipt, time_us: i64) -> Result<NewRecord, CodecError> {
+    fn receipt(&self, receipt: Receipt, time_us: i64) -> Result<NewRecord, CodecError> {
         let id = hash_key(&format!("{} {}", receipt.target, self.key.text));
         let stream = StreamName::new(BOOKKEEPING_TYPE, &format!("{id:032x}"));
         let section = Section {
@@ -95,5 +100,32 @@ impl Request<'_> {
             state: None,
             section: Some(&section),
         })
+    }
+}
+
+/// The record of a receipt, if it may be stored now.
+pub(super) fn receipt_record(
+    term: &ShardTerm,
+    request: &Request<'_>,
+    receipt: Receipt,
+) -> Result<NewRecord, Failure> {
+    check_room(term, &receipt.target, true)?;
+    let services = term.services();
+    let record = request.receipt(receipt, services.clock.now().as_microsecond());
+    let fitting = record.ok();
+    let fitting = fitting.filter(|r| r.draft.weight() <= services.limits.max_record_bytes);
+    fitting.ok_or_else(|| Failure {
+        pointer: Some("/events".to_owned()),
+        ..Failure::new(
+            FailureKind::Internal,
+            "nothing was stored: the rejection is too large to be replicated",
+        )
+    })
+}
+
+pub(super) fn circumstances(origin: &Origin) -> CommandMetadata<'_> {
+    CommandMetadata {
+        principal: origin.principal.as_deref().unwrap_or_default(),
+        occurred_at_us: origin.occurred_at.map(Timestamp::as_microsecond),
     }
 }

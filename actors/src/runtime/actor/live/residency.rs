@@ -60,7 +60,7 @@ impl<A: Aggregate> Live<A> {
 
     fn new(term: &ShardTerm, folded: Folded<A>, snapshot_sequence: u64, size: StateSize) -> Self {
         Self {
-            keys: Keys::of_stream(folded.sequence > 0),
+            keys: Keys::default(),
             folded,
             schema: evolution::schema_of::<A>(),
             hasher: Hasher::default(),

@@ -1,0 +1,71 @@
+//! The ids of scheduled commands, which put a schedule into the shard of its target.
+//!
+//! An id is `<the hash of the target's name, 16 hex digits>-<rest>`, and that hash stands in for the hash of
+//! the schedule's own name. So both are in one shard whatever the number of shards. This is format 3; an id of
+//! format 2 has no hash, and its schedule is in any shard.
+
+use crate::api::names::{StreamName, hash_name};
+
+/// The hidden type of scheduled commands.
+pub const SCHEDULE_TYPE: &str = "_schedule";
+
+const HASH_DIGITS: usize = 16;
+/// The length of `type NUL hash -`.
+const GROUP_BYTES: usize = SCHEDULE_TYPE.len() + 1 + HASH_DIGITS + 1;
+
+/// The id of a schedule in the shard of `target`.
+#[must_use]
+pub fn beside(target: &StreamName, rest: &str) -> String {
+    format!("{:016x}-{rest}", hash_name(target.as_str().as_bytes()))
+}
+
+/// The start of the name that a schedule shares with all others for its target; `None` for any other stream,
+/// and for a schedule of format 2.
+#[must_use]
+pub fn group(stream: &StreamName) -> Option<&str> {
+    target_hash(stream.as_str().as_bytes())?;
+    stream.as_str().get(..GROUP_BYTES)
+}
+
+/// The hash in the name of a schedule.
+pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
+    let id = name.strip_prefix(SCHEDULE_TYPE.as_bytes())?;
+    let (digits, rest) = id.strip_prefix(b"\0")?.split_at_checked(HASH_DIGITS)?;
+    let digits = str::from_utf8(digits).ok()?;
+    u64::from_str_radix(digits, 16)
+        .ok()
+        .filter(|_| rest.starts_with(b"-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(kind: &str, id: &str) -> StreamName {
+        StreamName::new(kind, id).unwrap()
+    }
+
+    #[test]
+    fn a_schedule_is_in_its_targets_shard_at_every_count() {
+        for id in ["a", "b", "a-1"] {
+            let target = name("account", id);
+            let [first, second] =
+                ["1", "2"].map(|rest| name(SCHEDULE_TYPE, &beside(&target, rest)));
+            assert!(group(&first).is_some() && group(&first) == group(&second));
+            for shards in 1..100 {
+                assert_eq!(first.shard(shards), target.shard(shards));
+            }
+        }
+    }
+
+    #[test]
+    fn other_names_keep_their_shards() {
+        let id = beside(&name("account", "a"), "1");
+        let released = "a2198470e6011d13fdc93c734932d4b5";
+        for stream in [name("account", &id), name(SCHEDULE_TYPE, released)] {
+            assert_eq!(group(&stream), None);
+            let hash = hash_name(stream.as_str().as_bytes());
+            assert_eq!(u64::from(stream.shard(1009)), hash % 1009);
+        }
+    }
+}

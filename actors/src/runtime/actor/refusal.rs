@@ -1,0 +1,62 @@
+//! Stores a [refusal](crate::format::lasting::Refusal::command) for an aggregate that has no usable state.
+//!
+//! It has passed through the aggregate's mailbox, so it and the command under the same key cannot both have
+//! an outcome: whichever comes second gets that of the first.
+
+use super::keys::{Keys, PendingKey, principal_hash};
+use super::message::CommandMessage;
+use super::quarantined;
+use super::request::{Request, circumstances, receipt_record};
+use crate::api::aggregate::Aggregate;
+use crate::api::names::{Position, StreamName};
+use crate::api::request::Answer;
+use crate::format::lasting::Receipt;
+use crate::runtime::shard_term::ShardTerm;
+
+/// Answers a command whose key has no outcome, for an aggregate that is quarantined for this reason. `ticket`
+/// is that of the aggregate's newest record.
+pub(super) fn store_or_fail<A: Aggregate>(
+    stream: &StreamName,
+    term: &ShardTerm,
+    (reason, keys, ticket): (&str, &mut Keys, &mut u64),
+    message: CommandMessage<A>,
+) {
+    let sequencer = term.sequencer();
+    let answer = message.command.as_ref().err();
+    let answer = answer.filter(|_| message.key.lasting.is_some() && !message.dry_run);
+    let Some(receipt) = answer.and_then(|answer| Receipt::of(stream, 0, answer)) else {
+        // Whoever leads by now may have stored the command, or have no trouble with the state.
+        return sequencer.answer_after(*ticket, quarantined(reason), message.reply);
+    };
+    let origin = message.origin.as_deref();
+    let request = Request {
+        name: &message.name,
+        key: &message.key,
+        fingerprint: message.fingerprint,
+        representation: false,
+        dry_run: false,
+        traceparent: message.traceparent.as_deref().unwrap_or_default(),
+        circumstances: origin.map(circumstances).unwrap_or_default(),
+    };
+    let accepted = receipt.reply(Position {
+        shard: term.shard(),
+        number: 0,
+    });
+    let record = match receipt_record(term, &request, receipt) {
+        Ok(record) => record,
+        Err(failure) => {
+            return sequencer.answer_after(*ticket, Answer::Failed(failure), message.reply);
+        }
+    };
+    if let Some((appended, accepted)) = sequencer.append(record, accepted, message.reply) {
+        *ticket = appended.number;
+        keys.push(PendingKey {
+            hash: request.key.hash,
+            fingerprint: request.fingerprint,
+            principal: principal_hash(request.circumstances.principal),
+            request_id: request.key.request_id,
+            ticket: appended.number,
+            accepted,
+        });
+    }
+}
