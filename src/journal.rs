@@ -52,7 +52,7 @@ pub use crate::compat::journal::Kept;
 
 pub(crate) use self::disk::blocking::mark_runtime_thread;
 pub(crate) use self::format::disk::ReclaimStep;
-pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queued_at_us};
+pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queue_key, queued_at_us};
 pub(crate) use self::open::maintenance::{
     check_unused, forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
     request_index_rebuild, wants_index_rebuild,

@@ -8,12 +8,19 @@
 //! ```
 //!
 //! Invariants: an effect leaves the index only after its outcome and its reply are stored, or an operator
-//! has discarded it; effects from one source to one target are delivered one after the other.
+//! has discarded it; effects from one source to one target are delivered one after the other, and so are
+//! the scheduled commands of one target.
 
+mod backlog;
 pub(crate) mod client;
 mod delivery;
 mod dispatcher;
+mod guard;
+mod loops;
 pub(crate) mod metrics;
+pub(crate) mod outcome;
+mod parked;
+mod resume;
 pub(crate) mod schedule;
 mod service;
 

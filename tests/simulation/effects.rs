@@ -1,4 +1,4 @@
-//! Work across aggregates: a client that starts transfers, timers and claims, and the end of a run, in which
+//! Work across aggregates: a client that starts transfers, timers, claims and schedules, and the end of a run, in which
 //! days pass and old effects arrive once more.
 //!
 //! It uses aggregates of its own. What it hears does not matter: `checks` reads everything off the logs.
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
-use phalanx_actors::format::lasting::{Cause, LastingKey};
+use phalanx_actors::format::lasting::{Cause, LastingKey, Refusal};
+use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::ports::Clock as _;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
@@ -43,7 +44,8 @@ const DRAIN: Duration = Duration::from_secs(60);
 pub(crate) fn owns(stream: &StreamName) -> bool {
     match stream.aggregate_type() {
         "account" => stream.id().starts_with("bank-"),
-        "transfer" | "standing_order" | "customer" | "alarm" | "_claim" | "_effects" => true,
+        "transfer" | "standing_order" | "customer" | "alarm" | "_claim" | "_effects"
+        | SCHEDULE_TYPE => true,
         _ => false,
     }
 }
@@ -98,7 +100,7 @@ impl Client {
         let customer = format!("c{}", dice.between(1, 4));
         let alarm = *dice.pick(&["x", "y"]);
         let (name, email) = (dice.pick(&["first", "second"]), dice.pick(&EMAILS));
-        match dice.between(0, 99) {
+        match dice.between(0, 119) {
             0..=29 => {
                 let (id, to) = (format!("{:x}", dice.number()), dice.pick(&PAYEES));
                 let body = json!({"from": account, "to": to, "amount_cents": dice.between(1, 120)});
@@ -120,6 +122,7 @@ impl Client {
                     .await
             }
             70..=74 => self.ask("alarm", alarm, "Notify", json!({"to": "z"})).await,
+            100.. => self.schedule().await,
             75..=87 => {
                 let body = json!({"name": "Ada", "email": email});
                 self.ask("customer", &customer, "RegisterCustomer", body)
@@ -135,6 +138,24 @@ impl Client {
                 .await
             }
         };
+    }
+
+    /// Schedules a command for one alarm: soon, or at some time of the days that pass at the end.
+    async fn schedule(&self) -> bool {
+        let (dice, target) = (&self.dice, StreamName::new("alarm", "diary").unwrap());
+        let id = schedule_id::beside(&target, &format!("{:x}", dice.number()));
+        let delay_s = i64::from(dice.happens(0.5)) * DAY_S;
+        let delay_us = delay_s * 1_000_000 + dice.between(0, 30_000_000).cast_signed();
+        let command = json!({
+            "target": target,
+            "command": "Book",
+            "body": json!({"schedule": id}).to_string(),
+            "precondition": "Any",
+            "occurred_at_us": null,
+            "when": {"After": delay_us},
+            "principal": null,
+        });
+        (self.ask(SCHEDULE_TYPE, &id, "Schedule", json!({"command": command}))).await
     }
 
     async fn deposit(&self, account: &str, amount_cents: u64) -> bool {
@@ -175,7 +196,8 @@ impl Client {
         false
     }
 
-    /// Sends an effect's command again, as a leader would that was deposed long ago.
+    /// Sends an effect's command again, as a leader would that was deposed long ago, or its rejection by an
+    /// operator.
     async fn duplicate(&self, shard: ShardId, effect: &PendingEffect) {
         let (id, delivery) = (&effect.id, &effect.delivery);
         let timer = delivery.timer.as_ref();
@@ -197,7 +219,11 @@ impl Client {
             }),
             timer: timer.map(|timer| (timer.name.clone(), id.clone())),
         };
-        let command = &delivery.command;
+        let is_given_up = timer.is_none() && !is_forgotten && self.dice.happens(0.3);
+        let command = match is_given_up {
+            true => Refusal::rejection("given-up", "").command(),
+            false => delivery.command.clone(),
+        };
         let request = request(&command.name, command.body.clone(), key.encode());
         self.send(&delivery.target, &request).await;
     }

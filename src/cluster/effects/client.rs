@@ -3,36 +3,38 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt as _, stream};
 use phalanx_actors::format::codec;
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
+use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::request::{Accepted, Failure, FailureKind};
+use phalanx_actors::request::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
+use super::outcome::Step;
+use super::schedule::listing::Search;
 use crate::cluster::routing::Router;
 use crate::journal::EffectCounts;
 
 pub(super) const SERVICE: &str = "effects";
-
-/// Records that one waiting request follows at the same time.
-const CONCURRENT_STEPS: usize = 16;
-
-/// Time for a leader's answer after the wait is over, so that even a wait of zero sees what is settled.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 /// A call to a shard's leader. Calls and answers travel in bincode: only append variants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     /// From a key on, at most so many. Answered by a [`Page`].
     List(Listing, Vec<u8>, usize),
-    /// For at most so long. Answered by a [`Course`].
+    /// For at most so long. Answered by a `Course`.
     Follow(Step, Duration),
     /// Answered by [`Resolved`].
     Resolve(EffectId, Resolution),
     Pause(bool),
+    // A leader of release 0.2.0 fails to decode the calls below.
+    /// As `Follow`, but answered by a `Report`, which names the record's events if that is asked for.
+    Inspect(Step, Duration, bool),
+    /// Answered by a `Result` of the effect's [`Outcome`], or of why nothing was done.
+    Reject(EffectId),
+    /// Answered by a `Found`.
+    Scheduled(Search),
 }
 
 /// Which effects to list.
@@ -51,24 +53,6 @@ pub(super) struct Page {
     /// Where to go on, if there are more.
     pub(super) next: Option<Vec<u8>>,
     pub(super) counts: EffectCounts,
-}
-
-/// Names a record of an aggregate.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Step {
-    /// By the sequence number of one of its events.
-    Event(StreamName, u64),
-    /// By its idempotency key.
-    Key(StreamName, String),
-}
-
-/// What became of the commands that a record sent.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Course {
-    /// All have their outcomes, in these records.
-    Settled(Vec<Step>),
-    /// One is parked, or the time is up.
-    Unsettled,
 }
 
 /// What an operator does with a parked effect.
@@ -161,40 +145,26 @@ impl EffectsClient<'_> {
         (self.call(shard, &Call::Resolve(id, resolution), self.within)).await
     }
 
+    /// Gives a parked effect the rejection `given-up` unless it has an outcome, and tells its source. After a
+    /// failure it may have its outcome and still be parked.
+    pub(crate) async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
+        self.require_format_3().await?;
+        let shard = id.source.shard(self.router.shards());
+        self.call(shard, &Call::Reject(id), self.within).await
+    }
+
     /// Pauses or resumes every shard. After a failure, some may have changed.
     pub(crate) async fn set_paused(&self, paused: bool) -> Result<(), Failure> {
         self.call_all::<()>(&Call::Pause(paused)).await.map(drop)
     }
 
-    /// Waits until the commands that a command sent, and all that those sent, have their outcomes. Timers
-    /// are not waited for. Returns false if one is parked or the time is up.
-    pub(crate) async fn settled(&self, accepted: &Accepted) -> bool {
-        if accepted.events.is_empty() {
-            return true;
+    pub(super) async fn require_format_3(&self) -> Result<(), Failure> {
+        if self.router.accepts_format_3().await {
+            return Ok(());
         }
-        let deadline = Instant::now() + self.within;
-        let mut steps = vec![Step::Event(
-            accepted.stream.clone(),
-            accepted.sequence_number,
-        )];
-        while !steps.is_empty() {
-            let follow = |step: Step| async move {
-                let (Step::Event(stream, _) | Step::Key(stream, _)) = &step;
-                let shard = stream.shard(self.router.shards());
-                let left = deadline.saturating_duration_since(Instant::now());
-                self.call(shard, &Call::Follow(step, left), left + ANSWER_TIME)
-                    .await
-            };
-            let level = stream::iter(std::mem::take(&mut steps));
-            let mut courses = level.map(follow).buffer_unordered(CONCURRENT_STEPS);
-            while let Some(course) = courses.next().await {
-                match course {
-                    Ok(Course::Settled(next)) => steps.extend(next),
-                    Ok(Course::Unsettled) | Err(_) => return false,
-                }
-            }
-        }
-        true
+        let detail = "this is served only after every member of the cluster has been reached on a release \
+                      that reads data format 3; start or upgrade the others";
+        Err(Failure::new(FailureKind::NotReady, detail))
     }
 
     async fn call_all<T: DeserializeOwned>(&self, call: &Call) -> Result<Vec<T>, Failure> {
@@ -202,7 +172,7 @@ impl EffectsClient<'_> {
         try_join_all(shards.map(|shard| self.call(shard, call, self.within))).await
     }
 
-    async fn call<T: DeserializeOwned>(
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         shard: ShardId,
         call: &Call,
@@ -216,4 +186,8 @@ impl EffectsClient<'_> {
 
 pub(super) fn internal(error: impl ToString) -> Failure {
     Failure::new(FailureKind::Internal, error.to_string())
+}
+
+pub(super) fn unreadable(error: impl ToString) -> Failure {
+    Failure::new(FailureKind::NotReady, error.to_string())
 }

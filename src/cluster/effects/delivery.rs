@@ -6,11 +6,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{self, Fill, JsonCommand, PendingEffect, Reply};
 use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 
+use super::guard;
 use super::metrics::EffectMetrics;
 use crate::cluster::protocol::RequestError;
 use crate::cluster::routing::Router;
@@ -23,6 +25,12 @@ const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Attempts after which a failure that does not pass by itself parks the effect.
 const ATTEMPTS_BEFORE_PARKING: u32 = 5;
+/// The time for [`Deliverer::probe`].
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The rejection of an effect that an operator has given up.
+const GIVEN_UP: &str = "given-up";
+/// Starts the reason of an effect that resumes by itself. It is stored: never change it.
+const AWAITS_DEPLOYMENT: &str = "it waits for a deployment, and then resumes by itself: ";
 
 /// Sends the commands of effects.
 #[derive(Debug)]
@@ -38,12 +46,42 @@ pub(super) struct Deliverer {
 pub(super) enum Undeliverable {
     #[error("it is effect {0} in a row, more than effects.max_depth allows: this may be a loop")]
     TooDeep(u32),
+    #[error(
+        "its cause keeps sending this command, and more of it waited than effects.max_loop_width allows: \
+         this may be a loop"
+    )]
+    TooWide,
     #[error("its target cannot take it: {0}")]
     Target(RequestError),
     #[error("it has its outcome, but its source cannot take the reply: {0}")]
     Reply(RequestError),
     #[error("an earlier effect for the same target is parked")]
     Behind,
+}
+
+/// A parked effect keeps nothing of its failure but this text, so that is a stored form.
+impl Undeliverable {
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::Target(error) | Self::Reply(error) if is_undeployed(error.kind()) => {
+                format!("{AWAITS_DEPLOYMENT}{self}")
+            }
+            _ => self.to_string(),
+        }
+    }
+
+    pub(super) fn is_behind(reason: &str) -> bool {
+        reason == Self::Behind.to_string()
+    }
+
+    pub(super) fn awaits_deployment(source_type: &str, reason: &str) -> bool {
+        // Release 0.2.0 stored only what failed, and how.
+        let failure = reason.split_once(": ").map_or("", |(_, failure)| failure);
+        reason.starts_with(AWAITS_DEPLOYMENT)
+            || failure.starts_with("there is no aggregate type `")
+            || (failure.starts_with('`') && failure.contains("` has no command `"))
+            || (source_type == SCHEDULE_TYPE && reason.ends_with("is not registered on this node"))
+    }
 }
 
 impl Deliverer {
@@ -89,50 +127,120 @@ impl Deliverer {
         if effect.depth > self.max_depth {
             return Err(Undeliverable::TooDeep(effect.depth));
         }
-        let (id, delivery) = (&effect.id, &effect.delivery);
-        let key = effects::delivery_key(id, effect.time_us);
-        let mut cause = Cause {
-            event_id: format!("{}/{}", id.source, id.sequence),
-            correlation_id: effect.correlation_id.clone(),
-            depth: effect.depth,
-            timer_due_us: delivery.timer.as_ref().map(|timer| timer.due_us),
-            position: Position {
-                shard,
-                number: effect.position,
-            },
-        };
-        let timer = (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone()));
-        let mut command = request(
-            effect,
-            traceparent,
-            delivery.command.clone(),
-            key.clone(),
-            delivery.occurred_at_us,
-        );
-        command.precondition = delivery.precondition;
-        let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), timer);
-        let outcome = self.send(&delivery.target, &command).await;
+        let cause = cause_of(shard, effect);
+        let attempt = || Box::pin(self.attempt(effect, traceparent, &cause));
+        let outcome = persist(&effect.delivery.target, attempt).await;
         let outcome = outcome.map_err(Undeliverable::Target)?;
         self.observe(effect, &outcome);
+        self.reply(effect, traceparent, cause, &outcome).await?;
+        Ok(outcome.position)
+    }
+
+    /// Sends the effect's command once, or its rejection by the source's guard.
+    async fn attempt(
+        &self,
+        effect: &PendingEffect,
+        traceparent: &str,
+        cause: &Cause,
+    ) -> Result<Answer, RequestError> {
+        let (id, delivery) = (&effect.id, &effect.delivery);
+        let (command, precondition) = guard::apply(&self.router, effect, ATTEMPT_TIMEOUT).await?;
+        let key = effects::delivery_key(id, effect.time_us);
+        let mut command = request(effect, traceparent, command, key, delivery.occurred_at_us);
+        command.precondition = precondition;
+        let timer = (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone()));
+        let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), timer);
+        (self
+            .router
+            .submit(&delivery.target, &command, ATTEMPT_TIMEOUT))
+        .await
+    }
+
+    /// Stores the rejection `given-up` under the effect's key, and tells the source of the outcome that the key
+    /// has then. That is an earlier one if there is one.
+    pub(super) async fn give_up(
+        &self,
+        shard: ShardId,
+        effect: &PendingEffect,
+    ) -> Result<Outcome, Undeliverable> {
+        // Like a retry it starts a new chain, or the compensation of a step that is too deep would be too.
+        let cause = Cause {
+            depth: 0,
+            ..cause_of(shard, effect)
+        };
+        let refusal = Refusal::rejection(GIVEN_UP, "an operator has given the command up");
+        let key = effects::delivery_key(&effect.id, effect.time_us);
+        let command = request(effect, &effect.traceparent, refusal.command(), key, None);
+        let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), None);
+        let outcome = self.send(&effect.delivery.target, &command).await;
+        let outcome = outcome.map_err(Undeliverable::Target)?;
+        self.observe(effect, &outcome);
+        (self.reply(effect, &effect.traceparent, cause, &outcome)).await?;
+        Ok(outcome)
+    }
+
+    /// Finds out, without deciding or storing anything, whether this node and the target's leader know the
+    /// effect's commands.
+    ///
+    /// # Errors
+    /// When one does not, or the leader cannot be asked.
+    pub(super) async fn probe(
+        &self,
+        shard: ShardId,
+        effect: &PendingEffect,
+    ) -> Result<(), RequestError> {
+        let (router, delivery) = (&self.router, &effect.delivery);
+        let probed = async {
+            for reply in delivery.done.iter().chain(&delivery.rejected) {
+                let (kind, reply) = (effect.id.source.aggregate_type(), reply.filled(""));
+                (router.types()).check_command(kind, &reply.name, reply.body.as_bytes(), true)?;
+            }
+            let (command, _) = guard::apply(router, effect, PROBE_TIMEOUT).await?;
+            let key = effects::delivery_key(&effect.id, effect.time_us);
+            let command = CommandRequest {
+                precondition: Precondition::Never,
+                dry_run: true,
+                ..request(effect, "", command, key, None)
+            };
+            let cause = cause_of(shard, effect);
+            let command = CommandEnvelope::new(command).lasting(Some(cause), None);
+            (router.submit(&delivery.target, &command, PROBE_TIMEOUT)).await
+        };
+        match Box::pin(probed).await {
+            Err(error) if is_undeployed(error.kind()) || passes(error.kind()) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Tells the source of the outcome, if it has asked for that.
+    async fn reply(
+        &self,
+        effect: &PendingEffect,
+        traceparent: &str,
+        mut cause: Cause,
+        outcome: &Outcome,
+    ) -> Result<(), Undeliverable> {
+        let (id, delivery) = (&effect.id, &effect.delivery);
         let reply = match outcome.refusal {
             None => &delivery.done,
             Some(_) => &delivery.rejected,
         };
-        if let Some(reply) = reply {
-            cause.position = outcome.position;
-            if !outcome.events.is_empty() && !delivery.target.aggregate_type().starts_with('_') {
-                cause.event_id = format!("{}/{}", delivery.target, outcome.sequence_number);
-            }
-            let key = effects::reply_key(&key);
-            let reply = request(effect, traceparent, filled(reply, &outcome), key, None);
-            let reply = CommandEnvelope::new(reply).lasting(Some(cause), None);
-            let replied = self.send(&id.source, &reply).await;
-            if let Some(refusal) = replied.map_err(Undeliverable::Reply)?.refusal {
-                let rejection = code(&refusal);
-                tracing::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
-            }
+        let Some(reply) = reply else {
+            return Ok(());
+        };
+        cause.position = outcome.position;
+        if !outcome.events.is_empty() && !delivery.target.aggregate_type().starts_with('_') {
+            cause.event_id = format!("{}/{}", delivery.target, outcome.sequence_number);
         }
-        Ok(outcome.position)
+        let key = effects::reply_key(&effects::delivery_key(id, effect.time_us));
+        let reply = request(effect, traceparent, filled(reply, outcome), key, None);
+        let reply = CommandEnvelope::new(reply).lasting(Some(cause), None);
+        let replied = self.send(&id.source, &reply).await;
+        if let Some(refusal) = replied.map_err(Undeliverable::Reply)?.refusal {
+            let rejection = refusal.code();
+            tracing::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
+        }
+        Ok(())
     }
 
     async fn send(
@@ -140,22 +248,8 @@ impl Deliverer {
         target: &StreamName,
         command: &CommandEnvelope,
     ) -> Result<Outcome, RequestError> {
-        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-        let mut hopeless_attempts = 0;
-        loop {
-            let answer = Box::pin(self.router.submit(target, command, ATTEMPT_TIMEOUT)).await;
-            let failure = match answer {
-                Ok(Answer::Accepted(reply)) => return Ok(Outcome::of(&reply)?),
-                Err(error) => error,
-                Ok(_) => RequestError::new(FailureKind::Internal, "its outcome was not stored"),
-            };
-            hopeless_attempts += u32::from(!passes(failure.kind()));
-            if hopeless_attempts >= ATTEMPTS_BEFORE_PARKING {
-                return Err(failure);
-            }
-            tracing::debug!(%target, %failure, "failed to deliver an effect; trying again");
-            tokio::time::sleep(backoff.next()).await;
-        }
+        let attempt = || Box::pin(self.router.submit(target, command, ATTEMPT_TIMEOUT));
+        persist(target, attempt).await
     }
 
     fn observe(&self, effect: &PendingEffect, outcome: &Outcome) {
@@ -168,6 +262,38 @@ impl Deliverer {
             self.metrics.lateness.record(late_us.max(0) as f64 / 1e6);
         }
     }
+}
+
+/// Repeats an attempt until it has an outcome, or has kept failing in a way that does not pass.
+async fn persist<F: Future<Output = Result<Answer, RequestError>>>(
+    target: &StreamName,
+    attempt: impl Fn() -> F,
+) -> Result<Outcome, RequestError> {
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+    let mut hopeless_attempts = 0;
+    loop {
+        let failure = match attempt().await {
+            Ok(Answer::Accepted(reply)) => return Ok(Outcome::of(&reply)?),
+            Err(error) => error,
+            Ok(_) => RequestError::new(FailureKind::Internal, "its outcome was not stored"),
+        };
+        hopeless_attempts += u32::from(!passes(failure.kind()));
+        if hopeless_attempts >= ATTEMPTS_BEFORE_PARKING {
+            return Err(failure);
+        }
+        tracing::debug!(%target, %failure, "failed to deliver an effect; trying again");
+        tokio::time::sleep(backoff.next()).await;
+    }
+}
+
+/// Whether a failure says that a node's build does not know a type or a command.
+fn is_undeployed(kind: FailureKind) -> bool {
+    matches!(
+        kind,
+        FailureKind::UnknownAggregateType
+            | FailureKind::UnknownCommand
+            | FailureKind::MalformedBody
+    )
 }
 
 /// Whether a failure ends without anybody changing code.
@@ -185,6 +311,19 @@ fn passes(kind: FailureKind) -> bool {
         | FailureKind::Quarantined
         | FailureKind::Hypothesis
         | FailureKind::Internal => false,
+    }
+}
+
+fn cause_of(shard: ShardId, effect: &PendingEffect) -> Cause {
+    Cause {
+        event_id: format!("{}/{}", effect.id.source, effect.id.sequence),
+        correlation_id: effect.correlation_id.clone(),
+        depth: effect.depth,
+        timer_due_us: effect.delivery.timer.as_ref().map(|timer| timer.due_us),
+        position: Position {
+            shard,
+            number: effect.position,
+        },
     }
 }
 
@@ -214,13 +353,49 @@ fn request(
 fn filled(reply: &Reply, outcome: &Outcome) -> JsonCommand {
     match reply.fill {
         Fill::Outcome(_) => reply.filled(&serde_json::to_string(outcome).unwrap_or_default()),
-        Fill::Code(_) | Fill::Nothing => reply.filled(outcome.refusal.as_ref().map_or("", code)),
+        Fill::Code(_) | Fill::Nothing => {
+            reply.filled(outcome.refusal.as_ref().map_or("", Refusal::code))
+        }
     }
 }
 
-fn code(refusal: &Refusal) -> &str {
-    match refusal {
-        Refusal::Rejected { code, .. } => code,
-        Refusal::SequenceMismatch => "sequence-mismatch",
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reasons_of_release_0_2_0_tell_what_waits_for_a_deployment() {
+        let unregistered = "nothing was stored: an effect is invalid: the target type `a` is not \
+                            registered on this node";
+        for (source, failure, waits) in [
+            (
+                "s",
+                "there is no aggregate type `a`; GET /v1/types lists them",
+                true,
+            ),
+            ("s", "`a` has no command `B`; it has C", true),
+            (
+                "s",
+                "this aggregate is quarantined: `a` has no command `B`",
+                false,
+            ),
+            ("s", unregistered, false),
+            (SCHEDULE_TYPE, unregistered, true),
+        ] {
+            for what in [
+                "its target cannot take it",
+                "it has its outcome, but its source cannot take the reply",
+            ] {
+                let reason = format!("{what}: {failure}");
+                assert_eq!(
+                    Undeliverable::awaits_deployment(source, &reason),
+                    waits,
+                    "{reason}"
+                );
+            }
+        }
+        assert!(Undeliverable::is_behind(
+            "an earlier effect for the same target is parked"
+        ));
     }
 }

@@ -4,10 +4,16 @@
 //! Schedule -> pending --timer--> sent --reply--> done or rejected
 //!                '--Cancel--> cancelled
 //! ```
+//!
+//! All schedules of a target are [in its shard](phalanx_actors::format::schedule_id), where the dispatcher
+//! treats them as one source. So their timers fire by due time, and their commands follow in that order.
+
+pub(crate) mod listing;
 
 use jiff::Timestamp;
 use phalanx_actors::effects::Effects;
 use phalanx_actors::format::effects::{Delivery, JsonCommand};
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::Precondition;
 use phalanx_actors::{Aggregate, Context};
@@ -62,7 +68,7 @@ pub(crate) enum When {
     After(i64),
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ScheduleState {
     pub(crate) command: Option<ScheduledCommand>,
     pub(crate) due_us: i64,
@@ -70,6 +76,12 @@ pub(crate) struct ScheduleState {
     pub(crate) is_cancelled: bool,
     /// The command's `Outcome` as JSON text, once it has one.
     pub(crate) outcome: Option<String>,
+}
+
+impl ScheduleState {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_cancelled || self.outcome.is_some()
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -103,7 +115,7 @@ pub(crate) enum ScheduleRejection {
 }
 
 impl Aggregate for Schedule {
-    const TYPE: &'static str = "_schedule";
+    const TYPE: &'static str = SCHEDULE_TYPE;
     const DESCRIPTION: &'static str = "A command that is held until its time.";
 
     type State = ScheduleState;

@@ -7,20 +7,22 @@ use bytes::Bytes;
 use futures_util::future::join;
 use jiff::Timestamp;
 use phalanx_actors::format::codec;
-use phalanx_actors::format::effects::{self, Change, EffectId, Update};
-use phalanx_actors::format::record::{Record, hash_key};
+use phalanx_actors::format::effects::Update;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::{BoxFuture, Clock, Feed as _, Journal as _, JournalError};
-use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::replay::ports::{BoxFuture, Clock, JournalError};
+use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinHandle;
 
-use super::client::{Call, Course, Listing, Page, Resolution, Resolved, SERVICE, Step, internal};
+use super::client::{Call, Listing, Page, SERVICE, internal, unreadable};
 use super::delivery::Deliverer;
-use super::dispatcher::{Dispatcher, MAX_UPDATES};
+use super::dispatcher::Dispatcher;
 use super::metrics::{EffectMetrics, ShardGauges};
+use super::outcome::{self, Course};
+use super::schedule::listing;
+use super::{parked, resume};
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::{LeaderService, Router};
 use crate::journal::{EffectRange, Journal};
@@ -45,11 +47,12 @@ pub(super) struct Effects {
     pub(super) deliverer: Deliverer,
     pub(super) journal: Journal,
     pub(super) max_in_flight: usize,
+    pub(super) max_loop_width: usize,
     manager: Arc<ClusterManager>,
     turns: Vec<Turn>,
 }
 
-/// Lets an operator's call stop a shard's dispatcher, so that nothing overtakes an effect that it retries.
+/// Lets others stop a shard's dispatcher, so that nothing overtakes an effect that they unpark.
 #[derive(Debug, Default)]
 struct Turn {
     lock: Mutex<()>,
@@ -69,6 +72,7 @@ pub(crate) fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHan
         },
         journal: deps.journal,
         max_in_flight: settings.max_in_flight,
+        max_loop_width: settings.max_loop_width,
         manager: deps.manager,
         turns: shards.clone().map(|_| Turn::default()).collect(),
     });
@@ -98,6 +102,11 @@ impl Effects {
     }
 
     async fn lead(self: Arc<Self>, leadership: Leadership) {
+        let resuming = Box::pin(resume::run(&self, &leadership));
+        join(self.dispatch(&leadership), resuming).await;
+    }
+
+    async fn dispatch(self: &Arc<Self>, leadership: &Leadership) {
         let shard = leadership.shard();
         let Some(turn) = self.turn(shard) else {
             return;
@@ -108,7 +117,7 @@ impl Effects {
             tokio::select! {
                 biased;
                 () = turn.wanted.notified() => {}
-                stopped = Box::pin(Dispatcher::new(&self, &leadership, &gauges).run()) => {
+                stopped = Box::pin(Dispatcher::new(self, leadership, &gauges).run()) => {
                     if let Err(error) = stopped {
                         tracing::warn!(shard, %error, "failed to dispatch effects; trying again");
                     }
@@ -119,7 +128,10 @@ impl Effects {
     }
 
     /// Stops the shard's dispatcher until the guard is dropped. The index then shows all that it stored.
-    async fn interrupt(&self, leadership: &Leadership) -> Result<MutexGuard<'_, ()>, Failure> {
+    pub(super) async fn interrupt(
+        &self,
+        leadership: &Leadership,
+    ) -> Result<MutexGuard<'_, ()>, Failure> {
         let turn = self.turn(leadership.shard());
         let turn = turn.ok_or_else(|| internal("there is no such shard"))?;
         // In line first: the lock is fair, so the dispatcher cannot take it again before this call.
@@ -136,10 +148,23 @@ impl Effects {
                 codec::to_bytes(&page.map_err(unreadable)?)
             }
             Call::Follow(step, wait) => {
-                codec::to_bytes(&self.follow(leadership, &step, wait).await?)
+                let report = outcome::inspect(self, leadership, &step, wait, false).await?;
+                codec::to_bytes(&Course::from(report))
+            }
+            Call::Inspect(step, wait, names_events) => {
+                let report = outcome::inspect(self, leadership, &step, wait, names_events);
+                codec::to_bytes(&report.await?)
             }
             Call::Resolve(id, resolution) => {
-                codec::to_bytes(&self.resolve(leadership, id, resolution).await?)
+                let resolved = parked::resolve(self, leadership, &id, resolution);
+                codec::to_bytes(&Box::pin(resolved).await?)
+            }
+            Call::Reject(id) => {
+                codec::to_bytes(&Box::pin(parked::reject(self, leadership, &id)).await?)
+            }
+            Call::Scheduled(search) => {
+                leadership.barrier().await?;
+                codec::to_bytes(&listing::find(&self.journal, leadership.shard(), &search).await?)
             }
             Call::Pause(paused) => {
                 let _stopped = self.interrupt(leadership).await?;
@@ -178,106 +203,6 @@ impl Effects {
             counts: self.journal.fetch_effect_counts(shard).await?,
         })
     }
-
-    /// Retries or discards a parked effect. Either lets the others of its lane go on.
-    async fn resolve(
-        &self,
-        leadership: &Leadership,
-        id: EffectId,
-        resolution: Resolution,
-    ) -> Result<Resolved, Failure> {
-        let shard = leadership.shard();
-        let _stopped = self.interrupt(leadership).await?;
-        let effect = match self
-            .journal
-            .fetch_effect(shard, &id)
-            .await
-            .map_err(unreadable)?
-        {
-            None => return Ok(Resolved::NotFound),
-            Some(effect) if effect.parked.is_none() => return Ok(Resolved::NotParked),
-            Some(effect) => effect,
-        };
-        if resolution == Resolution::Discard {
-            let updates = vec![Update::Settle(id.clone())];
-            leadership.update_effects(updates, Vec::new()).await?;
-        }
-        let mut lane = EffectRange::parked_between(shard, &id.source, &effect.delivery.target);
-        loop {
-            let page = self.journal.fetch_effects(lane.clone(), MAX_UPDATES).await;
-            let page = page.map_err(unreadable)?;
-            let Some(next) = page.next else {
-                return Ok(Resolved::Done);
-            };
-            lane = lane.starting_at(&next);
-            let updates = page.effects.into_iter().map(|e| Update::Unpark(e.id));
-            (leadership.update_effects(updates.collect(), Vec::new())).await?;
-        }
-    }
-
-    /// Waits until the commands that one record sent are settled.
-    async fn follow(
-        &self,
-        leadership: &Leadership,
-        step: &Step,
-        wait: Duration,
-    ) -> Result<Course, Failure> {
-        let deadline = tokio::time::Instant::now() + wait;
-        let shard = leadership.shard();
-        let news = self.journal.watch_effects(shard);
-        let mut news = news.ok_or_else(|| internal("there is no such shard"))?;
-        leadership.barrier().await?;
-        let Some(record) = self.record_of(shard, step).await.map_err(unreadable)? else {
-            return Ok(Course::Settled(Vec::new()));
-        };
-        let mut next = Vec::new();
-        for change in effects::changes(&record).map_err(internal)? {
-            let Change::Add(effect) = change else {
-                continue;
-            };
-            if effect.delivery.timer.is_some() {
-                continue;
-            }
-            while let Some(pending) = self
-                .journal
-                .fetch_effect(shard, &effect.id)
-                .await
-                .map_err(unreadable)?
-            {
-                let changed = tokio::time::timeout_at(deadline, news.changed());
-                if pending.parked.is_some() || !matches!(changed.await, Ok(Ok(()))) {
-                    return Ok(Course::Unsettled);
-                }
-                let committed = self.journal.committed_position(shard);
-                let indexed = self.journal.wait_indexed(shard, committed).await;
-                indexed.map_err(unreadable)?;
-            }
-            let key = effects::delivery_key(&effect.id, effect.time_us);
-            if effect.delivery.done.is_some() || effect.delivery.rejected.is_some() {
-                next.push(Step::Key(effect.id.source, effects::reply_key(&key)));
-            }
-            next.push(Step::Key(effect.delivery.target, key));
-        }
-        Ok(Course::Settled(next))
-    }
-
-    async fn record_of(&self, shard: ShardId, step: &Step) -> Result<Option<Record>, JournalError> {
-        match step {
-            Step::Event(stream, sequence) => {
-                let records = self
-                    .journal
-                    .fetch_stream(shard, stream, *sequence, 1)
-                    .await?;
-                Ok(records.into_iter().next())
-            }
-            Step::Key(stream, key) => {
-                let now = self.deliverer.clock.now();
-                self.journal
-                    .fetch_key(shard, stream, hash_key(key), now)
-                    .await
-            }
-        }
-    }
 }
 
 impl LeaderService for Effects {
@@ -291,8 +216,4 @@ impl LeaderService for Effects {
             self.answer(&leadership, call).await.map(Bytes::from)
         })
     }
-}
-
-fn unreadable(error: JournalError) -> Failure {
-    Failure::new(FailureKind::NotReady, error.to_string())
 }

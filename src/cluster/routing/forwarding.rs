@@ -36,7 +36,7 @@ const MIN_ATTEMPT_DURATION: Duration = Duration::from_millis(10);
 pub(crate) const TERM_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a command waits for the format gate, which a new cluster opens a moment after it is ready.
-const FORMAT_GATE_WAIT: Duration = Duration::from_secs(2);
+pub(super) const FORMAT_GATE_WAIT: Duration = Duration::from_secs(2);
 
 /// The time of a request.
 #[derive(Debug, Clone, Copy)]

@@ -1,13 +1,31 @@
 //! Finds the requests that a member on an older release cannot serve.
 
+use std::time::Duration;
+
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::names::StreamName;
+use tokio::time::Instant;
 
-use super::Cluster;
+use super::forwarding::FORMAT_GATE_WAIT;
+use super::{Cluster, Router};
 use crate::cluster::membership::members::Members;
 use crate::cluster::protocol::OperationRef;
 use crate::net::NodeId;
 use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_WIDE_IDS};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Router {
+    /// Whether every member is known to read data format 3. A new cluster, which knows of no format yet, is
+    /// given a moment to find out.
+    pub(crate) async fn accepts_format_3(&self) -> bool {
+        let deadline = Instant::now() + FORMAT_GATE_WAIT;
+        while self.0.model.accepted_format() < 2 && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.0.model.accepted_format() >= 3
+    }
+}
 
 /// Why a node cannot be asked this, if its release is older than the question.
 pub(crate) fn too_old(cluster: &Cluster, to: NodeId, question: OperationRef<'_>) -> Option<String> {

@@ -106,6 +106,17 @@ impl EffectRange {
         }
     }
 
+    /// The parked effects of the sources whose names begin with `prefix`.
+    pub(crate) fn parked_under(shard: ShardId, prefix: &str) -> Self {
+        let mut from = queue_start(shard, PARKED);
+        from.extend_from_slice(prefix.as_bytes());
+        Self {
+            to: [&from[..], &[u8::MAX]].concat(),
+            from,
+            ..Self::parked(shard)
+        }
+    }
+
     /// All effects of one aggregate, in order.
     pub(crate) fn of_stream(shard: ShardId, source: &StreamName) -> Self {
         let (mut from, mut to) = (Vec::new(), Vec::new());
@@ -123,6 +134,14 @@ impl EffectRange {
     pub(crate) fn starting_at(mut self, key: &[u8]) -> Self {
         if key > &self.from[..] {
             self.from = key.min(&self.to[..]).to_vec();
+        }
+        self
+    }
+
+    /// The part before `key`.
+    pub(crate) fn ending_at(mut self, key: &[u8]) -> Self {
+        if key < &self.to[..] {
+            self.to = key.to_vec();
         }
         self
     }

@@ -122,8 +122,8 @@ impl Journal {
         self.effect_row(shard, &effect_rows::timer_name_key(shard, source, name))
     }
 
-    /// The first effects of a range: at most `limit`, and about a megabyte. Those that `skip` names do not
-    /// count and are left out.
+    /// The first effects of a range: at most `limit`, and about a megabyte. Those that `skip` names
+    /// count, but are not read.
     pub(crate) fn effects(
         &self,
         range: &EffectRange,
@@ -144,9 +144,9 @@ impl Journal {
         };
         // The effects are read afterwards: a disk may hold a lock while it scans.
         let mut rows: Vec<(Vec<u8>, EffectId)> = Vec::new();
-        let (mut count, mut damage) = (0, None);
+        let mut damage = None;
         let scanned = shared.disk.scan(scan, &mut |key, value| {
-            if count >= limit {
+            if rows.len() >= limit {
                 page.has_more = true;
                 return ControlFlow::Break(());
             }
@@ -156,7 +156,6 @@ impl Journal {
             };
             match id {
                 Ok(id) => {
-                    count += usize::from(!skip(&id));
                     rows.push((key.to_vec(), id));
                     ControlFlow::Continue(())
                 }

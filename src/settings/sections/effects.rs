@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub struct EffectSettings {
     /// Maximum number of effects that a shard's leader delivers at once; timers have a separate limit of the
-    /// same size.
+    /// same size. One aggregate gets at most an eighth, and each target shard and type has a reserve beyond it.
     ///
     /// Default 256, range 1 to 65536. Larger clears a backlog sooner; smaller leaves more of
     /// `actors.max_in_flight` for clients.
@@ -21,6 +21,11 @@ pub struct EffectSettings {
     ///
     /// Default 100, range 1 to 1000000. Larger allows longer sagas; smaller stops a loop sooner.
     pub max_depth: u32,
+    /// Maximum number of copies of one command that a loop may have waiting in a shard; beyond it they are parked.
+    /// A loop is a correlation id that sends the same command at three depths or more.
+    ///
+    /// Default 2000, range 1 to 40000. Larger allows wider recursion; smaller stops a multiplying loop sooner.
+    pub max_loop_width: usize,
 }
 
 impl Default for EffectSettings {
@@ -29,6 +34,7 @@ impl Default for EffectSettings {
             max_in_flight: 256,
             max_per_command: 1000,
             max_depth: 100,
+            max_loop_width: 2000,
         }
     }
 }

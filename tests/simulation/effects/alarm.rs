@@ -26,6 +26,10 @@ pub(crate) enum Step {
         to: String,
     },
     Note {},
+    /// The command of the schedule with this id.
+    Book {
+        schedule: String,
+    },
 }
 
 #[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
@@ -65,7 +69,7 @@ impl Aggregate for Alarm {
                     effects.send::<Self>(to, Step::Note {});
                 }
             }
-            Step::Ring { .. } | Step::Note {} => {}
+            Step::Ring { .. } | Step::Note {} | Step::Book { .. } => {}
         }
     }
 }

@@ -13,6 +13,7 @@ use phalanx_actors::Aggregate;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::record::{Record, RecordView, hash_key};
 
@@ -60,6 +61,7 @@ pub(crate) fn effects_fit(
     checker.each_effect_has_one_outcome();
     checker.money_is_conserved();
     checker.timers_fire_once();
+    checker.schedules_run_in_due_order();
     checker.payments_catch_up(days);
     checker.values_have_one_owner();
     checker.tally
@@ -220,12 +222,51 @@ impl<'a> Checker<'a> {
                     });
                     None
                 }
-                Step::Notify { .. } | Step::Note {} => None,
+                Step::Notify { .. } | Step::Note {} | Step::Book { .. } => None,
             };
             self.tally.dropped_timers += u32::from(dropped.is_some());
         }
         self.expect(pending.is_empty(), || {
             format!("timers never fired: {pending:?}")
+        });
+    }
+
+    /// Each runs once, and after those that are due earlier and were stored in time for that.
+    fn schedules_run_in_due_order(&self) {
+        let changes = self
+            .records
+            .iter()
+            .flat_map(|it| effects::changes(it).unwrap());
+        let mut pending = BTreeMap::new();
+        for change in changes {
+            if let Change::Add(effect) = change
+                && effect.id.source.aggregate_type() == SCHEDULE_TYPE
+                && let Some(timer) = &effect.delivery.timer
+            {
+                let times = (timer.due_us, effect.time_us, effect.position);
+                pending.insert(effect.id.source.id().to_owned(), times);
+            }
+        }
+        for (record, step) in self.events::<Alarm>() {
+            let Step::Book { schedule } = step else {
+                continue;
+            };
+            let Some((due_us, stored_us, position)) = pending.remove(&schedule) else {
+                return self.trace.violated(format!("{schedule} ran twice"));
+            };
+            self.expect(due_us <= record.time_us, || format!("{schedule} is early"));
+            // Those of another day were all stored before any of them was due.
+            let is_far = |due_us: i64, stored_us: i64| due_us - stored_us >= DAY_S * 1_000_000;
+            let overtaken = pending.iter().find(|(_, other)| {
+                let are_far = is_far(due_us, stored_us) && is_far(other.0, other.1);
+                other.0 < due_us && (other.2 < position || are_far)
+            });
+            self.expect(overtaken.is_none(), || {
+                format!("{schedule}, due at {due_us}, has overtaken {overtaken:?}")
+            });
+        }
+        self.expect(pending.is_empty(), || {
+            format!("schedules never ran: {pending:?}")
         });
     }
 

@@ -1,0 +1,343 @@
+//! Chooses which of a shard's due effects is delivered next, so that none holds up unrelated ones.
+//!
+//! It keeps a small entry for each effect, and does no I/O. An effect passes three queues:
+//!
+//! ```text
+//! its lane          one at a time, in order      one source and target, or all schedules of a target
+//! its target        a share of the deliveries    so one slow aggregate does not take them all
+//! its destination   each cause in turn           the target's shard and type, which fail together
+//! ```
+//!
+//! Every destination has a few entries and deliveries to itself, whatever the others take. One that has no
+//! room for an effect remembers where it stopped, and is read again from there. A delivery that [lasts](Backlog::age)
+//! leaves the reserve, because it may be waiting for something else than its destination.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque, hash_map};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+
+use phalanx_actors::format::effects::{EffectId, PendingEffect};
+use phalanx_actors::format::schedule_id;
+use phalanx_actors::names::ShardId;
+
+use crate::journal::queue_key;
+
+/// Entries after which a destination gets only its reserve.
+const CAPACITY: usize = 50_000;
+const RESERVED_ENTRIES: usize = 64;
+const RESERVED_DELIVERIES: usize = 4;
+/// Bytes of commands in flight after which a destination gets only its reserve.
+const IN_FLIGHT_BYTES: usize = 8 << 20;
+/// One target gets at most this fraction of the deliveries.
+const TARGET_SHARE: usize = 8;
+/// One destination gets at most this fraction of them by way of its reserve.
+const RESERVE_SHARE: usize = 4;
+
+/// A shard, and the hash of an aggregate type.
+type Destination = (ShardId, u64);
+
+/// Names are kept as hashes. A collision only makes two things wait for each other.
+pub(super) fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
+}
+
+/// An effect from when it is read until the index shows what became of it.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) id: EffectId,
+    pub(super) is_timer: bool,
+    /// The same for every effect of one cause with this command.
+    pub(super) kind: u64,
+    pub(super) depth: u32,
+    destination: Destination,
+    turn: Turn,
+    /// 0 unless it is a timer.
+    due_us: i64,
+    bytes: usize,
+    /// The period in which its delivery started.
+    period: u64,
+}
+
+/// A lane's claim to a delivery.
+#[derive(Debug, Clone, Copy)]
+struct Turn {
+    lane: u64,
+    target: u64,
+    cause: u64,
+}
+
+impl Entry {
+    pub(super) fn of(effect: &PendingEffect, shards: u32) -> Self {
+        let (source, delivery) = (&effect.id.source, &effect.delivery);
+        let sender = schedule_id::group(source).unwrap_or(source.as_str());
+        let timer = delivery.timer.as_ref();
+        let target = timer.map_or(delivery.target.as_str(), |_| sender);
+        let target_type = delivery.target.aggregate_type();
+        Self {
+            id: effect.id.clone(),
+            is_timer: timer.is_some(),
+            kind: hash((&effect.correlation_id, target_type, &delivery.command.name)),
+            depth: effect.depth,
+            destination: (delivery.target.shard(shards), hash(target_type)),
+            turn: Turn {
+                lane: hash((sender, target)),
+                target: hash(target),
+                cause: hash(&effect.correlation_id),
+            },
+            due_us: timer.map_or(0, |timer| timer.due_us),
+            bytes: delivery.command.body.len(),
+            period: 0,
+        }
+    }
+}
+
+/// The effects of one destination.
+#[derive(Debug, Default)]
+struct Queue {
+    entries: usize,
+    in_flight: usize,
+    /// Those in flight that started in this period.
+    recent: usize,
+    /// The key from which its effects were left in the index.
+    skipped_from: Option<Vec<u8>>,
+    /// The lanes that wait for a turn or have one, with their effects that have not started.
+    lanes: HashMap<u64, VecDeque<Entry>>,
+    /// How many turns each target has given out, and those that wait for one.
+    targets: HashMap<u64, (usize, VecDeque<Turn>)>,
+    /// The turns that may start.
+    causes: HashMap<u64, VecDeque<Turn>>,
+    /// Their causes, the next one first.
+    rotation: VecDeque<u64>,
+}
+
+impl Queue {
+    fn wait_for_target(&mut self, turn: Turn, per_target: usize) {
+        let (given, waiting) = self.targets.entry(turn.target).or_default();
+        if *given >= per_target {
+            return waiting.push_back(turn);
+        }
+        *given += 1;
+        self.wait_for_cause(turn);
+    }
+
+    fn wait_for_cause(&mut self, turn: Turn) {
+        let waiting = self.causes.entry(turn.cause).or_default();
+        if waiting.is_empty() {
+            self.rotation.push_back(turn.cause);
+        }
+        waiting.push_back(turn);
+    }
+
+    fn pop(&mut self) -> Option<Entry> {
+        let cause = self.rotation.pop_front()?;
+        let waiting = self.causes.get_mut(&cause)?;
+        let turn = waiting.pop_front()?;
+        if waiting.is_empty() {
+            self.causes.remove(&cause);
+        } else {
+            self.rotation.push_back(cause);
+        }
+        self.lanes.get_mut(&turn.lane)?.pop_front()
+    }
+
+    fn leave_target(&mut self, target: u64) {
+        let Some((given, waiting)) = self.targets.get_mut(&target) else {
+            return;
+        };
+        match waiting.pop_front() {
+            Some(next) => self.wait_for_cause(next),
+            None if *given > 1 => *given -= 1,
+            None => drop(self.targets.remove(&target)),
+        }
+    }
+
+    /// Whether it is worth reading its skipped effects: there is room for more than a few.
+    fn skipped_with_room(&self, free: usize) -> Option<&[u8]> {
+        let has_room = self.entries <= RESERVED_ENTRIES / 2 || free >= RESERVED_ENTRIES;
+        self.skipped_from.as_deref().filter(|_| has_room)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.entries == 0 && self.skipped_from.is_none()
+    }
+}
+
+/// The due effects of one shard: its commands, or its timers.
+#[derive(Debug)]
+pub(super) struct Backlog {
+    shard: ShardId,
+    shards: u32,
+    max_in_flight: usize,
+    capacity: usize,
+    known: HashSet<EffectId>,
+    queues: BTreeMap<Destination, Queue>,
+    last_served: Destination,
+    in_flight: usize,
+    in_flight_bytes: usize,
+    period: u64,
+}
+
+impl Backlog {
+    pub(super) fn new(shard: ShardId, shards: u32, max_in_flight: usize) -> Self {
+        Self {
+            shard,
+            shards,
+            max_in_flight,
+            capacity: CAPACITY.max(max_in_flight),
+            known: HashSet::new(),
+            queues: BTreeMap::new(),
+            last_served: (0, 0),
+            in_flight: 0,
+            in_flight_bytes: 0,
+            period: 0,
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.free() == 0
+    }
+
+    /// Takes effects in the order of their queue in the index, and shows `seen` each new one and whether it is taken.
+    pub(super) fn offer(&mut self, effects: &[PendingEffect], mut seen: impl FnMut(&Entry, bool)) {
+        let per_target = self.per_target();
+        for effect in effects {
+            if self.known.contains(&effect.id) {
+                continue;
+            }
+            let (entry, is_full) = (Entry::of(effect, self.shards), self.is_full());
+            let queue = self.queues.entry(entry.destination).or_default();
+            let has_room = !is_full || queue.entries < RESERVED_ENTRIES;
+            let is_taken = has_room && queue.skipped_from.is_none();
+            seen(&entry, is_taken);
+            if !is_taken {
+                let key = queue_key(self.shard, effect);
+                if queue.skipped_from.as_ref().is_none_or(|from| key < *from) {
+                    queue.skipped_from = Some(key);
+                }
+                continue;
+            }
+            self.known.insert(effect.id.clone());
+            queue.entries += 1;
+            let turn = entry.turn;
+            match queue.lanes.entry(turn.lane) {
+                // The index has a timer that was set for a past time under the time at which it was set.
+                hash_map::Entry::Occupied(mut lane) => {
+                    let place = (lane.get()).partition_point(|other| other.due_us <= entry.due_us);
+                    lane.get_mut().insert(place, entry);
+                }
+                hash_map::Entry::Vacant(lane) => {
+                    lane.insert(VecDeque::from([entry]));
+                    queue.wait_for_target(turn, per_target);
+                }
+            }
+        }
+    }
+
+    /// The first key of the skipped effects for which there is room by now.
+    pub(super) fn skipped_from(&self) -> Option<&[u8]> {
+        let queues = self.queues.values();
+        (queues.filter_map(|queue| queue.skipped_with_room(self.free()))).min()
+    }
+
+    /// [`Self::offer`] for a page that begins at [`Self::skipped_from`] and ends before `next`. With `None` it
+    /// reaches the effects that were never offered.
+    pub(super) fn offer_again(
+        &mut self,
+        effects: &[PendingEffect],
+        next: Option<&[u8]>,
+        seen: impl FnMut(&Entry, bool),
+    ) {
+        let (free, mut reached) = (self.free(), Vec::new());
+        for (destination, queue) in &mut self.queues {
+            let from = queue.skipped_with_room(free);
+            if from.is_some_and(|from| next.is_none_or(|next| from < next)) {
+                queue.skipped_from = None;
+                reached.push(*destination);
+            }
+        }
+        self.offer(effects, seen);
+        self.queues.retain(|destination, queue| {
+            if queue.skipped_from.is_none() && reached.contains(destination) {
+                queue.skipped_from = next.map(<[u8]>::to_vec);
+            }
+            !queue.is_empty()
+        });
+    }
+
+    /// The next effect to deliver, if one may start. It must go through [`Self::finish`], [`Self::advance`] and
+    /// [`Self::release`], in this order.
+    pub(super) fn start(&mut self) -> Option<Entry> {
+        let reserve = RESERVED_DELIVERIES.min(self.max_in_flight);
+        let has_room = |queue: &Queue| {
+            self.in_flight < self.max_in_flight
+                || (queue.recent < reserve && queue.in_flight < self.max_in_flight / RESERVE_SHARE)
+        };
+        let may_start = |queue: &Queue| {
+            let has_bytes = self.in_flight_bytes < IN_FLIGHT_BYTES;
+            !queue.rotation.is_empty()
+                && (queue.in_flight < reserve || (has_bytes && has_room(queue)))
+        };
+        let ready = self.queues.iter().filter(|(_, queue)| may_start(queue));
+        let ready = ready.map(|(destination, _)| *destination);
+        self.last_served = ready.min_by_key(|it| (*it <= self.last_served, *it))?;
+        let queue = self.queues.get_mut(&self.last_served)?;
+        let mut entry = queue.pop()?;
+        entry.period = self.period;
+        queue.in_flight += 1;
+        queue.recent += 1;
+        self.in_flight += 1;
+        self.in_flight_bytes += entry.bytes;
+        Some(entry)
+    }
+
+    /// Begins a new period: the deliveries in flight count as lasting from now on.
+    pub(super) fn age(&mut self) {
+        self.period += 1;
+        self.queues.values_mut().for_each(|queue| queue.recent = 0);
+    }
+
+    /// Its delivery has ended.
+    pub(super) fn finish(&mut self, entry: &Entry) {
+        self.in_flight -= 1;
+        self.in_flight_bytes -= entry.bytes;
+        if let Some(queue) = self.queues.get_mut(&entry.destination) {
+            queue.in_flight -= 1;
+            queue.recent -= usize::from(entry.period == self.period);
+            queue.leave_target(entry.turn.target);
+        }
+    }
+
+    /// Its lane may go on.
+    pub(super) fn advance(&mut self, entry: &Entry) {
+        let per_target = self.per_target();
+        let Some(queue) = self.queues.get_mut(&entry.destination) else {
+            return;
+        };
+        let next = queue.lanes.get(&entry.turn.lane).and_then(VecDeque::front);
+        match next.map(|next| next.turn) {
+            Some(turn) => queue.wait_for_target(turn, per_target),
+            None => drop(queue.lanes.remove(&entry.turn.lane)),
+        }
+    }
+
+    /// It has left its queue in the index.
+    pub(super) fn release(&mut self, entry: &Entry) {
+        self.known.remove(&entry.id);
+        if let Some(queue) = self.queues.get_mut(&entry.destination) {
+            queue.entries -= 1;
+            if queue.is_empty() {
+                self.queues.remove(&entry.destination);
+            }
+        }
+    }
+
+    fn free(&self) -> usize {
+        self.capacity.saturating_sub(self.known.len())
+    }
+
+    fn per_target(&self) -> usize {
+        self.max_in_flight.div_ceil(TARGET_SHARE)
+    }
+}

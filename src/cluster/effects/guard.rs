@@ -1,0 +1,26 @@
+//! Gives the guard of an effect's source the states that it asks for.
+
+use std::time::Duration;
+
+use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
+use phalanx_actors::request::{Answer, Precondition};
+
+use crate::cluster::protocol::RequestError;
+use crate::cluster::routing::Router;
+
+/// The command to send to the effect's target, with its precondition. Each read may take `within`.
+pub(super) async fn apply(
+    router: &Router,
+    effect: &PendingEffect,
+    within: Duration,
+) -> Result<(JsonCommand, Precondition), RequestError> {
+    let read = |stream| async move {
+        let (answer, _) = Box::pin(router.read_fresh(&stream, within)).await;
+        answer.map(|answer| match answer {
+            Answer::State(view) => Some(view.state),
+            _ => None,
+        })
+    };
+    let (source, delivery) = (&effect.id.source, &effect.delivery);
+    router.types().apply_guard(source, delivery, read).await
+}

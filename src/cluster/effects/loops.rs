@@ -1,0 +1,109 @@
+//! Recognises a loop that multiplies, such as a rule that sends two commands for each one it gets.
+//!
+//! `effects.max_depth` ends a loop only after it has grown that often. Width alone proves nothing, because a
+//! fan-out or an outage gives it too. So a loop is one cause whose command is waiting many times over *and* has
+//! come back at ever greater depths.
+
+use std::collections::{HashMap, VecDeque};
+
+/// A saga may send a command at two depths, as a step and as a compensation.
+const LOOP_DEPTHS: u32 = 3;
+/// Loops that are remembered, because other shards go on feeding them.
+const REMEMBERED: usize = 64;
+
+/// One shard's waiting effects by kind: a cause and a command.
+#[derive(Debug)]
+pub(super) struct Loops {
+    max_width: usize,
+    waiting: HashMap<u64, Waiting>,
+    found: VecDeque<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    count: usize,
+    deepest: u32,
+    /// How often `deepest` has risen.
+    depths: u32,
+}
+
+impl Loops {
+    pub(super) fn new(max_width: usize) -> Self {
+        Self {
+            max_width,
+            waiting: HashMap::new(),
+            found: VecDeque::new(),
+        }
+    }
+
+    /// Notes that an effect waits.
+    pub(super) fn enter(&mut self, kind: u64, depth: u32) {
+        self.waiting.entry(kind).or_default().count += 1;
+        self.see(kind, depth);
+    }
+
+    /// Notes the depth of an effect, also of one that the backlog has no room for.
+    pub(super) fn see(&mut self, kind: u64, depth: u32) {
+        let Some(waiting) = self.waiting.get_mut(&kind) else {
+            return;
+        };
+        waiting.depths += u32::from(depth > waiting.deepest);
+        waiting.deepest = waiting.deepest.max(depth);
+        let is_loop = waiting.count > self.max_width && waiting.depths >= LOOP_DEPTHS;
+        if is_loop && !self.found.contains(&kind) {
+            self.found.push_front(kind);
+            self.found.truncate(REMEMBERED);
+        }
+    }
+
+    /// Notes that an effect's turn has come. Returns whether it is to be parked, which the first link of a
+    /// chain never is.
+    pub(super) fn leave(&mut self, kind: u64, depth: u32) -> bool {
+        match self.waiting.get_mut(&kind) {
+            Some(waiting) if waiting.count > 1 => waiting.count -= 1,
+            _ => drop(self.waiting.remove(&kind)),
+        }
+        depth > 1 && self.found.contains(&kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Delivers effects that each cause `fan_out(depth)` more. Returns how many are delivered and parked.
+    fn run(first: usize, fan_out: impl Fn(u32) -> usize) -> (usize, usize) {
+        let (mut loops, mut queue) = (Loops::new(100), VecDeque::from(vec![1; first]));
+        queue.iter().for_each(|depth| loops.enter(7, *depth));
+        let (mut delivered, mut parked) = (0, 0);
+        while let Some(depth) = queue.pop_front() {
+            if loops.leave(7, depth) {
+                parked += 1;
+                continue;
+            }
+            delivered += 1;
+            assert!(delivered < 100_000, "the loop does not end");
+            for _ in 0..fan_out(depth) {
+                loops.enter(7, depth + 1);
+                queue.push_back(depth + 1);
+            }
+        }
+        (delivered, parked)
+    }
+
+    #[test]
+    fn a_multiplying_loop_is_parked_whatever_its_factor() {
+        assert_eq!(run(2, |_| 2), (99, 101));
+        assert_eq!(run(10, |_| 10), (11, 109));
+        assert_eq!(run(100, |_| 100), (101, 10_099));
+    }
+
+    #[test]
+    fn a_wide_fan_out_and_long_chains_are_no_loops() {
+        assert_eq!(
+            run(100, |depth| if depth < 2 { 100 } else { 0 }),
+            (10_100, 0)
+        );
+        assert_eq!(run(100, |depth| usize::from(depth < 50)), (5000, 0));
+    }
+}

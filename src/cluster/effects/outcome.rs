@@ -1,0 +1,406 @@
+//! Follows the effects of a command from record to record, and sums up what became of them.
+//!
+//! The node that a client waits at walks the saga. The leader of each record's shard waits until that record's
+//! commands are settled, and says where their outcomes are. Nothing is stored, so a replay gives the same sum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use phalanx_actors::format::effects::{self, Change, PendingEffect};
+use phalanx_actors::format::record::{Record, hash_key};
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::replay::ports::{Feed as _, Journal as _, JournalError};
+use phalanx_actors::request::{Accepted, Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::client::{Call, EffectsClient, internal, unreadable};
+use super::service::Effects;
+
+/// Records that one waiting request follows at the same time.
+const CONCURRENT_STEPS: usize = 16;
+/// Time for a leader's answer after the wait is over, so that even a wait of zero sees what is settled.
+const ANSWER_TIME: Duration = Duration::from_millis(100);
+/// The code of a step that an operator has discarded, and that therefore has no outcome.
+const DISCARDED: &str = "discarded";
+
+/// Names a record of an aggregate. It travels in bincode, like the types below.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// By the sequence number of one of its events.
+    Event(StreamName, u64),
+    /// By its idempotency key.
+    Key(StreamName, String),
+}
+
+/// A command that a record sent: where its outcome is, and where the reply to either outcome would be.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Sent {
+    command: Step,
+    done: Option<Step>,
+    rejected: Option<Step>,
+}
+
+/// What became of a step.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// One of its commands is parked, or the time is up.
+    Unsettled,
+    /// There is no such record.
+    Missing,
+    /// A receipt, with the code of its rejection if it is one.
+    Receipt(Option<String>),
+    /// Events, whose commands all have their outcomes.
+    Events {
+        last_position: u64,
+        last_sequence: u64,
+        /// Their types; `None` if they were not asked for, or the leader cannot read them.
+        names: Option<Vec<String>>,
+        sent: Vec<Sent>,
+    },
+}
+
+/// A [`Report`] as release 0.2.0 knows it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Course {
+    /// All of its commands have their outcomes, in these records.
+    Settled(Vec<Step>),
+    Unsettled,
+}
+
+impl From<Report> for Course {
+    fn from(report: Report) -> Self {
+        let steps = |sent: Sent| {
+            sent.done
+                .or(sent.rejected)
+                .into_iter()
+                .chain([sent.command])
+        };
+        match report {
+            Report::Unsettled => Self::Unsettled,
+            Report::Missing | Report::Receipt(_) => Self::Settled(Vec::new()),
+            Report::Events { sent, .. } => {
+                Self::Settled(sent.into_iter().flat_map(steps).collect())
+            }
+        }
+    }
+}
+
+impl Sent {
+    fn of(effect: PendingEffect) -> Self {
+        let key = effects::delivery_key(&effect.id, effect.time_us);
+        let reply = || Step::Key(effect.id.source.clone(), effects::reply_key(&key));
+        Self {
+            done: effect.delivery.done.as_ref().map(|_| reply()),
+            rejected: effect.delivery.rejected.as_ref().map(|_| reply()),
+            command: Step::Key(effect.delivery.target, key),
+        }
+    }
+
+    fn without_reply(command: Step) -> Self {
+        Self {
+            command,
+            done: None,
+            rejected: None,
+        }
+    }
+}
+
+/// How far the effects of a command have come.
+#[derive(Debug)]
+pub(crate) enum Settlement {
+    /// One is parked, or the time is up.
+    Unsettled,
+    /// All have their outcomes. There is no sum if some leader could not tell its part.
+    Settled(Option<SagaOutcome>),
+}
+
+/// What a command's effects, and theirs, have led to.
+#[derive(Debug)]
+pub(crate) struct SagaOutcome {
+    /// That of the addressed aggregate after the last of `events`.
+    pub(crate) sequence_number: u64,
+    /// The types of the events that they have stored in the addressed aggregate, by their record's last
+    /// sequence number.
+    pub(crate) events: BTreeMap<u64, Vec<String>>,
+    /// Each code once, the earlier steps first.
+    pub(crate) rejections: Vec<String>,
+    /// The last position of each shard in which a step has stored events.
+    pub(crate) positions: BTreeMap<ShardId, u64>,
+}
+
+/// A walk through the steps of one saga.
+struct Walk<'a> {
+    addressed: &'a StreamName,
+    shards: u32,
+    outcome: SagaOutcome,
+    is_complete: bool,
+    next: Vec<Sent>,
+}
+
+impl<'a> Walk<'a> {
+    /// From the command that left `addressed` at this sequence number and position.
+    fn new(
+        addressed: &'a StreamName,
+        sequence_number: u64,
+        position: Position,
+        shards: u32,
+    ) -> Self {
+        Self {
+            addressed,
+            shards,
+            outcome: SagaOutcome {
+                sequence_number,
+                events: BTreeMap::new(),
+                rejections: Vec::new(),
+                positions: BTreeMap::from([(position.shard, position.number)]),
+            },
+            is_complete: true,
+            next: Vec::new(),
+        }
+    }
+
+    /// Returns whether the step is settled.
+    fn note(&mut self, step: Sent, answer: Result<Report, Course>) -> bool {
+        let reply = match answer {
+            Ok(Report::Unsettled) | Err(Course::Unsettled) => return false,
+            Err(Course::Settled(steps)) => {
+                self.is_complete = false;
+                self.next.extend(steps.into_iter().map(Sent::without_reply));
+                step.done.or(step.rejected)
+            }
+            Ok(Report::Missing) => {
+                self.note_rejection(DISCARDED.to_owned());
+                None
+            }
+            Ok(Report::Receipt(Some(code))) => {
+                self.note_rejection(code);
+                step.rejected
+            }
+            Ok(Report::Receipt(None)) => step.done,
+            Ok(Report::Events {
+                last_position,
+                last_sequence,
+                names,
+                sent,
+            }) => {
+                self.next.extend(sent);
+                if let Step::Key(stream, _) = &step.command {
+                    self.note_events(stream, last_position, last_sequence, names);
+                }
+                step.done
+            }
+        };
+        self.next.extend(reply.map(Sent::without_reply));
+        true
+    }
+
+    fn note_rejection(&mut self, code: String) {
+        if !self.outcome.rejections.contains(&code) {
+            self.outcome.rejections.push(code);
+        }
+    }
+
+    fn note_events(
+        &mut self,
+        stream: &StreamName,
+        position: u64,
+        sequence: u64,
+        names: Option<Vec<String>>,
+    ) {
+        let outcome = &mut self.outcome;
+        // No view shows a hidden aggregate.
+        if !stream.aggregate_type().starts_with('_') {
+            let last = outcome.positions.entry(stream.shard(self.shards));
+            let last = last.or_default();
+            *last = position.max(*last);
+        }
+        if stream == self.addressed {
+            self.is_complete &= names.is_some();
+            outcome.events.insert(sequence, names.unwrap_or_default());
+            outcome.sequence_number = outcome.sequence_number.max(sequence);
+        }
+    }
+}
+
+/// Waits until the commands that a command sent, and all that those sent, have their outcomes. Timers are not
+/// waited for.
+pub(crate) async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settlement {
+    let (addressed, deadline) = (&accepted.stream, Instant::now() + client.within);
+    let shards = client.router.shards();
+    let mut walk = Walk::new(
+        addressed,
+        accepted.sequence_number,
+        accepted.position,
+        shards,
+    );
+    if !accepted.events.is_empty() {
+        let first = Step::Event(addressed.clone(), accepted.sequence_number);
+        walk.next.push(Sent::without_reply(first));
+    }
+    while !walk.next.is_empty() {
+        let ask = |step: Sent| async move {
+            let answer = ask(client, &step.command, addressed, deadline).await;
+            (step, answer)
+        };
+        let level = stream::iter(std::mem::take(&mut walk.next));
+        let mut answers = level.map(ask).buffered(CONCURRENT_STEPS);
+        while let Some((step, answer)) = answers.next().await {
+            if !answer.is_ok_and(|answer| walk.note(step, answer)) {
+                return Settlement::Unsettled;
+            }
+        }
+    }
+    Settlement::Settled(walk.is_complete.then_some(walk.outcome))
+}
+
+/// The report of a step's leader, or its course if it gives no report.
+async fn ask(
+    client: EffectsClient<'_>,
+    step: &Step,
+    addressed: &StreamName,
+    deadline: Instant,
+) -> Result<Result<Report, Course>, Failure> {
+    let (Step::Event(stream, _) | Step::Key(stream, _)) = step;
+    let shard = stream.shard(client.router.shards());
+    let names_events = matches!(step, Step::Key(..)) && stream == addressed;
+    let left = deadline.saturating_duration_since(Instant::now());
+    let inspect = Call::Inspect(step.clone(), left, names_events);
+    match client.call(shard, &inspect, left + ANSWER_TIME).await {
+        Err(failure) if failure.kind == FailureKind::Internal => {}
+        report => return report.map(Ok),
+    }
+    let left = deadline.saturating_duration_since(Instant::now());
+    let follow = Call::Follow(step.clone(), left);
+    (client.call(shard, &follow, left + ANSWER_TIME).await).map(Err)
+}
+
+/// Waits, on a record's leader, until the commands that it sent are settled.
+pub(super) async fn inspect(
+    service: &Effects,
+    leadership: &Leadership,
+    step: &Step,
+    wait: Duration,
+    names_events: bool,
+) -> Result<Report, Failure> {
+    let deadline = Instant::now() + wait;
+    let (journal, shard) = (&service.journal, leadership.shard());
+    let news = journal.watch_effects(shard);
+    let mut news = news.ok_or_else(|| internal("there is no such shard"))?;
+    leadership.barrier().await?;
+    let Some(record) = record_of(service, shard, step).await.map_err(unreadable)? else {
+        return Ok(Report::Missing);
+    };
+    if let Some(receipt) = effects::section(&record).map_err(internal)?.receipt {
+        let code = receipt.refusal.map(|refusal| refusal.code().to_owned());
+        return Ok(Report::Receipt(code));
+    }
+    let mut sent = Vec::new();
+    for change in effects::changes(&record).map_err(internal)? {
+        let Change::Add(effect) = change else {
+            continue;
+        };
+        if effect.delivery.timer.is_some() {
+            continue;
+        }
+        while let Some(pending) =
+            (journal.fetch_effect(shard, &effect.id).await).map_err(unreadable)?
+        {
+            let changed = tokio::time::timeout_at(deadline, news.changed());
+            if pending.parked.is_some() || !matches!(changed.await, Ok(Ok(()))) {
+                return Ok(Report::Unsettled);
+            }
+            let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
+            indexed.await.map_err(unreadable)?;
+        }
+        sent.push(Sent::of(*effect));
+    }
+    let types = service.deliverer.router.types();
+    let is_named = names_events && types.get(record.stream.aggregate_type()).is_some();
+    let events = is_named
+        .then(|| types.events(shard, &record).ok())
+        .flatten();
+    Ok(Report::Events {
+        last_position: record.last_position(),
+        last_sequence: record.first_sequence + u64::from(record.event_count) - 1,
+        names: events.map(|all| all.iter().map(|it| it.event_type.to_string()).collect()),
+        sent,
+    })
+}
+
+async fn record_of(
+    service: &Effects,
+    shard: ShardId,
+    step: &Step,
+) -> Result<Option<Record>, JournalError> {
+    let journal = &service.journal;
+    match step {
+        Step::Event(stream, sequence) => {
+            let records = journal.fetch_stream(shard, stream, *sequence, 1).await?;
+            Ok(records.into_iter().next())
+        }
+        Step::Key(stream, key) => {
+            let now = service.deliverer.clock.now();
+            journal.fetch_key(shard, stream, hash_key(key), now).await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_actors::format::codec;
+
+    use super::*;
+
+    fn walk(addressed: &StreamName) -> Walk<'_> {
+        Walk::new(
+            addressed,
+            1,
+            Position {
+                shard: 0,
+                number: 1,
+            },
+            4,
+        )
+    }
+
+    fn events(names: Option<Vec<String>>) -> Result<Report, Course> {
+        Ok(Report::Events {
+            last_position: 9,
+            last_sequence: 2,
+            names,
+            sent: Vec::new(),
+        })
+    }
+
+    #[test]
+    fn a_leader_that_cannot_tell_its_part_leaves_a_saga_settled_but_without_a_sum() {
+        let addressed = StreamName::new("transfer", "t").unwrap();
+        let key = || Step::Key(addressed.clone(), "k".to_owned());
+        for (answer, is_complete) in [
+            (events(Some(vec!["Done".to_owned()])), true),
+            (events(None), false),
+            (Err(Course::Settled(Vec::new())), false),
+        ] {
+            let mut walk = walk(&addressed);
+            let step = Sent {
+                done: Some(key()),
+                ..Sent::without_reply(key())
+            };
+            assert!(walk.note(step, answer));
+            assert_eq!(walk.is_complete, is_complete);
+            assert_eq!(walk.next.len(), 1, "the reply is followed");
+        }
+    }
+
+    #[test]
+    fn the_calls_and_answers_of_release_0_2_0_keep_their_bytes() {
+        let step = Step::Event(StreamName::new("a", "b").unwrap(), 3);
+        let course = codec::to_bytes(&Course::Settled(vec![step.clone()])).unwrap();
+        assert_eq!(course, b"\x00\x01\x00\x03a\0b\x03");
+        let call = codec::to_bytes(&Call::Follow(step, Duration::from_secs(2))).unwrap();
+        assert_eq!(call, b"\x01\x00\x03a\0b\x03\x02\x00");
+    }
+}

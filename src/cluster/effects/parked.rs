@@ -1,0 +1,175 @@
+//! Retries, discards and rejects parked effects, on the leader of their shard.
+//!
+//! A lane is parked from one effect on, and is always unparked as a whole, so that its order holds.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
+use phalanx_actors::format::lasting::Outcome;
+use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+
+use super::client::{Resolution, Resolved, unreadable};
+use super::dispatcher::MAX_UPDATES;
+use super::service::Effects;
+use crate::journal::{EffectRange, Journal};
+
+/// The time for the target and the source of a rejected effect.
+const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The parked effects of this one's lane.
+fn lane(shard: ShardId, effect: &PendingEffect) -> EffectRange {
+    let source = &effect.id.source;
+    match schedule_id::group(source) {
+        Some(group) => EffectRange::parked_under(shard, group),
+        None => EffectRange::parked_between(shard, source, &effect.delivery.target),
+    }
+}
+
+/// Whether an earlier effect of its lane is parked.
+pub(super) async fn is_behind(
+    journal: &Journal,
+    shard: ShardId,
+    effect: &PendingEffect,
+) -> Result<bool, JournalError> {
+    if effect.delivery.timer.is_some() {
+        return Ok(false);
+    }
+    let place = |effect: &PendingEffect| (effect.position, effect.id.number);
+    // The rows of one source are in order; those of several schedules are not.
+    let is_ordered = schedule_id::group(&effect.id.source).is_none();
+    let mut range = lane(shard, effect);
+    loop {
+        let limit = if is_ordered { 1 } else { 16 };
+        let page = journal.fetch_effects(range.clone(), limit).await?;
+        if page
+            .effects
+            .iter()
+            .any(|other| place(other) < place(effect))
+        {
+            return Ok(true);
+        }
+        match page.next {
+            Some(next) if page.has_more && !is_ordered => range = range.starting_at(&next),
+            _ => return Ok(false),
+        }
+    }
+}
+
+/// Retries or discards a parked effect. Either lets the others of its lane go on.
+pub(super) async fn resolve(
+    effects: &Effects,
+    leadership: &Leadership,
+    id: &EffectId,
+    resolution: Resolution,
+) -> Result<Resolved, Failure> {
+    // A schedule has to tell what became of its command.
+    if resolution == Resolution::Discard
+        && id.source.aggregate_type() == SCHEDULE_TYPE
+        && effects.journal.accepts_format_3()
+    {
+        let rejected = reject(effects, leadership, id).await?;
+        return Ok(rejected.err().unwrap_or(Resolved::Done));
+    }
+    let _stopped = effects.interrupt(leadership).await?;
+    let effect = match find(&effects.journal, leadership, id).await? {
+        Ok(effect) => effect,
+        Err(resolved) => return Ok(resolved),
+    };
+    match resolution {
+        Resolution::Retry => unpark(&effects.journal, leadership, &[effect]).await?,
+        Resolution::Discard => settle(&effects.journal, leadership, effect, None).await?,
+    }
+    Ok(Resolved::Done)
+}
+
+/// Ends a parked effect with the outcome that its target has, or else with the rejection `given-up`.
+///
+/// The dispatcher runs on meanwhile. Should it deliver the effect, that is under the same keys.
+pub(super) async fn reject(
+    effects: &Effects,
+    leadership: &Leadership,
+    id: &EffectId,
+) -> Result<Result<Outcome, Resolved>, Failure> {
+    leadership.barrier().await?;
+    let effect = match find(&effects.journal, leadership, id).await? {
+        Ok(effect) => effect,
+        Err(resolved) => return Ok(Err(resolved)),
+    };
+    let giving_up = Box::pin(effects.deliverer.give_up(leadership.shard(), &effect));
+    let outcome = match tokio::time::timeout(REJECT_TIMEOUT, giving_up).await {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(reason)) => return Err(still_parked(reason)),
+        Err(_) => return Err(still_parked("its target or source did not answer in time")),
+    };
+    let _stopped = effects.interrupt(leadership).await?;
+    settle(&effects.journal, leadership, effect, Some(outcome.position)).await?;
+    Ok(Ok(outcome))
+}
+
+fn still_parked(reason: impl std::fmt::Display) -> Failure {
+    let detail =
+        format!("the effect is still parked and may have its outcome; ask again ({reason})");
+    Failure::new(FailureKind::OutcomeUnknown, detail)
+}
+
+async fn find(
+    journal: &Journal,
+    leadership: &Leadership,
+    id: &EffectId,
+) -> Result<Result<PendingEffect, Resolved>, Failure> {
+    let effect = journal.fetch_effect(leadership.shard(), id).await;
+    Ok(match effect.map_err(unreadable)? {
+        None => Err(Resolved::NotFound),
+        Some(effect) if effect.parked.is_none() => Err(Resolved::NotParked),
+        Some(effect) => Ok(effect),
+    })
+}
+
+/// Removes an effect, and lets the others of its lane go on. The dispatcher must be stopped.
+async fn settle(
+    journal: &Journal,
+    leadership: &Leadership,
+    effect: PendingEffect,
+    outcome: Option<Position>,
+) -> Result<(), Failure> {
+    let updates = vec![Update::Settle(effect.id.clone())];
+    (leadership.update_effects(updates, outcome.into_iter().collect())).await?;
+    unpark(journal, leadership, &[effect]).await
+}
+
+/// Unparks the lanes of these effects. The dispatcher must be stopped.
+pub(super) async fn unpark(
+    journal: &Journal,
+    leadership: &Leadership,
+    effects: &[PendingEffect],
+) -> Result<(), Failure> {
+    let (mut updates, mut lanes) = (Vec::new(), HashSet::new());
+    for effect in effects {
+        let mut lane = lane(leadership.shard(), effect);
+        if !lanes.insert(lane.from.clone()) {
+            continue;
+        }
+        loop {
+            let room = MAX_UPDATES - updates.len();
+            let page = journal.fetch_effects(lane.clone(), room).await;
+            let page = page.map_err(unreadable)?;
+            updates.extend(page.effects.into_iter().map(|e| Update::Unpark(e.id)));
+            if updates.len() == MAX_UPDATES {
+                (leadership.update_effects(std::mem::take(&mut updates), Vec::new())).await?;
+            }
+            match page.next {
+                Some(next) if page.has_more => lane = lane.starting_at(&next),
+                _ => break,
+            }
+        }
+    }
+    if updates.is_empty() {
+        return Ok(());
+    }
+    leadership.update_effects(updates, Vec::new()).await
+}

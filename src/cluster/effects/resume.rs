@@ -1,0 +1,107 @@
+//! Unparks the effects that waited for a deployment, once the leader of their target has it.
+//!
+//! It asks with a dry run, so an effect stays parked, and nothing is stored, for as long as it would fail.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use phalanx_actors::format::effects::PendingEffect;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{Feed as _, Journal as _};
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+
+use super::backlog::hash;
+use super::client::unreadable;
+use super::delivery::Undeliverable;
+use super::parked;
+use super::service::Effects;
+use crate::journal::EffectRange;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Parked effects that one round looks at.
+const PAGE_EFFECTS: usize = 1024;
+
+/// Goes round the shard's parked effects. Costs nothing while the shard has no effects.
+pub(super) async fn run(effects: &Effects, leadership: &Leadership) {
+    let Some(mut news) = effects.journal.watch_effects(leadership.shard()) else {
+        return;
+    };
+    let mut from = Vec::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        news.mark_unchanged();
+        match round(effects, leadership, &mut from).await {
+            Ok(true) => {}
+            Ok(false) if news.changed().await.is_ok() => {}
+            Ok(false) => return,
+            Err(failure) => tracing::debug!(%failure, "failed to resume effects; trying again"),
+        }
+    }
+}
+
+/// Looks at the page that begins at `from`, and moves that on. Returns whether anything is parked.
+async fn round(
+    effects: &Effects,
+    leadership: &Leadership,
+    from: &mut Vec<u8>,
+) -> Result<bool, Failure> {
+    let (journal, shard) = (&effects.journal, leadership.shard());
+    let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
+    indexed.await.map_err(unreadable)?;
+    let counts = journal.fetch_effect_counts(shard).await;
+    if counts.map_err(unreadable)?.parked == 0 {
+        return Ok(false);
+    }
+    let range = EffectRange::parked(shard).starting_at(from);
+    let page = journal.fetch_effects(range, PAGE_EFFECTS).await;
+    let page = page.map_err(unreadable)?;
+    *from = page.next.filter(|_| page.has_more).unwrap_or_default();
+    let (mut ready, mut failing) = (Vec::new(), HashSet::new());
+    for effect in page.effects {
+        let reason = effect.parked.as_deref().unwrap_or_default();
+        let source_type = effect.id.source.aggregate_type();
+        let is_ready = if Undeliverable::awaits_deployment(source_type, reason) {
+            is_deployed(effects, shard, &effect, &mut failing).await
+        } else if Undeliverable::is_behind(reason) {
+            // A leader may have been deposed halfway through unparking a lane.
+            let is_behind = parked::is_behind(journal, shard, &effect).await;
+            !is_behind.map_err(unreadable)?
+        } else {
+            false
+        };
+        ready.extend(is_ready.then_some(effect));
+    }
+    if !ready.is_empty() {
+        let _stopped = effects.interrupt(leadership).await?;
+        parked::unpark(journal, leadership, &ready).await?;
+        tracing::info!(shard, count = ready.len(), "parked effects are resumed");
+    }
+    Ok(true)
+}
+
+/// `failing` remembers the questions whose answer holds for other effects too.
+async fn is_deployed(
+    effects: &Effects,
+    shard: ShardId,
+    effect: &PendingEffect,
+    failing: &mut HashSet<u64>,
+) -> bool {
+    let (deliverer, target) = (&effects.deliverer, &effect.delivery.target);
+    let question = hash((
+        effect.id.source.aggregate_type(),
+        target.aggregate_type(),
+        target.shard(deliverer.router.shards()),
+        &effect.delivery.command.name,
+    ));
+    if failing.contains(&question) {
+        return false;
+    }
+    let Err(error) = deliverer.probe(shard, effect).await else {
+        return true;
+    };
+    if error.kind() != FailureKind::MalformedBody {
+        failing.insert(question);
+    }
+    false
+}

@@ -1,0 +1,180 @@
+//! Lists the schedules that have not ended.
+//!
+//! Each has an effect, so every leader finds its own in its queues: those being sent, the timers by time, and the
+//! parked ones. A *place* is a key of those queues without its shard, and the node that was asked merges by it.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use phalanx_actors::format::effects::{EffectId, PendingEffect};
+use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::fold::{self, Bound};
+use phalanx_actors::request::Failure;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Schedule;
+use crate::cluster::effects::client::{Call, Cursor, EffectsClient, unreadable};
+use crate::journal::{EffectRange, Journal, queue_key};
+
+/// Rows that are read at once.
+const PAGE_ROWS: usize = 256;
+/// The time after which a leader answers with what it has found.
+const SEARCH_TIME: Duration = Duration::from_secs(2);
+
+/// Which schedules to list. It travels in bincode, like the types below.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Filter {
+    pub(crate) aggregate_type: Option<String>,
+    pub(crate) aggregate_id: Option<String>,
+    pub(crate) principal: Option<String>,
+}
+
+/// What one leader is asked.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Search {
+    filter: Filter,
+    from: Vec<u8>,
+    limit: usize,
+}
+
+/// A schedule that has not ended.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Scheduled {
+    pub(crate) schedule: StreamName,
+    pub(crate) target: StreamName,
+    pub(crate) command: String,
+    pub(crate) due_us: i64,
+    pub(crate) principal: Option<String>,
+}
+
+/// One leader's schedules, each with its place.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Found {
+    schedules: Vec<(Vec<u8>, Scheduled)>,
+    /// The first place that was not searched, if there is one.
+    next: Option<Vec<u8>>,
+}
+
+/// At most `limit` schedules from `cursor` on, and where to go on. It fails rather than leave a shard out.
+pub(crate) async fn list(
+    client: EffectsClient<'_>,
+    filter: &Filter,
+    cursor: &Cursor,
+    limit: usize,
+) -> Result<(Vec<Scheduled>, Option<Cursor>), Failure> {
+    client.require_format_3().await?;
+    let ask = |shard| async move {
+        let mut from = cursor.key.clone();
+        // Equal places are in the order of their shards.
+        from.extend((shard < cursor.shard).then_some(0));
+        let search = Call::Scheduled(Search {
+            filter: filter.clone(),
+            from,
+            limit: limit + 1,
+        });
+        client.call::<Found>(shard, &search, client.within).await
+    };
+    let answers = try_join_all((0..client.router.shards()).map(ask)).await?;
+    // `None` stands for the end of a leader's search, beyond which something may be missing.
+    let mut merged = Vec::new();
+    for (shard, Found { schedules, next }) in (0..).zip(answers) {
+        merged.extend((schedules.into_iter()).map(|(place, it)| ((place, shard), Some(it))));
+        merged.extend(next.map(|place| ((place, shard), None)));
+    }
+    merged.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    let mut page = Vec::new();
+    for ((key, shard), scheduled) in merged {
+        match scheduled.filter(|_| page.len() < limit) {
+            Some(scheduled) => page.push(scheduled),
+            None => return Ok((page, Some(Cursor { shard, key }))),
+        }
+    }
+    Ok((page, None))
+}
+
+/// Searches the queues of a shard that this node leads.
+pub(crate) async fn find(
+    journal: &Journal,
+    shard: ShardId,
+    search: &Search,
+) -> Result<Found, Failure> {
+    let deadline = Instant::now() + SEARCH_TIME;
+    let prefix = shard.to_be_bytes();
+    let place = |key: &[u8]| key.strip_prefix(&prefix[..]).unwrap_or_default().to_vec();
+    let queues = EffectRange {
+        to: EffectRange::parked_under(shard, &format!("{SCHEDULE_TYPE}\0")).to,
+        ..EffectRange::pending(shard)
+    };
+    let mut from = [&prefix[..], &search.from[..]].concat();
+    let mut found = Found::default();
+    loop {
+        let range = queues.clone().starting_at(&from);
+        let is_other = |id: &EffectId| id.source.aggregate_type() != SCHEDULE_TYPE;
+        let page = journal.read(move |journal| journal.effects(&range, PAGE_ROWS, is_other));
+        let page = page.await.map_err(unreadable)?;
+        for effect in page.effects {
+            let key = queue_key(shard, &effect);
+            if found.schedules.len() >= search.limit {
+                found.next = Some(place(&key));
+                return Ok(found);
+            }
+            let scheduled = matching(journal, shard, &effect, &search.filter).await?;
+            (found.schedules).extend(scheduled.map(|scheduled| (place(&key), scheduled)));
+        }
+        match page.next {
+            Some(next) if page.has_more => from = next,
+            _ => return Ok(found),
+        }
+        if Instant::now() >= deadline {
+            found.next = Some(place(&from));
+            return Ok(found);
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The schedule that an effect stands for, if the filter lets it pass.
+async fn matching(
+    journal: &Journal,
+    shard: ShardId,
+    effect: &PendingEffect,
+    filter: &Filter,
+) -> Result<Option<Scheduled>, Failure> {
+    let passes =
+        |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|it| it == value);
+    let schedule = &effect.id.source;
+    if !passes(&filter.principal, &effect.principal) || is_for_another(schedule, filter) {
+        return Ok(None);
+    }
+    let loaded = fold::load::<Schedule>(journal, shard, schedule, Bound::NEWEST).await;
+    let state = loaded.map_err(unreadable)?.0.state;
+    // Its timer stays for a moment after its command is sent, and that after its end.
+    if state.has_ended() || state.is_sent == effect.delivery.timer.is_some() {
+        return Ok(None);
+    }
+    let command = state.command.filter(|it| {
+        passes(&filter.aggregate_type, it.target.aggregate_type())
+            && passes(&filter.aggregate_id, it.target.id())
+    });
+    Ok(command.map(|command| Scheduled {
+        schedule: schedule.clone(),
+        target: command.target,
+        command: command.command,
+        due_us: state.due_us,
+        principal: command.principal,
+    }))
+}
+
+/// Whether a schedule's id shows that it is not for the one target that the filter names.
+fn is_for_another(schedule: &StreamName, filter: &Filter) -> bool {
+    let names = filter
+        .aggregate_type
+        .as_ref()
+        .zip(filter.aggregate_id.as_ref());
+    let target = names.and_then(|(kind, id)| StreamName::new(kind, id).ok());
+    let start = target.map(|target| schedule_id::beside(&target, ""));
+    schedule_id::group(schedule).is_some()
+        && start.is_some_and(|start| !schedule.id().starts_with(&start))
+}

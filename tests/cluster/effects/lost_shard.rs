@@ -1,0 +1,78 @@
+//! Effects for a shard that has lost its only replica.
+
+use harness::client;
+use harness::cluster::Cluster;
+use harness::http::Client;
+use harness::{temp_dir, wait};
+use phalanx_actors::names::StreamName;
+use serde_json::json;
+
+use super::{SETTLED_WITHIN, command, state};
+
+const SHARDS: u32 = 4;
+/// Many times `effects.max_in_flight`.
+const STUCK: usize = 60;
+
+/// The `n`th id of a type in a shard.
+fn id_in(kind: &str, shard: u64, n: usize) -> String {
+    let name = StreamName::in_shard(kind, &n.to_string(), shard.try_into().unwrap(), SHARDS);
+    name.unwrap().id().to_owned()
+}
+
+#[test]
+fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        let setup = setup.set("CLUSTER__REPLICATION_FACTOR", 1);
+        setup.set("EFFECTS__MAX_IN_FLIGHT", 8)
+    });
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(20);
+    cluster.wait_spread(&accounts);
+    let leaders = cluster.leaders(&accounts);
+    let led_by = |node| *leaders.iter().find(|(_, it)| **it == node).unwrap().0;
+    let (healthy, lost) = (led_by(1), led_by(3));
+    let (payer, payee) = (id_in("account", healthy, 0), id_in("account", led_by(2), 0));
+    for request in [
+        client::open(&payer),
+        client::open(&payee),
+        client::deposit(&payer, 9).key("k"),
+    ] {
+        cluster.store_at(1, &request);
+    }
+    cluster.kill(3);
+
+    let mut http = Client::new(cluster.address(1));
+    let transfer = |n: usize, from: &str, query: &str| {
+        let body = json!({"from": from, "to": payee, "amount_cents": 1});
+        let name = format!("StartTransfer{query}");
+        command("transfer", &id_in("transfer", healthy, n), &name, &body).key("k")
+    };
+    for n in 0..STUCK {
+        cluster.store_at(1, &transfer(n, &id_in("account", lost, n), ""));
+    }
+    let reply = http
+        .send_until_answered(&transfer(STUCK, &payer, "?wait=9s"))
+        .json();
+    assert_eq!(reply["settled"], true, "{reply}");
+    for _ in 0..8 {
+        let later = command(
+            "account",
+            &payer,
+            "Withdraw?delay=0",
+            &json!({"amount_cents": 1}),
+        );
+        assert_eq!(http.send(&later).status, 202);
+    }
+    wait::until("the schedules have run", SETTLED_WITHIN, || {
+        (state(&mut http, "account", &payer)["balance_cents"] == 0).then_some(())
+    });
+
+    cluster.start(3);
+    for id in (0..STUCK).map(|n| id_in("transfer", healthy, n)) {
+        wait::until("a stuck transfer ends", SETTLED_WITHIN, || {
+            (state(&mut http, "transfer", &id)["status"] == "failed").then_some(())
+        });
+    }
+}
