@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::table::table;
 use super::{output, refusal};
@@ -34,15 +35,30 @@ enum Command {
         /// List parked effects instead, which need an operator
         #[arg(long)]
         parked: bool,
-        /// Maximum number of effects to list
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
-        limit: u16,
-        /// Continue from the cursor of an earlier list
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// List the scheduled commands that have not run, by due time
+    Scheduled {
+        /// Only those for aggregates of this type
+        #[arg(long = "type", value_name = "TYPE")]
+        aggregate_type: Option<String>,
+        /// Only those for aggregates with this id
         #[arg(long)]
-        cursor: Option<String>,
+        id: Option<String>,
+        /// Only those that this principal has scheduled
+        #[arg(long)]
+        principal: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
     },
     /// Retry a parked effect and those parked behind it
     Retry {
+        /// Effect id, from the first column of `list --parked`
+        id: String,
+    },
+    /// Reject a parked effect as `given-up`, which starts its source's compensation
+    Reject {
         /// Effect id, from the first column of `list --parked`
         id: String,
     },
@@ -55,6 +71,16 @@ enum Command {
     Pause,
     /// Resume delivery
     Resume,
+}
+
+#[derive(Debug, Args)]
+struct Paging {
+    /// Maximum number of rows to list
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+    /// Continue from the cursor of an earlier list
+    #[arg(long)]
+    cursor: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -81,46 +107,126 @@ struct Effect {
     reason: Option<String>,
 }
 
+#[derive(Deserialize)]
+struct Schedules {
+    schedules: Vec<Schedule>,
+    next_cursor: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Schedule {
+    schedule_id: String,
+    due: String,
+    aggregate_type: String,
+    aggregate_id: String,
+    command: String,
+    principal: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Outcome {
+    rejection: Option<String>,
+}
+
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
-        let encoded = |text: &str| utf8_percent_encode(text.trim(), NON_ALPHANUMERIC).to_string();
-        let post = |action: &str, done: &'static str| {
-            let path = format!("/v1/effects/{action}");
-            (
-                client::post(&self.node.url, &path, "{}", REQUEST_TIMEOUT),
-                Some(done),
-            )
+        let url = &self.node.url;
+        let post = |action: &str| {
+            client::post(url, &format!("/v1/effects/{action}"), "{}", REQUEST_TIMEOUT)
         };
-        let (answer, done) = match &self.command {
-            Command::List {
-                parked,
-                limit,
-                cursor,
-            } => {
+        let act = |id: &str, action: &str| post(&format!("{}/{action}", encoded(id)));
+        let get = |path: String| client::get(url, &path, REQUEST_TIMEOUT);
+        let answer = match &self.command {
+            Command::List { parked, paging } => {
                 let state = if *parked { "parked" } else { "pending" };
-                let cursor = cursor
-                    .as_deref()
-                    .map(|at| format!("&cursor={}", encoded(at)));
-                let cursor = cursor.unwrap_or_default();
-                let path = format!("/v1/effects?state={state}&limit={limit}{cursor}");
-                (client::get(&self.node.url, &path, REQUEST_TIMEOUT), None)
+                get(format!("/v1/effects?{}&state={state}", paging.query()))
             }
-            Command::Retry { id } => post(&format!("{}/retry", encoded(id)), "it is pending again"),
-            Command::Discard { id } => post(&format!("{}/discard", encoded(id)), "it is discarded"),
-            Command::Pause => post("pause", "effects are paused"),
-            Command::Resume => post("resume", "effects are delivered again"),
+            Command::Scheduled {
+                aggregate_type,
+                id,
+                principal,
+                paging,
+            } => get(format!(
+                "/v1/scheduled?{}{}{}{}",
+                paging.query(),
+                parameter("aggregate_type", aggregate_type.as_deref()),
+                parameter("aggregate_id", id.as_deref()),
+                parameter("principal", principal.as_deref()),
+            )),
+            Command::Retry { id } => act(id, "retry"),
+            Command::Reject { id } => act(id, "reject"),
+            Command::Discard { id } => act(id, "discard"),
+            Command::Pause => post("pause"),
+            Command::Resume => post("resume"),
         };
-        match (answer, done) {
-            (Err(error), _) => {
-                refusal::show(&error, refusal::Asked::Node(&self.node.url), self.json)
-            }
-            (Ok(body), _) if self.json => output::result(&[&body[..], b"\n"].concat()),
-            (Ok(_), Some(done)) => output::result(format!("{done}\n").as_bytes()),
-            (Ok(body), None) => match serde_json::from_slice(&body) {
-                Ok(page) => output::result(render(page).as_bytes()),
-                Err(error) => output::failed(&format!("the answer is no list of effects: {error}")),
-            },
+        let body = match answer {
+            Ok(body) => body,
+            Err(error) => return refusal::show(&error, refusal::Asked::Node(url), self.json),
+        };
+        match self.command {
+            _ if self.json => output::result(&[&body[..], b"\n"].concat()),
+            Command::List { .. } => show(&body, "list of effects", render),
+            Command::Scheduled { .. } => show(&body, "list of schedules", render_schedules),
+            Command::Reject { .. } => show(&body, "outcome", render_outcome),
+            Command::Retry { .. } => output::result(b"it is pending again\n"),
+            Command::Discard { .. } => output::result(b"it is discarded\n"),
+            Command::Pause => output::result(b"effects are paused\n"),
+            Command::Resume => output::result(b"effects are delivered again\n"),
         }
+    }
+}
+
+impl Paging {
+    fn query(&self) -> String {
+        let cursor = parameter("cursor", self.cursor.as_deref());
+        format!("limit={}{cursor}", self.limit)
+    }
+}
+
+fn encoded(text: &str) -> String {
+    utf8_percent_encode(text.trim(), NON_ALPHANUMERIC).to_string()
+}
+
+/// A further parameter of a query, if it has a value.
+fn parameter(name: &str, value: Option<&str>) -> String {
+    value.map_or_else(String::new, |value| format!("&{name}={}", encoded(value)))
+}
+
+fn show<T: DeserializeOwned>(body: &[u8], what: &str, render: fn(T) -> String) -> ExitCode {
+    match serde_json::from_slice(body) {
+        Ok(answer) => output::result(render(answer).as_bytes()),
+        Err(error) => output::failed(&format!("the answer is no {what}: {error}")),
+    }
+}
+
+fn render_outcome(outcome: Outcome) -> String {
+    match outcome.rejection {
+        Some(code) => format!("it is rejected as {}\n", output::printable(&code)),
+        None => "it is done, not rejected: its target had accepted it already\n".to_owned(),
+    }
+}
+
+fn render_schedules(page: Schedules) -> String {
+    let row = |it: Schedule| {
+        let target = format!("{}/{}", it.aggregate_type, it.aggregate_id);
+        let principal = it.principal.unwrap_or_default();
+        vec![it.schedule_id, it.due, target, it.command, principal]
+    };
+    let mut text = String::new();
+    if !page.schedules.is_empty() {
+        let header = ["ID", "DUE", "TARGET", "COMMAND", "PRINCIPAL"];
+        let rows = page.schedules.into_iter().map(row).collect();
+        table(&mut text, &header, rows);
+    } else if page.next_cursor.is_none() {
+        text.push_str("nothing is scheduled\n");
+    }
+    write_cursor(&mut text, page.next_cursor);
+    text
+}
+
+fn write_cursor(text: &mut String, cursor: Option<String>) {
+    if let Some(cursor) = cursor {
+        writeln!(text, "more with --cursor {}", output::printable(&cursor)).ok();
     }
 }
 
@@ -151,8 +257,6 @@ fn render(page: Page) -> String {
             rows,
         );
     }
-    if let Some(cursor) = page.next_cursor {
-        writeln!(text, "more with --cursor {}", output::printable(&cursor)).ok();
-    }
+    write_cursor(&mut text, page.next_cursor);
     text
 }

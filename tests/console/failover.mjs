@@ -25,20 +25,27 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await look("backup");
 
     // With effects.max_depth = 1, the deposit of a transfer is parked.
-    for (const id of ["retried", "discarded"]) {
+    for (const id of ["retried", "discarded", "rejected"]) {
       await command(`account/${id}`, "OpenAccount", { owner: id, currency: "EUR" });
       await command(`account/${id}`, "Deposit", { amount_cents: 100 });
       await command(`transfer/${id}`, "StartTransfer", { from: id, to: "a", amount_cents: 100 });
     }
     await open("");
-    await follow("2 effects parked.");
+    await follow("3 effects parked.");
     await see("may be a loop");
     await look("parked");
     await press("Discard", page.getByRole("row", { name: "transfer/discarded" }));
     await confirm("Discard");
     await page.getByRole("row", { name: "transfer/discarded" }).waitFor({ state: "detached" });
+    await press("Reject", page.getByRole("row", { name: "transfer/rejected" }));
+    await confirm("Reject");
+    await page.getByRole("row", { name: "transfer/rejected" }).waitFor({ state: "detached" });
+    await until("the rejected transfer is refunded", async () => (await ask("GET", "/v1/aggregates/transfer/rejected/events")).length === 4);
     await press("Retry");
     await see("Nothing is parked");
+    await command("account/retried", "Deposit?delay=30d", { amount_cents: 1 });
+    await follow("Scheduled");
+    await see("account/retried");
     await until("the retried transfer ends", async () => (await ask("GET", "/v1/aggregates/transfer/retried/events")).length === 3);
     await open("");
     await see("Healthy", card("Health"));

@@ -174,7 +174,8 @@ fn authorize(
     let need = match rules.permission {
         Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
         Permission::Command => Need::Command(&first, &second, &third),
-        Permission::PerCommand => Need::AnyCommand,
+        Permission::OperateOrOwn if caller.may(Need::Operate) => return Ok(()),
+        Permission::PerCommand | Permission::OperateOrOwn => Need::AnyCommand,
         Permission::State if asks_for_the_past(parts)? => Need::History(&first, Some(&*second)),
         Permission::Read | Permission::State => Need::Read(&first, &second),
         Permission::History => Need::History(&first, Some(&*second).filter(|id| !id.is_empty())),

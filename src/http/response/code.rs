@@ -244,7 +244,7 @@ codes! {
         "`GET` the schedule to see its outcome.";
     EffectNotParked "effect-not-parked" CONFLICT false NotApplied
         "The effect is not parked"
-        "Only a parked effect can be discarded, because a pending one may already be in flight."
+        "Only a parked effect can be rejected or discarded, because a pending one may already be in flight."
         "Wait for its outcome. `POST /v1/effects/pause` pauses all effects.";
     BackupRefused "backup-refused" CONFLICT false NotApplied
         "The backup point is refused"

@@ -49,6 +49,8 @@ pub(crate) enum Permission {
     Command,
     /// Some `command:` permission. The handler must call `access::require` for each command.
     PerCommand,
+    /// `operate`, or else some `command:` permission, for which the handler shows only the caller's own.
+    OperateOrOwn,
     /// `read:` for the aggregate in the path.
     Read,
     /// `read:` for its present state, `history:` for a past one.
@@ -86,6 +88,7 @@ impl Permission {
             }
             Self::Command
             | Self::PerCommand
+            | Self::OperateOrOwn
             | Self::Read
             | Self::State
             | Self::History

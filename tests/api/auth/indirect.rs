@@ -111,6 +111,33 @@ fn a_scheduled_command_needs_its_permission_and_belongs_to_its_principal() {
         }
     }
     assert_eq!(secured.get("root", &done).status, 200);
+    assert_eq!(schedule("ada", "Withdraw", "delay=30d").status, 202);
+    for (principal, query, listed) in [
+        ("ops", "", Some(&["ada", "till-1"][..])),
+        ("ops", "?principal=ada", Some(&["ada"])),
+        ("till-1", "", Some(&["till-1"])),
+        ("ada", "?principal=ada", Some(&["ada"])),
+        ("till-2", "?aggregate_id=ada", Some(&[])),
+        ("till-2", "?principal=till-1", None),
+        ("audit", "", None),
+    ] {
+        let page = secured.get(principal, &format!("/v1/scheduled{query}"));
+        let Some(listed) = listed else {
+            assert_problem(&page, 403, "forbidden");
+            continue;
+        };
+        let schedules = page.json()["schedules"].as_array().unwrap().clone();
+        let principals: Vec<Value> = schedules.iter().map(|it| it["principal"].clone()).collect();
+        assert_eq!(principals, listed, "{principal}{query}");
+    }
+    let reject = |principal| {
+        secured.send(
+            principal,
+            Request::new("POST", "/v1/effects/a:b:1:0/reject"),
+        )
+    };
+    assert_problem(&reject("till-1"), 403, "forbidden");
+    assert_problem(&reject("ops"), 404, "effect-not-found");
     assert_eq!(
         secured
             .send("till-1", Request::new("DELETE", &pending))

@@ -30,7 +30,7 @@ const SHOWN: [&str; 16] = [
     r#"[{"specversion":"1.0""#,
     r#""balance_cents":0"#,
     r#""aggregate_id":"a-2""#,
-    r#""settled":true"#,
+    r#"{"type":"TransferCompleted"}],"rejections":[]"#,
     r#""status":"completed""#,
 ];
 

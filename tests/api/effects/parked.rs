@@ -11,6 +11,8 @@ use super::SOON;
 
 /// Whether the relay `broken` panics.
 static IS_BROKEN: AtomicBool = AtomicBool::new(true);
+/// Whether the relay `deaf` panics at an answer.
+static IS_DEAF: AtomicBool = AtomicBool::new(true);
 
 /// Passes notes on to other relays, and keeps those that it gets.
 #[derive(Debug)]
@@ -18,10 +20,27 @@ struct Relay;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 enum Step {
-    Send { to: String, notes: Vec<u32> },
-    Note { note: u32 },
+    Send {
+        to: String,
+        notes: Vec<u32>,
+    },
+    Note {
+        note: u32,
+    },
     Echo {},
     Pay {},
+    /// Sends itself on, to each of `width` other relays, or that often to this one.
+    Multiply {
+        width: u32,
+        spreads: bool,
+    },
+    /// Sends a note, and is told how that ended.
+    Ask {
+        to: String,
+    },
+    Answered {
+        rejection: String,
+    },
 }
 
 #[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
@@ -41,6 +60,9 @@ impl Aggregate for Relay {
 
     fn decide(_: &Vec<u32>, step: Step, context: &Context<'_>) -> Result<Vec<Step>, Never> {
         assert!(context.aggregate_id != "broken" || !IS_BROKEN.load(Ordering::SeqCst));
+        assert!(context.aggregate_id != "poisoned");
+        let is_answer = matches!(step, Step::Answered { .. });
+        assert!(context.aggregate_id != "deaf" || !is_answer || !IS_DEAF.load(Ordering::SeqCst));
         Ok(vec![step])
     }
 
@@ -61,7 +83,27 @@ impl Aggregate for Relay {
             }
             Step::Echo {} => effects.timer("echo", effects.now(), Step::Echo {}),
             Step::Pay {} => drop(effects.send::<Account>("a", AccountCommand::CloseAccount {})),
-            Step::Note { .. } => {}
+            Step::Multiply { width, spreads } => {
+                let id = effects.aggregate_id();
+                for n in 0..*width {
+                    let to = if *spreads {
+                        format!("{id}.{n}")
+                    } else {
+                        id.to_owned()
+                    };
+                    effects.send::<Relay>(&to, step.clone());
+                }
+            }
+            Step::Ask { to } => {
+                let answered = Step::Answered {
+                    rejection: String::new(),
+                };
+                effects
+                    .send::<Relay>(to, Step::Note { note: 7 })
+                    .done(answered.clone())
+                    .rejected_with(answered, "rejection");
+            }
+            Step::Note { .. } | Step::Answered { .. } => {}
         }
     }
 
@@ -105,10 +147,11 @@ fn parked(node: &TestNode, count: usize) -> Vec<Value> {
     })
 }
 
-fn act(node: &TestNode, effect: &Value, action: &str) {
+fn act(node: &TestNode, effect: &Value, action: &str) -> Value {
     let path = format!("/v1/effects/{}/{action}", effect["id"].as_str().unwrap());
     let response = node.request("POST", &path).json("{}").send();
     assert_eq!(response.status, 200, "{}", response.body);
+    response.json()
 }
 
 #[test]
@@ -229,4 +272,117 @@ fn a_reactor_attaches_effects_to_another_aggregate() {
         true
     );
     assert_eq!(notes(&node, "auditor"), json!([0, 7]));
+}
+
+fn store(node: &TestNode, id: &str, command: &str, body: &Value) {
+    let reply = node.command("relay", id, command, body).send();
+    assert!([200, 201].contains(&reply.status), "{}", reply.body);
+}
+
+/// The `rejection` of each answer that a relay has had.
+fn answers(node: &TestNode, id: &str) -> Vec<Value> {
+    let events = node
+        .get(&format!("/v1/aggregates/relay/{id}/events"))
+        .send()
+        .json();
+    let events = events.as_array().unwrap().iter();
+    events
+        .filter_map(|it| it["data"].get("rejection").cloned())
+        .collect()
+}
+
+#[test]
+fn an_effect_for_a_quarantined_target_can_be_rejected() {
+    let node = start(Node::builder());
+    for _ in 0..2 {
+        store(&node, "r", "Ask", &json!({"to": "poisoned"}));
+    }
+    for count in [2, 1] {
+        let effect = &parked(&node, count)[0];
+        assert_eq!(act(&node, effect, "reject")["rejection"], "given-up");
+    }
+    assert_eq!(answers(&node, "r"), ["given-up"; 2]);
+}
+
+#[test]
+fn rejecting_an_effect_that_has_an_outcome_delivers_that_outcome() {
+    let node = start(Node::builder());
+    store(&node, "deaf", "Ask", &json!({"to": "other"}));
+    let effect = &parked(&node, 1)[0];
+    let path = format!("/v1/effects/{}/reject", effect["id"].as_str().unwrap());
+    let reject = || node.request("POST", &path).json("{}").send();
+    let refused = reject();
+    assert!(
+        refused.status == 504 && refused.body.contains("still parked"),
+        "{}",
+        refused.body
+    );
+    IS_DEAF.store(false, Ordering::SeqCst);
+    let ended = wait::until("the source is loaded again", SOON, || {
+        Some(reject()).filter(|answer| answer.status == 200)
+    });
+    assert_eq!(
+        ended.json(),
+        json!({"id": effect["id"], "state": "done", "rejection": null})
+    );
+    assert_eq!(answers(&node, "deaf"), [""]);
+    assert_eq!(notes(&node, "other"), json!([7]));
+}
+
+#[test]
+fn a_multiplying_loop_is_parked_and_holds_up_no_other_saga() {
+    for (width, spreads) in [(2, true), (2, false), (4, true)] {
+        let node = TestNode::start_with(Node::builder().aggregate::<Relay>(), |settings| {
+            settings.cluster.shards = 4;
+            settings.effects.max_loop_width = 100;
+        });
+        let body = json!({"width": width, "spreads": spreads});
+        assert_eq!(
+            node.command("relay", "m", "Multiply", body).send().status,
+            201
+        );
+        let totals = wait::until("the loop has ended", SOON, || {
+            assert_eq!(send(&node, "source", "whole", &[1])["settled"], true);
+            let totals = node.get("/v1/effects?limit=1").send().json()["totals"].take();
+            (totals["commands"] == 0 && totals["parked"] != 0).then_some(totals)
+        });
+        assert!(totals["parked"].as_u64() < Some(20_000), "{totals}");
+        let first = node.get("/v1/effects?state=parked&limit=1").send().body;
+        assert!(first.contains("effects.max_loop_width"), "{first}");
+    }
+}
+
+#[test]
+fn a_saga_overtakes_the_backlog_of_another_cause() {
+    let node = TestNode::start_with(Node::builder().aggregate::<Relay>(), |settings| {
+        settings.effects.max_in_flight = 16;
+    });
+    let many: Vec<u32> = (0..300).collect();
+    let switch = |action: &str| {
+        node.request("POST", &format!("/v1/effects/{action}"))
+            .json("{}")
+            .send()
+    };
+    switch("pause");
+    store(&node, "wide", "Send", &json!({"to": "busy", "notes": many}));
+    store(
+        &node,
+        "narrow",
+        "Send",
+        &json!({"to": "idle", "notes": [1]}),
+    );
+    switch("resume");
+    let position = |id: &str, sequence: u64| {
+        let path = format!("/v1/aggregates/relay/{id}/events?from_sequence={sequence}&limit=1");
+        wait::until("a note arrives", SOON, || {
+            let event = node.get(&path).send().json();
+            event[0]["position"]
+                .as_str()?
+                .split_once(':')?
+                .1
+                .parse::<u64>()
+                .ok()
+        })
+    };
+    assert!(position("idle", 1) < position("busy", 150));
 }

@@ -1,15 +1,15 @@
-//! The version gate: format 2 is written only after every member can read it.
+//! The version gates: a format is written only after every member can read it.
 
 use std::process::Command;
 
 use harness::client;
 use harness::cluster::Cluster;
-use harness::http::Request;
+use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::{skipped, temp_dir, wait};
 use serde_json::json;
 
-use super::{SETTLED_WITHIN, command, state};
+use super::{SETTLED_WITHIN, command, get, state};
 
 /// The released binary if `PHALANX_OLDER` names one, else this one speaking its protocol.
 fn older(setup: &NodeSetup) -> NodeSetup {
@@ -99,4 +99,94 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     cluster.kill(1);
     cluster.start(1);
     assert_eq!(http.send_until_answered(&later.key("later")).status, 202);
+}
+
+#[test]
+fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
+    if cfg!(not(feature = "failpoints")) {
+        return skipped("the version gate", "built without the feature `failpoints`");
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    // It parks the deposit of a transfer, and the command of a schedule.
+    cluster.set_up(|setup| setup.set("EFFECTS__MAX_DEPTH", 1));
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] = match std::env::var("PHALANX_RELEASE_0_2") {
+        Ok(binary) => upgraded.clone().built_as(&binary),
+        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    };
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(12);
+    cluster.wait_spread(&accounts);
+    let mut http = Client::new(cluster.address(1));
+    let mut schedules = Vec::new();
+    for (id, _) in &accounts {
+        let body = json!({"from": id, "to": "x", "amount_cents": 1_000_000});
+        let start = command("transfer", id, "StartTransfer?wait=9s", &body).key("k");
+        let reply = http.send_until_answered(&start).json();
+        assert_eq!(reply["settled"], true, "{reply}");
+        if let Some(outcome) = reply.get("outcome") {
+            assert_eq!(outcome["events"], json!([{"type": "TransferFailed"}]));
+            assert_eq!(outcome["rejections"], json!(["insufficient-funds"]));
+        }
+        let later = command(
+            "account",
+            id,
+            "Deposit?delay=0",
+            &json!({"amount_cents": 1}),
+        )
+        .key("later");
+        let scheduled = http.send_until_answered(&later);
+        assert_eq!(scheduled.status, 202, "{}", scheduled.text());
+        schedules.push((later, scheduled.header("Location").unwrap().to_owned()));
+    }
+    let parked = wait::until("the commands are parked", SETTLED_WITHIN, || {
+        let page = get(&mut http, "/v1/effects?state=parked");
+        page["effects"]
+            .as_array()
+            .filter(|all| all.len() == accounts.len())
+            .cloned()
+    });
+    let action = |n: usize, action: &str| {
+        Request::post(
+            &format!("/v1/effects/{}/{action}", parked[n]["id"].as_str().unwrap()),
+            "",
+        )
+    };
+    let status = |http: &mut Client, n: usize| {
+        let id = parked[n]["source"]
+            .as_str()
+            .unwrap()
+            .trim_start_matches("_schedule/");
+        get(http, &format!("/v1/scheduled/{id}"))["status"].take()
+    };
+    for request in [Request::get("/v1/scheduled"), action(0, "reject")] {
+        let refused = cluster.ask(1, &request);
+        assert!(
+            refused.status == 503 && refused.text().contains("data format 3"),
+            "{}",
+            refused.text()
+        );
+    }
+    assert_eq!(http.send_until_answered(&action(0, "discard")).status, 200);
+    assert_eq!(status(&mut http, 0), "cancelled");
+
+    cluster.kill(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    cluster.wait_ready(3);
+    let listed = get(&mut http, "/v1/scheduled")["schedules"].take();
+    assert_eq!(listed.as_array().unwrap().len(), accounts.len() - 1);
+    for (request, path) in &schedules {
+        assert_eq!(
+            http.send_until_answered(request).header("Location"),
+            Some(&**path)
+        );
+    }
+    for (n, name, ended) in [(1, "reject", "rejected"), (2, "retry", "done")] {
+        assert_eq!(http.send_until_answered(&action(n, name)).status, 200);
+        wait::until("the schedule ends", SETTLED_WITHIN, || {
+            (status(&mut http, n) == ended).then_some(())
+        });
+    }
 }

@@ -20,12 +20,13 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{entity_tags, versioned};
+use crate::cluster::effects::outcome::Settlement;
 use crate::cluster::effects::schedule::When;
 use crate::cluster::protocol::RequestError;
 use crate::http::api::Endpoint;
 use crate::http::api::app::App;
 use crate::http::api::body;
-use crate::http::api::effects::{self, scheduled};
+use crate::http::api::effects::{scheduled, wait};
 use crate::http::api::extract::{AggregatePath, AppState, Connection, Segments};
 use crate::http::api::segments::decode;
 use crate::http::request::connection_state::ConnectionState;
@@ -120,7 +121,7 @@ fn parameters() -> Vec<Value> {
         query(
             "wait",
             "Wait up to this long, such as `2s`, for the command's effects to finish. `settled` in the \
-             reply says whether they did.",
+             reply says whether they did, and `outcome` how.",
             string(),
         ),
         query(
@@ -275,20 +276,13 @@ pub(crate) async fn answer(
     };
     let settled = match wait_until {
         None => None,
-        Some(_) if dry_run && !accepted.replayed => Some(true),
-        Some(until) => {
-            let wait = until.saturating_duration_since(Instant::now());
-            Some(Box::pin(effects::settled(app, &accepted, wait)).await)
-        }
+        Some(_) if dry_run && !accepted.replayed => Some(Settlement::Settled(None)),
+        Some(until) => Some(Box::pin(wait::until(app, &accepted, until)).await),
     };
     let reply = render_accepted(app, &accepted, prefer, dry_run);
     Ok(match settled {
         None => reply,
-        Some(settled) => reply.map(|body| {
-            let members = body.strip_suffix(b"}").unwrap_or(&body);
-            let tail = format!(",\"settled\":{settled}}}");
-            Content([members, tail.as_bytes()].concat().into())
-        }),
+        Some(settled) => reply.map(|body| Content(wait::added_to(&body, &settled).into())),
     })
 }
 

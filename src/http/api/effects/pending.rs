@@ -1,19 +1,17 @@
-//! Lists pending and parked effects, and lets operators retry, discard and pause them.
-
-use std::borrow::Cow;
+//! Lists pending and parked effects, and lets operators retry, reject, discard and pause them.
 
 use axum::extract::State;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Uri;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
+use phalanx_actors::format::lasting::Refusal;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::client;
-use crate::cluster::effects::client::{Cursor, Listed, Listing, Resolution, Resolved};
+use super::paging::{self, Paging};
+use crate::cluster::effects::client::{Listed, Listing, Resolution, Resolved};
 use crate::http::api::Endpoint;
 use crate::http::api::app::App;
 use crate::http::api::extract::{AggregatePath, AppState, NoQuery, Segments};
@@ -22,15 +20,12 @@ use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, any_object, cursor, limit, query, reference};
+use crate::http::routes::operation::{Tag, any_object, query, reference};
 use crate::http::routes::{NodeRole, Permission};
-
-const DEFAULT_LIMIT: usize = 100;
-const MAX_LIMIT: u64 = 1000;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let states = json!({"type": "string", "enum": ["pending", "parked"], "default": "pending"});
-    let paging = [limit(DEFAULT_LIMIT as u64), cursor()];
+    let paging = paging::parameters();
     let switch = |path, paused, id, summary| {
         Endpoint::post(path, move |app, query| set_paused(app, query, paused))
             .access(Permission::Operate, NodeRole::Any)
@@ -101,6 +96,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "discardEffect",
             "Discard a parked effect",
         ),
+        Endpoint::post("/v1/effects/{effect}/reject", reject)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("rejectEffect", Tag::OPERATION, "Reject a parked effect")
+            .details(
+                "It gets the rejection `given-up`, which starts its source's compensation. If its target \
+                 has decided it already, that outcome stands and the source is told of it instead.",
+            )
+            .reply_schema(200, "Its outcome.", reference("EffectOutcome"))
+            .problems(&[400, 404, 409, 503, 504, 507]),
     ]
 }
 
@@ -139,7 +143,7 @@ async fn all(State(app): AppState, uri: Uri) -> Answered {
         Some("parked") => Listing::Parked,
         Some(_) => return Err(Problem::query("state", "`state` is pending or parked").into()),
     };
-    let listed = list(&app, &listing, cursor, limit).await?;
+    let listed = list(&app, &listing, cursor.as_deref(), limit.as_deref()).await?;
     let counts = client(&app).counts().await.map_err(Problem::from)?;
     let totals =
         json!({"commands": counts.ready, "timers": counts.timers, "parked": counts.parked});
@@ -158,7 +162,9 @@ async fn of_aggregate(
 ) -> Answered {
     let listing = Listing::Of(stream);
     let [cursor, limit] = query::parse(uri.query(), ["cursor", "limit"])?;
-    rendered(&page(&list(&app, &listing, cursor, limit).await?))
+    rendered(&page(
+        &list(&app, &listing, cursor.as_deref(), limit.as_deref()).await?,
+    ))
 }
 
 /// `POST /v1/effects/{id}/{retry|discard}`. Retrying an effect that is pending already changes nothing.
@@ -168,22 +174,45 @@ async fn resolve(
     _: NoQuery,
     resolution: Resolution,
 ) -> Answered {
-    let id = decode(&id).ok_or(InvalidEffectId).and_then(|id| id.parse());
-    let id: EffectId = id.map_err(|error| Problem::new(Code::EffectNotFound, error.to_string()))?;
+    let id = effect_id(&id)?;
     let resolved = client(&app).resolve(id.clone(), resolution).await;
     let state = match (resolved.map_err(Problem::from)?, resolution) {
-        (Resolved::NotFound, _) => {
-            let detail = "there is no such effect, or it has been settled";
-            return Err(Problem::new(Code::EffectNotFound, detail).into());
-        }
-        (Resolved::NotParked, Resolution::Discard) => {
-            let detail = "only a parked effect can be discarded; this one may be under way";
-            return Err(Problem::new(Code::EffectNotParked, detail).into());
-        }
+        (Resolved::NotFound, _) => return Err(not_found().into()),
+        (Resolved::NotParked, Resolution::Discard) => return Err(not_parked("discarded").into()),
         (Resolved::Done, Resolution::Discard) => "discarded",
         (_, Resolution::Retry) => "pending",
     };
     rendered(&json!({"id": id.to_string(), "state": state}))
+}
+
+/// `POST /v1/effects/{id}/reject`.
+async fn reject(State(app): AppState, Segments([id]): Segments<1>, _: NoQuery) -> Answered {
+    let id = effect_id(&id)?;
+    let rejected = client(&app).reject(id.clone()).await;
+    let outcome = match rejected.map_err(Problem::from)? {
+        Ok(outcome) => outcome,
+        Err(Resolved::NotParked) => return Err(not_parked("rejected").into()),
+        Err(Resolved::NotFound | Resolved::Done) => return Err(not_found().into()),
+    };
+    let rejection = outcome.refusal.as_ref().map(Refusal::code);
+    let state = rejection.map_or("done", |_| "rejected");
+    rendered(&json!({"id": id.to_string(), "state": state, "rejection": rejection}))
+}
+
+fn effect_id(segment: &str) -> Result<EffectId, Problem> {
+    let id = decode(segment).ok_or(InvalidEffectId);
+    let id = id.and_then(|id| id.parse::<EffectId>());
+    id.map_err(|error| Problem::new(Code::EffectNotFound, error.to_string()))
+}
+
+fn not_found() -> Problem {
+    let detail = "there is no such effect, or it has been settled";
+    Problem::new(Code::EffectNotFound, detail)
+}
+
+fn not_parked(action: &str) -> Problem {
+    let detail = format!("only a parked effect can be {action}; this one may be under way");
+    Problem::new(Code::EffectNotParked, detail)
 }
 
 /// `POST /v1/effects/{pause|resume}`.
@@ -196,36 +225,17 @@ async fn set_paused(State(app): AppState, _: NoQuery, paused: bool) -> Answered 
 async fn list(
     app: &App,
     listing: &Listing,
-    cursor: Option<Cow<'_, str>>,
-    limit: Option<Cow<'_, str>>,
+    cursor: Option<&str>,
+    limit: Option<&str>,
 ) -> Result<Listed, Problem> {
-    let cursor = match cursor {
-        None => Cursor::default(),
-        Some(text) => read_cursor(&text)
-            .filter(|cursor| cursor.shard < app.router.shards())
-            .ok_or_else(|| Problem::query("cursor", "`cursor` is the `next_cursor` of a page"))?,
-    };
-    let limit = limit.map(|text| query::number("limit", &text, 1..=MAX_LIMIT));
-    let limit = limit.transpose()?.and_then(|n| usize::try_from(n).ok());
-    let listed = client(app)
-        .list(listing, cursor, limit.unwrap_or(DEFAULT_LIMIT))
-        .await;
-    Ok(listed?)
-}
-
-fn read_cursor(text: &str) -> Option<Cursor> {
-    let (shard, key) = text.split_once('.')?;
-    Some(Cursor {
-        shard: shard.parse().ok()?,
-        key: URL_SAFE_NO_PAD.decode(key).ok()?,
-    })
+    let Paging { cursor, limit } = Paging::read(app, cursor, limit)?;
+    Ok(client(app).list(listing, cursor, limit).await?)
 }
 
 fn page(listed: &Listed) -> Page<'_> {
-    let cursor = |next: &Cursor| format!("{}.{}", next.shard, URL_SAFE_NO_PAD.encode(&next.key));
     Page {
         effects: listed.effects.iter().map(show).collect(),
-        next_cursor: listed.next.as_ref().map(cursor),
+        next_cursor: listed.next.as_ref().map(paging::write_cursor),
         totals: None,
         paused: None,
     }

@@ -1,5 +1,8 @@
 //! Commands that are sent with `?at=` or `?delay=`, and `/v1/scheduled/{schedule_id}`.
 
+mod key;
+mod list;
+
 use std::time::Duration;
 
 use axum::extract::State;
@@ -8,16 +11,17 @@ use http::{HeaderValue, StatusCode, request};
 use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::lasting::Outcome;
-use phalanx_actors::format::{idempotency, variant};
+use phalanx_actors::format::variant;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin, Precondition};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::batch::command_reply;
+use super::client;
 use crate::auth::Need;
+use crate::cluster::effects::client::{Cursor, Listing};
 use crate::cluster::effects::schedule::{
     Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When,
 };
@@ -43,6 +47,7 @@ const MAX_TIME_S: i64 = 7_258_118_400;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
+        list::endpoint(),
         Endpoint::get("/v1/scheduled/{schedule_id}", show)
             .access(Permission::PerCommand, NodeRole::Gateway)
             .describe("readSchedule", Tag::AGGREGATES, "Show a scheduled command")
@@ -96,14 +101,17 @@ pub(crate) async fn create(
     when: When,
 ) -> Answered {
     let types = app.router.types();
-    let parsed = types.check_command(
-        target.aggregate_type(),
-        &request.command,
-        &request.body,
-        false,
-    );
-    parsed.map_err(Problem::from)?;
-    let id = schedule_id(&target, request.idempotency_key.as_deref());
+    let (kind, name) = (target.aggregate_type(), &request.command);
+    if let Err(failure) = types.check_command(kind, name, &request.body, false) {
+        // It may be the retry of a command that was scheduled under a looser schema.
+        let parses = types.check_command(kind, name, &request.body, true).is_ok();
+        if !(parses && Box::pin(key::has_schedule(app, &target, &request)).await?) {
+            return Err(Problem::from(failure).into());
+        }
+    }
+    let limit = app.limits.request_timeout();
+    let id = tokio::time::timeout(limit, Box::pin(key::schedule_id(app, &target, &request))).await;
+    let id = id.map_err(|_| timed_out(false, limit))??;
     let origin = request.origin.as_deref();
     let command = ScheduledCommand {
         target,
@@ -151,8 +159,22 @@ async fn show(
     Segments([id]): Segments<1>,
     parts: request::Parts,
 ) -> Answered {
-    let (stream, state) = permitted(&app, &parts, &id).await?;
+    let (stream, mut state) = permitted(&app, &parts, &id).await?;
+    if !state.has_ended() && !has_effects(&app, &stream).await? {
+        // Unless it has moved on meanwhile, its timer or its command was discarded without a reply.
+        let later = read(&app, &stream).await?;
+        state = ScheduleState {
+            is_cancelled: later.is_cancelled || later == state,
+            ..later
+        };
+    }
     render(&app, &parts, &stream, &state)
+}
+
+async fn has_effects(app: &App, stream: &StreamName) -> Result<bool, Problem> {
+    let listing = Listing::Of(stream.clone());
+    let listed = client(app).list(&listing, Cursor::default(), 1).await?;
+    Ok(!listed.effects.is_empty() || listed.next.is_some())
 }
 
 /// `DELETE /v1/scheduled/{schedule_id}`.
@@ -174,17 +196,6 @@ async fn cancel(
         other => return Err(refusal(other).into()),
     }
     render(&app, &parts, &stream, &state)
-}
-
-/// The same key for the same aggregate names the same schedule, for ever.
-fn schedule_id(target: &StreamName, key: Option<&str>) -> String {
-    let Some(key) = key else {
-        return uuid::Uuid::new_v4().simple().to_string();
-    };
-    let key = idempotency::unquote(key).unwrap_or_else(|| key.to_owned());
-    let hash = digest(&SHA256, format!("{target} {key}").as_bytes());
-    let bytes = hash.as_ref().iter().take(16);
-    bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn stream_of(id: &str) -> Result<StreamName, Problem> {
@@ -291,6 +302,7 @@ fn render(
         aggregate_type: &'a str,
         aggregate_id: &'a str,
         command: &'a str,
+        principal: Option<&'a str>,
         reply: Option<Box<RawValue>>,
     }
     let scheduled = state.command.as_ref().ok_or_else(not_found)?;
@@ -323,6 +335,7 @@ fn render(
         aggregate_type: scheduled.target.aggregate_type(),
         aggregate_id: scheduled.target.id(),
         command: &scheduled.command,
+        principal: scheduled.principal.as_deref(),
         reply: reply.transpose().map_err(internal)?,
     })
 }

@@ -124,6 +124,7 @@ fn add_effects(components: &mut Components) {
         "aggregate_type": string(),
         "aggregate_id": string(),
         "command": string(),
+        "principal": described(nullable_string(), "Who scheduled it."),
         "reply": {
             "description": "The command's reply or problem, once it has one.",
             "oneOf": [any_object(), {"type": "null"}],
@@ -133,6 +134,14 @@ fn add_effects(components: &mut Components) {
         "Schedule",
         object(&["schedule_id", "status", "due"], schedule),
     );
+    let page = json!({"schedules": array(reference("Schedule")), "next_cursor": nullable_string()});
+    components.add("SchedulePage", object(&["schedules", "next_cursor"], page));
+    let outcome = json!({
+        "id": string(),
+        "state": described(one_of(&["rejected", "done"]), "`done` if its target had accepted it."),
+        "rejection": described(nullable_string(), "`given-up`, or its target's earlier rejection."),
+    });
+    components.add("EffectOutcome", object(&["id", "state"], outcome));
     let effect = json!({
         "id": string(),
         "state": one_of(&["pending", "parked"]),

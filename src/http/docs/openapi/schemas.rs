@@ -15,6 +15,7 @@ pub(super) fn add(components: &mut Components) {
     components.add("Problem", problem());
     components.add("Rejection", any_rejection);
     components.add("CommandReply", command_reply(&reply_event()));
+    components.add("SagaOutcome", saga_outcome());
     components.add("CloudEvent", cloud_event());
     components.add("JsonPatch", json_patch());
 }
@@ -104,6 +105,31 @@ pub(crate) fn command_reply(event: &Value) -> Value {
                 "items": event,
             },
             "settled": {"type": "boolean", "description": "With `wait`: whether the command's effects have finished."},
+            "outcome": reference("SagaOutcome"),
+        },
+    })
+}
+
+fn saga_outcome() -> Value {
+    let text = json!({"type": "string"});
+    json!({
+        "type": "object",
+        "description": "What the effects of a settled command have led to. A dry run has none, nor has a \
+            command with a step whose shard is led by an older build.",
+        "required": ["sequence_number", "events", "rejections", "after"],
+        "properties": {
+            "sequence_number": {"type": "integer", "description": "The aggregate's, after the last of `events`."},
+            "events": {
+                "type": "array",
+                "description": "What the effects have stored in this aggregate.",
+                "items": {"type": "object", "required": ["type"], "properties": {"type": text}},
+            },
+            "rejections": {
+                "type": "array",
+                "description": "The codes with which any step was rejected, each once.",
+                "items": text,
+            },
+            "after": {"type": "string", "description": "For a view's `after`: positions that cover every step."},
         },
     })
 }

@@ -1,4 +1,4 @@
-// Effects and timers that are not delivered yet, with retry and discard for parked ones.
+// Effects and timers that are not delivered yet, with retry, reject and discard for parked ones; and schedules.
 
 import { href, withQuery } from "../app/router.js";
 import { aggregateLink, may } from "../app/session.js";
@@ -9,15 +9,21 @@ import { live } from "../lib/live.js";
 import { inline } from "../lib/values.js";
 import { alarm, badge, card, empty, heading, pager, stats, table, tabs, time } from "../lib/widgets.js";
 
-/** @import { Effect, Effects, Page } from "../lib/types.js" */
+/** @import { Effect, Effects, Page, Schedules } from "../lib/types.js" */
 
 const PAGE_SIZE = 50;
 
 /** @param {Effect} effect */
 function buttons({ id, command, target }) {
   const text = `${command} is never sent to ${target}, and a saga that waits for it gets no reply.`;
+  const compensates = `${target} rejects ${command} as given-up, and a saga that waits for it starts its compensation.`;
+  const reject = async () => {
+    const { rejection } = await post(path`/v1/effects/${id}/reject`);
+    return rejection ? `${command} is rejected as ${rejection}.` : `${command} is done: ${target} had accepted it already.`;
+  };
   return h("div", { class: "actions end" },
     action("Retry", () => post(path`/v1/effects/${id}/retry`).then(() => `${command} is attempted again.`)),
+    action("Reject", reject, { ask: { title: "Reject this effect?", text: compensates, verb: "Reject" } }),
     action("Discard", () => post(path`/v1/effects/${id}/discard`).then(() => `${command} is discarded.`),
       { ask: { title: "Discard this effect?", text, verb: "Discard" } }));
 }
@@ -34,13 +40,29 @@ export function effectTable(effects) {
     effect.state === "parked" && may("operate") && buttons(effect)]));
 }
 
+/** @param {string} paging */
+async function scheduleTable(paging) {
+  /** @type {Schedules} */
+  const { schedules, next_cursor: next } = await call(`/v1/scheduled?${paging}`);
+  const rows = schedules.map((it) => [time(it.due), h("strong", {}, it.command), aggregateLink(`${it.aggregate_type}/${it.aggregate_id}`), it.principal]);
+  return { next, content: rows.length ? table(["Due", "Command", "To", "Principal"], rows) : empty("Nothing is scheduled", false) };
+}
+
+const TITLES = { pending: "Pending effects and timers", parked: "Parked effects", scheduled: "Scheduled commands" };
+
 /** @param {Page} page */
 export function effectsView({ query, signal }) {
-  const state = query.get("state") === "parked" ? "parked" : "pending";
+  const asked = query.get("state");
+  const state = asked === "parked" || asked === "scheduled" ? asked : "pending";
   const cursor = query.get("cursor");
   const draw = async () => {
+    const paging = `limit=${PAGE_SIZE}${cursor ? path`&cursor=${cursor}` : ""}`;
     /** @type {Effects} */
-    const { effects, next_cursor: next, totals, paused } = await call(`/v1/effects?state=${state}&limit=${PAGE_SIZE}${cursor ? path`&cursor=${cursor}` : ""}`);
+    const { effects, next_cursor, totals, paused } = await call(state === "scheduled" ? "/v1/effects?limit=1" : `/v1/effects?state=${state}&${paging}`);
+    const { next, content } = state === "scheduled" ? await scheduleTable(paging) : {
+      next: next_cursor,
+      content: effects.length ? effectTable(effects) : empty(`Nothing is ${state}`, state === "parked" && "An effect that cannot be delivered waits here for you."),
+    };
     const ask = { title: "Pause all effects?", text: "Sagas and timers stand still in the whole cluster until you resume them. Nothing is lost.", verb: "Pause" };
     return [
       card("Delivery",
@@ -48,9 +70,9 @@ export function effectsView({ query, signal }) {
           ? action("Resume", () => post("/v1/effects/resume").then(() => "Effects are running."))
           : action("Pause", () => post("/v1/effects/pause").then(() => "Effects are paused."), { ask }),
         stats([["State", paused ? badge("warn", "paused") : badge("good", "running")], ["Commands", totals.commands], ["Timers", totals.timers], ["Parked", alarm(totals.parked)]])),
-      tabs([["Pending", href(["effects"]), state === "pending"], ["Parked", href(["effects"], { state: "parked" }), state === "parked"]]),
-      card(state === "parked" ? "Parked effects" : "Pending effects and timers", null,
-        effects.length ? effectTable(effects) : empty(`Nothing is ${state}`, state === "parked" && "An effect that cannot be delivered waits here for you."),
+      tabs([["Pending", href(["effects"]), state === "pending"], ["Parked", href(["effects"], { state: "parked" }), state === "parked"],
+        ["Scheduled", href(["effects"], { state: "scheduled" }), state === "scheduled"]]),
+      card(TITLES[state], null, content,
         pager(["First page", cursor && withQuery({ cursor: null })], ["Next page", next && withQuery({ cursor: next })])),
     ];
   };

@@ -1,0 +1,110 @@
+//! Chooses the id of a schedule, and reserves its idempotency key at its target.
+//!
+//! A key belongs to an aggregate, so only the target can tell whether a plain command has used it, or will. The
+//! reservation is a refusal under the key as a lasting one, and holds the schedule's id. A plain command then finds
+//! the key used for another command, and a retry finds the same id.
+
+use phalanx_actors::format::lasting::{Outcome, Refusal};
+use phalanx_actors::format::{idempotency, schedule_id};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use ring::digest::{SHA256, digest};
+
+use super::{read, stream_of};
+use crate::http::api::app::App;
+use crate::http::response::answers::refusal;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+
+/// The code of a reservation. It is stored, and never shown.
+const RESERVED: &str = "scheduled";
+
+/// The same key for the same aggregate names the same schedule, for ever.
+pub(super) async fn schedule_id(
+    app: &App,
+    target: &StreamName,
+    request: &CommandRequest,
+) -> Result<String, Problem> {
+    let key = request.idempotency_key.as_deref();
+    let format_2_id = match key {
+        Some(key) => digest_of(target, key),
+        None => uuid::Uuid::new_v4().simple().to_string(),
+    };
+    let is_format_3 = app.router.accepts_format_3().await;
+    if key.is_some() && exists(app, &format_2_id).await? {
+        return Ok(format_2_id);
+    }
+    let id = match is_format_3 {
+        true => schedule_id::beside(target, &format_2_id),
+        false => format_2_id,
+    };
+    match key {
+        Some(_) => reserve(app, target, request, id, is_format_3).await,
+        None => Ok(id),
+    }
+}
+
+/// Whether the request's key names a schedule that exists. It reserves nothing.
+pub(super) async fn has_schedule(
+    app: &App,
+    target: &StreamName,
+    request: &CommandRequest,
+) -> Result<bool, Problem> {
+    let Some(key) = &request.idempotency_key else {
+        return Ok(false);
+    };
+    let id = digest_of(target, key);
+    Ok(exists(app, &id).await? || exists(app, &schedule_id::beside(target, &id)).await?)
+}
+
+fn digest_of(target: &StreamName, key: &str) -> String {
+    let key = idempotency::unquote(key).unwrap_or_else(|| key.to_owned());
+    let hash = digest(&SHA256, format!("{target} {key}").as_bytes());
+    let bytes = hash.as_ref().iter().take(16);
+    bytes.map(|byte| format!("{byte:02x}")).collect()
+}
+
+async fn exists(app: &App, id: &str) -> Result<bool, Problem> {
+    match read(app, &stream_of(id)?).await {
+        Ok(_) => Ok(true),
+        Err(problem) if problem.code() == Code::ScheduleNotFound => Ok(false),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Returns the id that the key is reserved for: `id`, or that of an earlier attempt.
+async fn reserve(
+    app: &App,
+    target: &StreamName,
+    request: &CommandRequest,
+    id: String,
+    is_format_3: bool,
+) -> Result<String, Problem> {
+    let reservation = Refusal::rejection(RESERVED, &id).command();
+    let envelope = CommandEnvelope::new(CommandRequest {
+        command: reservation.name,
+        body: reservation.body.into(),
+        precondition: Precondition::Any,
+        representation: false,
+        traceparent: None,
+        ..request.clone()
+    });
+    let (envelope, within) = (envelope.lasting(None, None), app.limits.answer_within());
+    let is_older_leader = |kind| {
+        let unknown = [
+            FailureKind::UnknownCommand,
+            FailureKind::UnknownAggregateType,
+        ];
+        !is_format_3 && unknown.contains(&kind)
+    };
+    match Box::pin(app.router.submit(target, &envelope, within)).await {
+        Ok(Answer::Accepted(reply)) => match Outcome::of(&reply)?.refusal {
+            Some(Refusal::Rejected { code, detail, .. }) if code == RESERVED => Ok(detail),
+            _ => Err(refusal(Answer::KeyReused)),
+        },
+        Ok(other) => Err(refusal(other)),
+        Err(error) if is_older_leader(error.kind()) => Ok(id),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,116 @@
+//! `GET /v1/scheduled`: the schedules that have not ended.
+
+use axum::extract::State;
+use http::request;
+use jiff::Timestamp;
+use phalanx_actors::names::{InvalidId, is_valid_id};
+use serde::Serialize;
+
+use crate::auth::Need;
+use crate::cluster::effects::schedule::listing::{self, Filter, Scheduled};
+use crate::http::api::Endpoint;
+use crate::http::api::access;
+use crate::http::api::effects::client;
+use crate::http::api::effects::paging::{self, Paging};
+use crate::http::api::extract::AppState;
+use crate::http::request::query;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{Tag, query, reference, string};
+use crate::http::routes::{NodeRole, Permission};
+
+pub(super) fn endpoint() -> Endpoint {
+    Endpoint::get("/v1/scheduled", list)
+        .access(Permission::OperateOrOwn, NodeRole::Any)
+        .describe("listSchedules", Tag::AGGREGATES, "List pending scheduled commands")
+        .details(
+            "Those being sent come first, then the others by due time, then the parked ones. A caller \
+             without `operate` sees only its own. Only a null `next_cursor` ends the list.",
+        )
+        .parameters([
+            query("aggregate_type", "Only those for this type.", string()),
+            query("aggregate_id", "Only those for this id.", string()),
+            query("principal", "Only those of this principal.", string()),
+        ])
+        .parameters(paging::parameters())
+        .reply_schema(200, "A page of schedules.", reference("SchedulePage"))
+        .problems(&[400, 503])
+}
+
+#[derive(Serialize)]
+struct Page<'a> {
+    schedules: Vec<Shown<'a>>,
+    next_cursor: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Shown<'a> {
+    schedule_id: &'a str,
+    status: &'static str,
+    due: Option<Timestamp>,
+    aggregate_type: &'a str,
+    aggregate_id: &'a str,
+    command: &'a str,
+    principal: Option<&'a str>,
+}
+
+async fn list(State(app): AppState, parts: request::Parts) -> Answered {
+    let names = [
+        "aggregate_type",
+        "aggregate_id",
+        "principal",
+        "cursor",
+        "limit",
+    ];
+    let [kind, id, principal, cursor, limit] = query::parse(parts.uri.query(), names)?;
+    let Paging { cursor, limit } = Paging::read(&app, cursor.as_deref(), limit.as_deref())?;
+    // As in a form, an empty field asks for nothing.
+    let [kind, id, principal] =
+        [kind, id, principal].map(|it| it.filter(|it| !it.is_empty()).map(String::from));
+    if (kind.as_deref()).is_some_and(|kind| app.router.types().get(kind).is_none()) {
+        let detail = "this node has no such aggregate type; /v1/types lists them";
+        return Err(Problem::query("aggregate_type", detail).into());
+    }
+    if id.as_deref().is_some_and(|id| !is_valid_id(id)) {
+        return Err(Problem::query("aggregate_id", InvalidId.to_string()).into());
+    }
+    let mut filter = Filter {
+        aggregate_type: kind,
+        aggregate_id: id,
+        principal,
+    };
+    let is_operator = access::may(&app, &parts, Need::Operate);
+    if !is_operator {
+        let own = access::caller(&parts).map_or("", |caller| caller.principal());
+        if filter
+            .principal
+            .get_or_insert_with(|| own.to_owned())
+            .as_str()
+            != own
+        {
+            access::require(&app, &parts, Need::Operate)?;
+        }
+    }
+    let listed = listing::list(client(&app), &filter, &cursor, limit).await;
+    let (schedules, next) = listed.map_err(Problem::from)?;
+    let is_visible = |it: &&Scheduled| {
+        let need = Need::Command(it.target.aggregate_type(), it.target.id(), &it.command);
+        is_operator || access::may(&app, &parts, need)
+    };
+    rendered(&Page {
+        schedules: schedules.iter().filter(is_visible).map(show).collect(),
+        next_cursor: next.as_ref().map(paging::write_cursor),
+    })
+}
+
+fn show(scheduled: &Scheduled) -> Shown<'_> {
+    Shown {
+        schedule_id: scheduled.schedule.id(),
+        status: "pending",
+        due: Timestamp::from_microsecond(scheduled.due_us).ok(),
+        aggregate_type: scheduled.target.aggregate_type(),
+        aggregate_id: scheduled.target.id(),
+        command: &scheduled.command,
+        principal: scheduled.principal.as_deref(),
+    }
+}

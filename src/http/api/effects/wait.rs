@@ -1,0 +1,73 @@
+//! `?wait=` on a command: the members `settled` and `outcome` of its reply.
+
+use phalanx_actors::request::Accepted;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::client;
+use crate::cluster::effects::client::EffectsClient;
+use crate::cluster::effects::outcome::{self, SagaOutcome, Settlement};
+use crate::http::api::app::App;
+
+#[derive(Serialize)]
+struct Members<'a> {
+    settled: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<Outcome<'a>>,
+}
+
+#[derive(Serialize)]
+struct Outcome<'a> {
+    sequence_number: u64,
+    events: Vec<Event<'a>>,
+    rejections: &'a [String],
+    after: String,
+}
+
+#[derive(Serialize)]
+struct Event<'a> {
+    r#type: &'a str,
+}
+
+/// How far the effects of a stored command come by `deadline`. A node that stops says unsettled at once.
+pub(crate) async fn until(app: &App, accepted: &Accepted, deadline: Instant) -> Settlement {
+    let client = EffectsClient {
+        within: deadline.saturating_duration_since(Instant::now()),
+        ..client(app)
+    };
+    let mut farewell = app.farewell.subscribe();
+    tokio::select! {
+        settlement = outcome::settlement(client, accepted) => settlement,
+        _ = farewell.wait_for(|over| *over) => Settlement::Unsettled,
+    }
+}
+
+/// The body of a command's reply, with the members for its settlement.
+pub(crate) fn added_to(body: &[u8], settlement: &Settlement) -> Vec<u8> {
+    let members = match settlement {
+        Settlement::Unsettled => Members {
+            settled: false,
+            outcome: None,
+        },
+        Settlement::Settled(outcome) => Members {
+            settled: true,
+            outcome: outcome.as_ref().map(show),
+        },
+    };
+    // Strings and numbers always have a JSON form.
+    let members = serde_json::to_vec(&members).unwrap_or_default();
+    let members = members.strip_prefix(b"{").unwrap_or_default();
+    [body.strip_suffix(b"}").unwrap_or(body), b",", members].concat()
+}
+
+fn show(outcome: &SagaOutcome) -> Outcome<'_> {
+    let names = outcome.events.values().flatten();
+    let positions = outcome.positions.iter();
+    let positions = positions.map(|(shard, number)| format!("{shard}:{number}"));
+    Outcome {
+        sequence_number: outcome.sequence_number,
+        events: names.map(|name| Event { r#type: name }).collect(),
+        rejections: &outcome.rejections,
+        after: positions.collect::<Vec<_>>().join(","),
+    }
+}
