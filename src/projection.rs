@@ -204,6 +204,7 @@ impl Projections {
         let room = Arc::new(DiskQuota::new(deps.journal, &options.path));
         let context = ProjectorContext {
             feed: Arc::clone(&deps.feed),
+            clock: Arc::clone(&deps.clock),
             room: Arc::clone(&room),
             writer: handle.clone(),
             batch_bytes: options.batch_bytes,

@@ -1,5 +1,7 @@
 //! The path from committed events to rows.
 
+mod merge;
+mod merger;
 mod parked;
 pub(super) mod plan;
 pub(super) mod projector;

@@ -344,6 +344,7 @@ impl Store {
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
             beside: AtomicBool::new(false),
+            rebuild: AtomicBool::new(false),
         };
         if state == BuildState::Live {
             self.show(&build).await?;

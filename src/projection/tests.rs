@@ -14,4 +14,5 @@ mod rebuilds;
 mod restarts;
 mod room;
 mod shared;
+mod time_order;
 mod unread;

@@ -319,6 +319,12 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// show them.
     fn committed_position(&self, shard: ShardId) -> u64;
 
+    /// [`Feed::committed_position`], or the end of this node's log if that is further. What lies between
+    /// may be committed and not applied yet, as after a crash, or may never be committed.
+    fn logged_position(&self, shard: ShardId) -> u64 {
+        self.committed_position(shard)
+    }
+
     /// The records behind the cursor, in order, and moves it behind them. At least one if one is
     /// here, then until they weigh about `max_bytes`. The first may begin before the cursor when
     /// that stood within a record. None while they are still on their way from another node:

@@ -4,6 +4,8 @@
 //! Besides the test's own assertion, each check rebuilds the rows one event at a time, as a read
 //! model is rebuilt, and must get the same result.
 
+mod interleavings;
+
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
@@ -120,7 +122,8 @@ impl<P: Projection> Projecting<P> {
             .and_then(|draft| Record::from_stored(draft.finish(position)));
         self.records
             .push(record.unwrap_or_else(|error| panic!("{error}")));
-        self.refused = self.build(usize::MAX).1;
+        let (_, mut refusals) = self.build(&self.as_given(), usize::MAX);
+        self.refused = refusals.remove(&position);
         self
     }
 
@@ -133,15 +136,10 @@ impl<P: Projection> Projecting<P> {
     pub fn then(self, table: &str, rows: impl IntoIterator<Item = Row>) -> Self {
         assert_eq!(self.refused, None, "the last event was refused");
         let at = self.definition.tables.iter().position(|t| t.name == table);
-        let (built, _) = self.build(usize::MAX);
+        let (built, _) = self.build(&self.as_given(), usize::MAX);
         let table = at.and_then(|at| self.definition.tables.get(at));
         let columns = || table.into_iter().flat_map(|table| &table.columns);
-        let shown = |values: &Vec<Value>| -> Vec<Value> {
-            let values = columns().zip(values).filter(|(column, _)| !column.hidden);
-            values.map(|(_, value)| value.clone()).collect()
-        };
-        let rows_of = built.iter().filter(|((of, _), _)| Some(*of) == at);
-        let mut found: Vec<Vec<Value>> = rows_of.map(|(_, values)| shown(values)).collect();
+        let mut found = at.map_or_else(Vec::new, |at| self.shown(&built, at));
         let values = |row: Row| -> Vec<Value> {
             let value = |name: &str| row.get(name).cloned().unwrap_or(Value::Null);
             let columns = columns().filter(|column| !column.hidden);
@@ -152,7 +150,7 @@ impl<P: Projection> Projecting<P> {
         found.sort();
         assert_eq!(found, expected);
         assert_eq!(
-            self.build(1).0,
+            self.build(&self.as_given(), 1).0,
             built,
             "applying the events one by one must give the same rows"
         );
@@ -173,24 +171,90 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// The rows after all events that are not refused, and why the last one was. Rows are handed
-    /// out of memory after every `batch` events.
-    fn build(&self, batch: usize) -> (Rows, Option<String>) {
-        let mut events: Vec<DecodedEvent> = Vec::new();
-        for record in &self.records {
+    /// Asserts that the view has the same rows, and that the same events are refused, however the events of
+    /// different aggregates are interleaved. Each aggregate's own events keep their order, as on a node.
+    ///
+    /// It tries every interleaving if there are at most 1,000. Otherwise it tries each aggregate first, each
+    /// last, and 1,000 interleavings that are the same in every run.
+    ///
+    /// # Panics
+    /// When an interleaving gives another result, which the message shows with its events.
+    #[track_caller]
+    pub fn then_same_in_any_order(self) -> Self {
+        let mut by_stream: BTreeMap<&StreamName, Vec<usize>> = BTreeMap::new();
+        for (at, record) in self.records.iter().enumerate() {
+            by_stream.entry(&record.stream).or_default().push(at);
+        }
+        let streams: Vec<Vec<usize>> = by_stream.into_values().collect();
+        let (rows, refusals) = self.build(&self.as_given(), usize::MAX);
+        let view = self.shown(&rows, 0);
+        for order in interleavings::of(&streams) {
+            let (other_rows, other_refusals) = self.build(&order, usize::MAX);
+            assert!(
+                other_refusals.keys().eq(refusals.keys()),
+                "other events are refused in the order {}: {:?}, not {:?}",
+                self.describe(&order),
+                other_refusals.values(),
+                refusals.values()
+            );
+            assert_eq!(
+                self.shown(&other_rows, 0),
+                view,
+                "the view has other rows (left) in the order {}",
+                self.describe(&order)
+            );
+        }
+        self
+    }
+
+    /// The indexes of the records, in the order of the test.
+    fn as_given(&self) -> Vec<usize> {
+        (0..self.records.len()).collect()
+    }
+
+    fn decode(&self, order: &[usize]) -> Vec<DecodedEvent> {
+        let mut events = Vec::new();
+        for record in order.iter().filter_map(|at| self.records.get(*at)) {
             self.definition.decode(0, record, 1, &mut events);
         }
+        events
+    }
+
+    fn describe(&self, order: &[usize]) -> String {
+        let name = |event: DecodedEvent| {
+            let kind = event.event_type().unwrap_or_default();
+            format!("{}/{} {kind}", event.stream, event.sequence_number)
+        };
+        let names: Vec<String> = self.decode(order).into_iter().map(name).collect();
+        names.join(", ")
+    }
+
+    /// The rows of the table with this index, without their hidden columns.
+    fn shown(&self, rows: &Rows, table: usize) -> Vec<Vec<Value>> {
+        let columns = self.definition.tables.get(table).map(|of| &of.columns);
+        let shown = |values: &Vec<Value>| -> Vec<Value> {
+            let values = columns.into_iter().flatten().zip(values);
+            let values = values.filter(|(column, _)| !column.hidden);
+            values.map(|(_, value)| value.clone()).collect()
+        };
+        let rows = rows.iter().filter(|((of, _), _)| *of == table);
+        rows.map(|(_, values)| shown(values)).collect()
+    }
+
+    /// The rows after the records with these indexes, and the reasons of the refused events by position.
+    /// Rows are handed out of memory after every `batch` events.
+    fn build(&self, order: &[usize], batch: usize) -> (Rows, BTreeMap<u64, String>) {
+        let events = self.decode(order);
         let mut stored: BTreeMap<(usize, Key), Vec<Value>> = BTreeMap::new();
-        let mut refused = None;
+        let mut refused = BTreeMap::new();
         for events in events.chunks(batch.clamp(1, events.len().max(1))) {
             let mut workspace = Workspace::new(self.definition.tables.clone(), 0);
             let mut rest = events;
-            refused = None;
             loop {
                 let next = match workspace.run(rest, &|_| false) {
                     Run::Done => break,
                     Run::Refused { at, reason } => {
-                        refused = (at + 1 == rest.len()).then_some(reason);
+                        refused.extend(rest.get(at).map(|event| (event.position.number, reason)));
                         at + 1
                     }
                     Run::Wants { at, rows } => {

@@ -283,6 +283,11 @@ impl Feed for ClusterFeed {
         local.max(known.unwrap_or_default())
     }
 
+    fn logged_position(&self, shard: ShardId) -> u64 {
+        let local = self.0.local.logged_position(shard);
+        local.max(self.committed_position(shard))
+    }
+
     fn read_committed(
         &self,
         cursor: &mut FeedCursor,

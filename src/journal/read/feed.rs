@@ -39,6 +39,12 @@ impl Feed for Journal {
         shard.map_or(0, |shard| *shard.committed.borrow())
     }
 
+    fn logged_position(&self, shard: ShardId) -> u64 {
+        let own = self.0.shared.shard(shard);
+        let logged = own.map_or(0, |own| own.log.lock().last_position());
+        logged.max(self.committed_position(shard))
+    }
+
     fn read_committed(
         &self,
         cursor: &mut FeedCursor,

@@ -240,6 +240,7 @@ impl Shared {
         // Rows of an older version stand still, and nobody else goes on.
         let is_beside = entry.live().definition.is_some();
         build.beside.store(is_beside, Ordering::Relaxed);
+        build.rebuild.store(true, Ordering::Relaxed);
         self.fill(entry, &build);
         let (shared, entry) = (Arc::downgrade(self), Arc::clone(entry));
         let feed = Arc::clone(&self.feed);
@@ -285,6 +286,7 @@ impl Shared {
         let old = entry.live();
         // From now on the view waits for it.
         new.beside.store(false, Ordering::Relaxed);
+        new.rebuild.store(false, Ordering::Relaxed);
         let (reply, left) = tokio::sync::oneshot::channel();
         let leave = SupervisorMessage::Leave {
             build: old.id,

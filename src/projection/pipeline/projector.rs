@@ -14,18 +14,19 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::DecodedEvent;
-use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor, JournalError};
 use phalanx_actors::runtime::tasks::Tasks;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::work::{Batch, WriterHandle};
+use super::work::WriterHandle;
 use crate::projection::state::build::{Build, Progress};
 use crate::projection::state::error::StoreError;
 use crate::projection::state::reader_activity::ReaderActivity;
 use crate::projection::state::store_status::StoreStatusCell;
+use crate::projection::state::stored::OffsetMove;
 use crate::projection::store::sqlite::disk_quota::DiskQuota;
 
 /// Events that are not wanted may go by until the offset is stored. They are read again after a crash;
@@ -33,7 +34,7 @@ use crate::projection::store::sqlite::disk_quota::DiskQuota;
 const UNSTORED: u64 = 2_000;
 
 /// How often it is looked whether there is room again.
-const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a projector hears.
 #[derive(Debug)]
@@ -46,6 +47,7 @@ pub(crate) enum ProjectorMessage {
 #[derive(Debug, Clone)]
 pub(crate) struct ProjectorContext {
     pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) clock: Arc<dyn Clock>,
     /// How much a file may grow.
     pub(crate) room: Arc<DiskQuota>,
     pub(crate) writer: WriterHandle,
@@ -213,9 +215,7 @@ impl ProjectorState {
         let bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
         drop(records);
         let to = self.cursor.position();
-        // Other nodes see nothing but what is stored.
-        let unstored = if context.is_shared { 0 } else { UNSTORED };
-        if events.is_empty() && to - self.stored < unstored {
+        if events.is_empty() && !context.must_store(to - self.stored) {
             self.progress()?.advance(to);
         } else {
             self.store(to, events).await?;
@@ -237,16 +237,14 @@ impl ProjectorState {
     }
 
     async fn store(&mut self, to: u64, events: Vec<DecodedEvent>) -> Result<(), ProjectorError> {
-        let (reply, stored) = oneshot::channel();
-        let batch = Batch {
-            build: Arc::clone(&self.start.build),
+        let ProjectorStart { context, build, .. } = &self.start;
+        let moved = OffsetMove {
+            build: build.id,
             shard: self.start.shard,
             from: self.stored,
             to,
-            events,
-            reply,
         };
-        self.start.context.writer.store(batch, stored).await?;
+        context.writer.store(build, vec![moved], events).await?;
         self.stored = to;
         Ok(())
     }
@@ -288,8 +286,14 @@ impl ProjectorState {
 }
 
 impl ProjectorContext {
+    /// Whether an offset is stored that has passed so many events, of which none is wanted.
+    pub(super) fn must_store(&self, passed: u64) -> bool {
+        // Other nodes see nothing but what is stored.
+        self.is_shared || passed >= UNSTORED
+    }
+
     /// Lets more events come together, unless somebody waits for them.
-    async fn gather(&self, progress: &Progress, pulled: Instant) {
+    pub(super) async fn gather(&self, progress: &Progress, pulled: Instant) {
         let mut returned = self.reader_activity.returned();
         if !self.reader_activity.is_gone() {
             return progress.pause(pulled + self.interval).await;

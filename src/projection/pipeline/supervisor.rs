@@ -1,4 +1,5 @@
-//! Supervises the projectors of a node, one actor per build and shard.
+//! Supervises the projectors of a node, one actor per build and shard, or one merger for a build that takes
+//! its events in time order.
 //!
 //! A failed projector is restarted from the stored offset with exponential backoff. The supervisor
 //! never gives up, since the cause (a full disk, a corrupt shard) may be fixed while the node runs.
@@ -12,9 +13,10 @@ use phalanx_actors::names::ShardId;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{oneshot, watch};
 
+use super::merger::{Merger, MergerStart};
 use super::projector::{Projector, ProjectorContext, ProjectorMessage, ProjectorStart};
 use super::work::Control;
-use crate::projection::state::build::{Build, BuildId};
+use crate::projection::state::build::{Build, BuildId, Progress};
 use crate::projection::state::store_status::StoreRole;
 use crate::util::Backoff;
 
@@ -46,8 +48,23 @@ pub(crate) enum SupervisorMessage {
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     build: Arc<Build>,
-    shard: ShardId,
+    /// `None` for a merger, which reads all shards.
+    shard: Option<ShardId>,
     paused: watch::Receiver<bool>,
+}
+
+impl Job {
+    fn progress(&self) -> impl Iterator<Item = &Progress> {
+        let is_own = |shard| self.shard.is_none_or(|own| own == shard);
+        let shards = self.build.by_shard();
+        shards.filter_map(move |(shard, progress)| is_own(shard).then_some(progress))
+    }
+
+    /// Grows with every event that is taken in.
+    fn reached(&self) -> u64 {
+        let reached = self.progress().map(Progress::reached);
+        reached.fold(0, u64::saturating_add)
+    }
 }
 
 #[derive(Debug)]
@@ -118,7 +135,11 @@ impl SupervisorState {
         match message {
             SupervisorMessage::Fill { build, paused } => {
                 self.filled.push(Arc::clone(&build));
-                for (shard, _) in build.by_shard() {
+                let shards = match &build.definition {
+                    Some(definition) if definition.is_in_time_order() => vec![None],
+                    _ => build.by_shard().map(|(shard, _)| Some(shard)).collect(),
+                };
+                for shard in shards {
                     let job = Job {
                         build: Arc::clone(&build),
                         shard,
@@ -132,17 +153,15 @@ impl SupervisorState {
                     return Ok(());
                 }
                 let offsets = self.offsets(&job.build).await;
-                let at = usize::try_from(job.shard).unwrap_or(usize::MAX);
-                match offsets.get(at).copied() {
-                    Some(offset) => self.start(&myself, job, offset, failures).await?,
+                if offsets.len() >= job.build.shards.len() {
+                    self.start(&myself, job, offsets, failures).await?;
+                } else {
                     // The store cannot be read now.
-                    None => {
-                        let failures = failures + 1;
-                        myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Again {
-                            job,
-                            failures,
-                        });
-                    }
+                    let failures = failures + 1;
+                    myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Again {
+                        job,
+                        failures,
+                    });
                 }
             }
             SupervisorMessage::Leave { build, reply } => {
@@ -170,11 +189,7 @@ impl SupervisorState {
                 tracing::debug!(projection = job.build.name, shard = job.shard, %error, "ended");
                 return;
             }
-            let reached = job
-                .build
-                .progress(job.shard)
-                .map(crate::projection::state::build::Progress::reached);
-            let moved = reached.is_some_and(|reached| reached > ended.started_at);
+            let moved = job.reached() > ended.started_at;
             let failures = if moved { 1 } else { ended.failures + 1 };
             let pause = BACKOFF.after(failures);
             tracing::warn!(
@@ -182,7 +197,7 @@ impl SupervisorState {
                 pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX),
                 "a projector failed; restarting it"
             );
-            if let Some(progress) = job.build.progress(job.shard) {
+            for progress in job.progress() {
                 progress.set_failure(Some(error.to_string()));
             }
             myself.send_after(pause, move || SupervisorMessage::Again { job, failures });
@@ -224,27 +239,40 @@ impl SupervisorState {
         &mut self,
         myself: &ActorRef<SupervisorMessage>,
         job: Job,
-        offset: u64,
+        offsets: Vec<u64>,
         failures: u32,
     ) -> Result<(), ActorProcessingErr> {
-        let start = ProjectorStart {
-            context: self.context.clone(),
-            build: Arc::clone(&job.build),
-            shard: job.shard,
-            offset,
-            paused: job.paused.clone(),
+        let (context, paused) = (self.context.clone(), job.paused.clone());
+        let build = Arc::clone(&job.build);
+        let (actor, _joined) = match (job.shard, build.definition.clone()) {
+            (Some(shard), _) => {
+                let at = usize::try_from(shard)?;
+                let start = ProjectorStart {
+                    context,
+                    build,
+                    shard,
+                    offset: offsets.get(at).copied().unwrap_or_default(),
+                    paused,
+                };
+                Actor::spawn_linked(None, Projector, start, myself.get_cell()).await?
+            }
+            (None, Some(definition)) => {
+                let start = MergerStart {
+                    context,
+                    build,
+                    definition,
+                    offsets,
+                    paused,
+                };
+                Actor::spawn_linked(None, Merger, start, myself.get_cell()).await?
+            }
+            (None, None) => return Ok(()),
         };
-        let (actor, _joined) =
-            Actor::spawn_linked(None, Projector, start, myself.get_cell()).await?;
-        let reached = job
-            .build
-            .progress(job.shard)
-            .map(crate::projection::state::build::Progress::reached);
         let running = Running {
+            started_at: job.reached(),
             job,
             actor: actor.clone(),
             failures,
-            started_at: reached.unwrap_or(0),
         };
         self.running.insert(actor.get_id(), running);
         Ok(())

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -10,16 +9,14 @@ use super::plan::Planned;
 use super::retry::Retried;
 use crate::projection::state::build::{Build, Waiting};
 use crate::projection::state::error::{OperationError, StoreError};
+use crate::projection::state::stored::OffsetMove;
 use crate::projection::store::postgres::server::{ShardEnd, WriterLock};
 
-/// Events of one shard for one build.
+/// Events for one build, in the order in which they are handled.
 pub(crate) struct Batch {
     pub(crate) build: Arc<Build>,
-    pub(crate) shard: ShardId,
-    /// The stored offset that it begins at, or before which there is nothing that is wanted.
-    pub(crate) from: u64,
-    /// The offset that it leads to.
-    pub(crate) to: u64,
+    /// For each of their shards, the stored offset that they begin at and the one that they lead to.
+    pub(crate) moves: Vec<OffsetMove>,
     pub(crate) events: Vec<DecodedEvent>,
     /// All batches of a failed transaction share its error.
     pub(crate) reply: oneshot::Sender<Result<(), Arc<StoreError>>>,
@@ -119,9 +116,17 @@ impl WriterHandle {
     /// Hands over a batch and waits until it is stored.
     pub(crate) async fn store(
         &self,
-        batch: Batch,
-        stored: oneshot::Receiver<Result<(), Arc<StoreError>>>,
+        build: &Arc<Build>,
+        moves: Vec<OffsetMove>,
+        events: Vec<DecodedEvent>,
     ) -> Result<(), Arc<StoreError>> {
+        let (reply, stored) = oneshot::channel();
+        let batch = Batch {
+            build: Arc::clone(build),
+            moves,
+            events,
+            reply,
+        };
         let stopping = || Arc::new(StoreError::Stopping);
         let sent = self.sender.send(Work::Batch(batch)).await;
         sent.map_err(|_| stopping())?;

@@ -187,9 +187,12 @@ impl Writer {
                 let (reply, _nobody_waits) = oneshot::channel();
                 batches.push(Batch {
                     build: Arc::clone(&build),
-                    shard,
-                    from,
-                    to,
+                    moves: vec![OffsetMove {
+                        build: build.id,
+                        shard,
+                        from,
+                        to,
+                    }],
                     events: Vec::new(),
                     reply,
                 });
@@ -223,8 +226,10 @@ impl Writer {
                 self.metrics.committed(started.elapsed());
                 for batch in batches {
                     let build = &batch.build;
-                    if let Some(progress) = build.progress(batch.shard) {
-                        progress.advance(batch.to);
+                    for moved in &batch.moves {
+                        if let Some(progress) = build.progress(moved.shard) {
+                            progress.advance(moved.to);
+                        }
                     }
                     let events = batch.events.len() as u64;
                     build.handled.fetch_add(events, Ordering::Relaxed);
@@ -270,12 +275,7 @@ impl Writer {
         for batch in batches {
             self.ready(&batch.build).await?;
             self.take_in(batch).await?;
-            moves.push(OffsetMove {
-                build: batch.build.id,
-                shard: batch.shard,
-                from: batch.from,
-                to: batch.to,
-            });
+            moves.extend_from_slice(&batch.moves);
             if !touched.iter().any(|build| build.id == batch.build.id) {
                 touched.push(&batch.build);
             }
@@ -323,14 +323,18 @@ impl Writer {
 
     /// Runs one batch; what is refused is set aside.
     async fn take_in(&mut self, batch: &Batch) -> Result<(), StoreError> {
-        let fenced = || StoreError::Fenced {
-            shard: batch.shard,
-            expected: batch.from,
-        };
-        let space = self.spaces.get_mut(&batch.build.id).ok_or_else(fenced)?;
-        if space.offset(batch.shard) != Some(batch.from) {
-            return Err(fenced());
+        let space = self.spaces.get_mut(&batch.build.id);
+        let offset = |shard| space.as_ref()?.offset(shard);
+        let mut moves = batch.moves.iter();
+        if let Some(moved) = moves.find(|moved| offset(moved.shard) != Some(moved.from)) {
+            return Err(StoreError::Fenced {
+                shard: moved.shard,
+                expected: moved.from,
+            });
         }
+        let Some(space) = space else {
+            return Ok(());
+        };
         let mut rest = &batch.events[..];
         let mut parked = space.parked.among(&mut self.store, rest).await?;
         while let Some((at, reason)) = space.run(&mut self.store, rest, &parked).await? {
@@ -351,9 +355,11 @@ impl Writer {
             space.parked.add(&event.stream, letter.sum());
             parked.insert(event.stream.clone());
         }
-        let slot = usize::try_from(batch.shard).ok();
-        if let Some(offset) = slot.and_then(|slot| space.offsets.get_mut(slot)) {
-            *offset = batch.to;
+        for moved in &batch.moves {
+            let slot = usize::try_from(moved.shard).ok();
+            if let Some(offset) = slot.and_then(|slot| space.offsets.get_mut(slot)) {
+                *offset = moved.to;
+            }
         }
         Ok(())
     }

@@ -48,6 +48,8 @@ pub(crate) struct Build {
     pub(crate) letters: AtomicU64,
     /// See [`Build::is_beside`].
     pub(crate) beside: AtomicBool,
+    /// See [`Build::is_rebuild`].
+    pub(crate) rebuild: AtomicBool,
 }
 
 impl fmt::Debug for Build {
@@ -83,6 +85,7 @@ impl Build {
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
             beside: AtomicBool::new(false),
+            rebuild: AtomicBool::new(false),
         }
     }
 
@@ -99,12 +102,18 @@ impl Build {
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
             beside: AtomicBool::new(false),
+            rebuild: AtomicBool::new(false),
         }
     }
 
     /// Whether it is built beside rows that answer, so that nobody misses it for now.
     pub(crate) fn is_beside(&self) -> bool {
         self.beside.load(Ordering::Relaxed)
+    }
+
+    /// Whether it will answer only once it has caught up in every shard.
+    pub(crate) fn is_rebuild(&self) -> bool {
+        self.rebuild.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_unknown(&self) -> bool {

@@ -24,6 +24,7 @@ type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) 
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     handlers: Vec<(&'static str, Arc<dyn Handler>)>,
+    in_time_order: bool,
 }
 
 impl Subscriptions {
@@ -41,6 +42,14 @@ impl Subscriptions {
         handler: HandlerFn<A>,
     ) -> Self {
         self.add::<A>(Some(events.into()), handler)
+    }
+
+    /// Has the events of different aggregates handled in the order of their times, as they are anyway in a
+    /// projection over several types. Without it, the shards of one type are read independently.
+    #[must_use]
+    pub fn in_time_order(mut self) -> Self {
+        self.in_time_order = true;
+        self
     }
 
     fn add<A: Aggregate>(mut self, only: Option<Vec<&'static str>>, handler: HandlerFn<A>) -> Self {
@@ -232,12 +241,19 @@ pub struct ProjectionDefinition {
     /// Its tables; the first one is the view.
     pub tables: Vec<Table>,
     handlers: BTreeMap<&'static str, Arc<dyn Handler>>,
+    in_time_order: bool,
 }
 
 impl ProjectionDefinition {
     /// The aggregate types that it subscribes to.
     pub fn aggregate_types(&self) -> impl Iterator<Item = &'static str> {
         self.handlers.keys().copied()
+    }
+
+    /// Whether the events of all shards are merged by their times. See [`Subscriptions::in_time_order`].
+    #[must_use]
+    pub fn is_in_time_order(&self) -> bool {
+        self.in_time_order
     }
 
     /// Appends the record's subscribed events to `out`, starting at sequence number `from`.
@@ -272,7 +288,8 @@ impl ProjectionDefinition {
             }
         }
         let mut handlers = BTreeMap::new();
-        for (aggregate_type, handler) in P::subscriptions().handlers {
+        let subscriptions = P::subscriptions();
+        for (aggregate_type, handler) in subscriptions.handlers {
             if handlers.insert(aggregate_type, handler).is_some() {
                 return Err(ProjectionError::Twice {
                     projection,
@@ -285,6 +302,7 @@ impl ProjectionDefinition {
             version: P::VERSION,
             description: P::DESCRIPTION,
             tables,
+            in_time_order: subscriptions.in_time_order || handlers.len() > 1,
             handlers,
         })
     }
