@@ -255,7 +255,7 @@ fn explain<T: DeserializeOwned>(name: &str, body: &[u8]) -> Mismatch {
 }
 
 /// A text without its middle if it is long: what does not fit is quoted, and may be a whole body.
-fn brief(text: String) -> String {
+pub(crate) fn brief(text: String) -> String {
     const END: usize = 256;
     if text.len() <= 2 * END {
         return text;

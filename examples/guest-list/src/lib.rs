@@ -21,9 +21,16 @@ pub struct GuestListState {
 #[serde(deny_unknown_fields)]
 pub enum GuestListCommand {
     /// Opens the list for so many guests.
-    OpenList { places: u32 },
+    OpenList {
+        // `validate_commands()` in `main.rs` enforces this: a violation is a 400.
+        #[schemars(range(min = 1, max = 1000))]
+        places: u32,
+    },
     /// Puts a guest on the list; inviting a guest again changes nothing.
-    InviteGuest { name: String },
+    InviteGuest {
+        #[schemars(length(min = 1, max = 200))]
+        name: String,
+    },
 }
 
 /// Events have past-tense names. They are stored for ever.

@@ -11,5 +11,6 @@ fn main() -> ExitCode {
         Node::builder()
             .aggregate::<GuestList>()
             .projection::<Guests>()
+            .validate_commands()
     })
 }

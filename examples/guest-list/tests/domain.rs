@@ -37,10 +37,17 @@ fn nobody_is_invited_to_a_list_that_is_not_open() {
 }
 
 #[test]
+fn a_list_has_at_most_a_thousand_places() {
+    let refused = testkit::command::<GuestList>("OpenList", r#"{"places": 5000}"#);
+    assert_eq!(refused.unwrap_err().pointer.as_deref(), Some("/places"));
+}
+
+#[test]
 fn a_guest_of_two_lists_is_one_row() {
     projecting::<Guests>()
         .given::<GuestList>("friday", [invited("ada"), invited("grace")])
         .when::<GuestList>("saturday", invited("ada"))
+        .then_same_in_any_order()
         .then(
             "guests",
             [("ada", 2), ("grace", 1)].map(|(name, lists)| {

@@ -9,10 +9,12 @@ fn a_list_takes_guests_until_it_is_full() {
     let node = TestNode::start(
         Node::builder()
             .aggregate::<GuestList>()
-            .projection::<Guests>(),
+            .projection::<Guests>()
+            .validate_commands(),
     );
     let send = |command, body| node.command("guest_list", "friday", command, body).send();
 
+    assert_eq!(send("OpenList", r#"{"places": 5000}"#).status, 400);
     assert_eq!(send("OpenList", r#"{"places": 1}"#).status, 201);
     let invited = send("InviteGuest", r#"{"name": "ada"}"#);
     assert_eq!(invited.status, 200);

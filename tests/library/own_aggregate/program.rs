@@ -22,7 +22,10 @@ struct GuestListState {
 #[serde(deny_unknown_fields)]
 enum GuestListCommand {
     /// Opens the list for so many guests.
-    OpenList { places: u32 },
+    OpenList {
+        #[schemars(range(min = 1, max = 1000))]
+        places: u32,
+    },
     /// Puts a guest on the list; inviting a guest again changes nothing.
     InviteGuest { name: String },
 }
@@ -147,6 +150,7 @@ fn main() -> ExitCode {
         Node::builder()
             .aggregate::<GuestList>()
             .projection::<Guests>()
+            .validate_commands()
     })
 }
 

@@ -1,19 +1,21 @@
 //! Wraps the typed code of a registered aggregate type in an object-safe trait.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
-use super::{TypeDescription, VariantDescription};
+use super::{CommandSchemas, SchemaError, TypeDescription, VariantDescription};
 use crate::api::aggregate::Aggregate;
+use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::evolution;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, StateView};
 use crate::format::effects::correlation_id;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
-use crate::format::variant;
+use crate::format::variant::{self, Mismatch};
+use crate::format::version::NEW_SAMPLE_COMMAND;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
@@ -40,6 +42,12 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
 
     /// Parses a command and drops it.
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure>;
+
+    /// From now on, the commands of clients must fit their schemas.
+    fn validate_commands(&self) -> Result<(), SchemaError>;
+
+    /// Runs the guard over a command that an aggregate of this type has sent.
+    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 
     /// Asks the aggregate for its state.
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
@@ -92,6 +100,8 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
 pub(crate) struct Typed<A> {
     commands: Vec<String>,
     events: Vec<String>,
+    /// Set if they are enforced.
+    schemas: OnceLock<CommandSchemas>,
     metrics: Arc<CommandMetrics>,
     _type: std::marker::PhantomData<fn() -> A>,
 }
@@ -107,6 +117,7 @@ impl<A: Aggregate> Typed<A> {
         Self {
             commands: names(&description.commands),
             events: names(&description.events),
+            schemas: OnceLock::new(),
             metrics: Arc::new(CommandMetrics::new(A::TYPE)),
             _type: std::marker::PhantomData,
         }
@@ -126,10 +137,51 @@ impl<A: Aggregate> Typed<A> {
         }
         fold::guarded(|| Ok(variant::parse_variant(name, body)))
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))?
-            .map_err(|mismatch| Failure {
-                pointer: Some(mismatch.pointer),
-                ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
-            })
+            .map_err(malformed)
+    }
+
+    /// Effects are not checked: they are stored, and their sender cannot correct them.
+    fn validate(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
+        match self.schemas.get().filter(|_| !is_effect) {
+            Some(schemas) => schemas.check(name, body).map_err(malformed),
+            None => Ok(()),
+        }
+    }
+
+    /// The command to decide, or the answer that it gets unless its key has a stored reply.
+    fn prepare(
+        &self,
+        shard_term: &ShardTerm,
+        request: &CommandRequest,
+        key: &Key,
+    ) -> Result<Result<A::Command, Box<Answer>>, Failure> {
+        let (name, body, is_effect) = (&*request.command, &*request.body, key.is_of_effect());
+        if let Some(rejection) = key.refusal(request) {
+            return Ok(Err(Box::new(rejection)));
+        }
+        let command = self.parse(name, body, is_effect)?;
+        if (A::TYPE, name) == NEW_SAMPLE_COMMAND
+            && !shard_term.services().journal.accepts_format_3()
+        {
+            let detail = format!(
+                "`{name}` needs data format 3, which is written only after every member of the cluster \
+                 reads it; start or upgrade the others"
+            );
+            return Err(Failure::new(FailureKind::NotReady, detail));
+        }
+        match self.validate(name, body, is_effect) {
+            Ok(()) => Ok(Ok(command)),
+            Err(failure) if key.is_new => Err(failure),
+            // It may be the retry of a command that was stored under a looser schema.
+            Err(failure) => Ok(Err(Box::new(Answer::Failed(failure)))),
+        }
+    }
+}
+
+fn malformed(mismatch: Mismatch) -> Failure {
+    Failure {
+        pointer: Some(mismatch.pointer),
+        ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
     }
 }
 
@@ -142,12 +194,15 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         key: Key,
         reply: Reply,
     ) {
-        let command = match self.parse(&request.command, &request.body, key.is_of_effect()) {
+        let command = match self.prepare(shard_term, &request, &key) {
             Ok(command) => command,
             Err(failure) => return reply.fail(failure),
         };
-        // A key that a node made up is only ever retried by that node, with the same bytes.
-        let fingerprint = if key.is_new || key.is_of_effect() {
+        let fingerprint = if key.refusal(&request).is_some() {
+            // Without the body, so that any later refusal counts as a retry and learns of the first.
+            Fingerprint::of_bytes(&request.command, &[])
+        } else if key.is_new || key.is_of_effect() {
+            // A key that a node made up is only ever retried by that node, with the same bytes.
             Fingerprint::of_bytes(&request.command, &request.body)
         } else {
             Fingerprint::of_value(&request.command, &request.body)
@@ -169,7 +224,19 @@ impl<A: Aggregate> ErasedType for Typed<A> {
     }
 
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
-        self.parse(name, body, is_effect).map(drop)
+        self.parse(name, body, is_effect)?;
+        self.validate(name, body, is_effect)
+    }
+
+    fn validate_commands(&self) -> Result<(), SchemaError> {
+        let schemas = CommandSchemas::of::<A>()?;
+        self.schemas.get_or_init(|| schemas);
+        Ok(())
+    }
+
+    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
+        fold::guarded(|| Ok(A::guard(guard)))
+            .unwrap_or_else(|panic| Err(GuardError(Stop::Failed(panic))))
     }
 
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {

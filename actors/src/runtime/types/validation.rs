@@ -1,0 +1,139 @@
+//! Checks the commands of clients against their JSON Schemas. It is the only user of boon.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
+use std::net::IpAddr;
+
+use boon::{Compiler, ErrorKind, Format, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
+use serde_json::Value;
+
+use super::{TypeRegistry, variants};
+use crate::api::aggregate::Aggregate;
+use crate::format::variant::{self, Mismatch, brief};
+
+/// Names the schema of a command enum. Nothing is fetched from there.
+const URL: &str = "phalanx:///commands";
+
+/// The format of `#[schemars(ip)]`, which is not one of the standard's.
+const IP: Format = Format {
+    name: "ip",
+    func: check_ip,
+};
+
+/// A command's schema cannot be enforced.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("`{aggregate_type}`: the schema of a command cannot be enforced: {reason}")]
+#[non_exhaustive]
+pub struct SchemaError {
+    /// The type whose command it is.
+    pub aggregate_type: &'static str,
+    /// What is wrong, and where.
+    pub reason: String,
+}
+
+/// The compiled schemas of one type's commands.
+pub(crate) struct CommandSchemas {
+    schemas: Schemas,
+    by_name: BTreeMap<String, SchemaIndex>,
+}
+
+impl fmt::Debug for CommandSchemas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.by_name.keys()).finish()
+    }
+}
+
+impl TypeRegistry {
+    /// Has the commands of clients checked against their schemas, for all types that are registered by now.
+    ///
+    /// # Errors
+    /// When a schema is invalid, or refers to another document.
+    pub fn validate_commands(&self) -> Result<(), SchemaError> {
+        let mut types = self.types.values();
+        types.try_for_each(|(_, erased)| erased.validate_commands())
+    }
+}
+
+impl CommandSchemas {
+    pub(crate) fn of<A: Aggregate>() -> Result<Self, SchemaError> {
+        // Each command becomes a definition in the enum's schema, to which a recursive command refers.
+        let mut root = schemars::schema_for!(A::Command).to_value();
+        let mut names = Vec::new();
+        for mut command in variants::<A::Command>().unwrap_or_default() {
+            if let Some(schema) = command.schema.as_object_mut() {
+                schema.remove("$defs");
+            }
+            root["$defs"][format!("command-{}", names.len())] = command.schema;
+            names.push(command.name);
+        }
+        let error = |reason| SchemaError {
+            aggregate_type: A::TYPE,
+            reason,
+        };
+        let mut compiler = Compiler::new();
+        // The default loader reads files; this one knows no scheme.
+        compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+        compiler.enable_format_assertions();
+        compiler.register_format(IP);
+        let added = compiler.add_resource(URL, root);
+        added.map_err(|reason| error(format!("{reason:#}")))?;
+        let (mut schemas, mut by_name) = (Schemas::new(), BTreeMap::new());
+        for (at, name) in names.into_iter().enumerate() {
+            let compiled = compiler.compile(&format!("{URL}#/$defs/command-{at}"), &mut schemas);
+            let index = compiled.map_err(|reason| error(format!("{reason:#}")))?;
+            by_name.insert(name, index);
+        }
+        Ok(Self { schemas, by_name })
+    }
+
+    /// Checks the body of a command. One without a schema has nothing to violate.
+    pub(crate) fn check(&self, name: &str, body: &[u8]) -> Result<(), Mismatch> {
+        let Some(index) = self.by_name.get(name) else {
+            return Ok(());
+        };
+        let body: Value = variant::parse_object(body)?;
+        self.schemas.validate(&body, *index).map_err(|error| {
+            let cause = root_cause(&error);
+            Mismatch {
+                pointer: brief(cause.instance_location.to_string()),
+                detail: brief(format!("the schema is violated: {}", cause.kind)),
+            }
+        })
+    }
+}
+
+/// The violation to report. Of alternatives, such as a value or `null`, the one that was meant is the one
+/// that gets furthest into the body, and fails for more than its form.
+fn root_cause<'e, 's, 'v>(error: &'e ValidationError<'s, 'v>) -> &'e ValidationError<'s, 'v> {
+    let mut causes = error.causes.iter().map(root_cause);
+    let cause = match error.kind {
+        ErrorKind::AnyOf | ErrorKind::OneOf(None) => causes.max_by_key(|cause| {
+            let is_of_form = matches!(
+                cause.kind,
+                ErrorKind::Type { .. }
+                    | ErrorKind::Const { .. }
+                    | ErrorKind::Enum { .. }
+                    | ErrorKind::Required { .. }
+                    | ErrorKind::AdditionalProperties { .. }
+            );
+            (!is_of_form, cause.instance_location.tokens.len())
+        }),
+        ErrorKind::Group
+        | ErrorKind::Schema { .. }
+        | ErrorKind::Reference { .. }
+        | ErrorKind::AllOf => causes.next(),
+        _ => None,
+    };
+    cause.unwrap_or(error)
+}
+
+fn check_ip(value: &Value) -> Result<(), Box<dyn Error>> {
+    if let Some(text) = value.as_str() {
+        text.parse::<IpAddr>()?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,24 @@
+//! Reads a command as a node does that enforces schemas.
+
+use crate::api::aggregate::Aggregate;
+use crate::api::request::Failure;
+use crate::format::variant;
+use crate::runtime::types::TypeRegistry;
+
+/// The command that a client's request becomes on a node with `validate_commands()`.
+///
+/// # Errors
+/// The node's refusal. For a body that does not parse or violates the schema, `pointer` names the place.
+///
+/// # Panics
+/// When a node would not start with the type.
+#[expect(clippy::panic, reason = "a test kit reports by panicking")]
+#[track_caller]
+pub fn command<A: Aggregate>(name: &str, body: &str) -> Result<A::Command, Failure> {
+    let mut types = TypeRegistry::default();
+    (types.register::<A>()).unwrap_or_else(|error| panic!("{error}"));
+    (types.validate_commands()).unwrap_or_else(|error| panic!("{error}"));
+    types.check_command(A::TYPE, name, body.as_bytes(), false)?;
+    let command = variant::parse_variant(name, body.as_bytes());
+    Ok(command.unwrap_or_else(|mismatch| panic!("it parsed only once: {}", mismatch.detail)))
+}
