@@ -6,14 +6,16 @@
 //!    '--> failed          '--> escalated
 //! ```
 //!
-//! Invariant: the amount is in one of the accounts, or the transfer is `debited`, `refunding` or `escalated`.
+//! Invariants: the amount is in one of the accounts, or the transfer is `debited`, `refunding` or `escalated`.
+//! It is never paid into an account of another currency.
 
-use phalanx_actors::effects::Effects;
+use phalanx_actors::effects::{Effects, Guard, GuardError};
 use phalanx_actors::names::is_valid_id;
 use phalanx_actors::{Aggregate, Context, Justification};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::account::AccountStatus;
 use super::{Account, AccountCommand};
 
 #[cfg(test)]
@@ -35,7 +37,7 @@ pub struct TransferState {
     pub amount_cents: i64,
     /// The transfer's status.
     pub status: TransferStatus,
-    /// The code of the last rejection by an account, if there was one.
+    /// The code of the last rejection by an account, or `currency-mismatch`, if there was one.
     pub reason: Option<String>,
 }
 
@@ -224,6 +226,21 @@ impl Aggregate for Transfer {
             .send::<Account>(account, command)
             .done(TransferCommand::ConfirmStep {})
             .rejected_with(TransferCommand::FailStep { reason }, "reason");
+    }
+
+    /// A deposit does not say its currency, and only the paying account knows it. An account's currency never
+    /// changes, so it is safe to check ahead of the delivery.
+    fn guard(guard: &Guard<'_>) -> Result<(), GuardError> {
+        let Some(AccountCommand::Deposit { .. }) = guard.command::<Account>() else {
+            return Ok(());
+        };
+        let transfer = guard.state::<Self>(guard.source_id())?;
+        let payer = guard.state::<Account>(&transfer.from)?;
+        let payee = guard.state::<Account>(guard.target_id())?;
+        if payee.status == AccountStatus::Open && payee.currency != payer.currency {
+            return Err(GuardError::rejected("currency-mismatch"));
+        }
+        Ok(())
     }
 
     fn justifications() -> Vec<Justification> {

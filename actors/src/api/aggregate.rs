@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::effects::Effects;
+use super::effects::{Effects, Guard, GuardError};
 use super::evolution::Upcasters;
 
 /// A consistency boundary: one stream of events, one state, and the rules for changing it.
@@ -34,9 +34,9 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// One sentence for the type's description page.
     const DESCRIPTION: &'static str;
 
-    /// The version of [`Self::State`]. Raise it when the state's shape changes, or when [`Self::evolve`] or
-    /// an upcaster produces a different state from the same events. Snapshots of other versions are dropped
-    /// and the stream is replayed.
+    /// The version of [`Self::State`]. Raise it when [`Self::evolve`] or an upcaster produces a different
+    /// state from the same events. Snapshots of another version or another shape are dropped, and the stream
+    /// is replayed.
     const STATE_SCHEMA_VERSION: u16 = 1;
 
     /// The aggregate's state. `Default` is the state before the first event.
@@ -71,6 +71,18 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// It is called once, when the event is decided, and never on replay. Mark the commands that only
     /// effects may send with `#[schemars(skip)]`: clients can then neither see nor send them.
     fn effects(_state: &Self::State, _event: &Self::Event, _effects: &mut Effects<'_, Self>) {}
+
+    /// Checks a command that this aggregate has sent against the states of any aggregates, just before it is
+    /// delivered. It is for rules that neither the sender nor the target can decide alone. Nothing is locked
+    /// between the check and the delivery, so check facts that do not change.
+    ///
+    /// It is pure like `decide`, and may be called many times for one command. Timers and replies have no guard.
+    ///
+    /// # Errors
+    /// [`GuardError::rejected`] gives the effect that rejection in place of the target's decision.
+    fn guard(_guard: &Guard<'_>) -> Result<(), GuardError> {
+        Ok(())
+    }
 
     /// The upcasters that convert stored events to their current form: one chain for each event type whose
     /// fields have changed. An event type without a chain is at version 1.

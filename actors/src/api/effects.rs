@@ -6,6 +6,7 @@
 
 #[doc(hidden)]
 pub mod claims;
+pub(crate) mod guard;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -15,6 +16,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use self::claims::{Claim, ClaimCommand};
+pub use self::guard::{Guard, GuardError};
 use super::aggregate::{Aggregate, Context};
 use super::names::{InvalidId, StreamName};
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};

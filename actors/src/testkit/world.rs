@@ -12,10 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use serde_json::value::RawValue;
 
 use super::{Given, given, later};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::claims::Claim;
+use crate::api::effects::guard::{Guard, GuardError, States, Stop};
 use crate::api::effects::{self, Effects, Reactor};
 use crate::api::names::StreamName;
 use crate::format::effects::{Action, Delivery, JsonCommand, starts_chain};
@@ -296,12 +298,40 @@ impl World {
             pending.depth,
             self.queue.len()
         );
-        let reply = match self.command(target, &delivery.command, pending) {
+        let rejection = self.guard(pending);
+        let reply = match rejection.or_else(|| self.command(target, &delivery.command, pending)) {
             None => delivery.done.as_ref().map(|reply| reply.filled("")),
             Some(code) => delivery.rejected.as_ref().map(|reply| reply.filled(&code)),
         };
         if let Some(reply) = reply {
             self.command(source, &reply, pending);
+        }
+    }
+
+    /// Returns the rejection's code, if the guard of the command's source rejects it.
+    #[track_caller]
+    fn guard(&self, pending: &Pending) -> Option<String> {
+        let (source, delivery) = (&pending.source, &pending.delivery);
+        let sender = self.types.get(source.aggregate_type());
+        let sender = sender.filter(|_| delivery.timer.is_none())?;
+        let mut states = States::new();
+        loop {
+            let guard = Guard {
+                source,
+                delivery,
+                states: &states,
+            };
+            match sender.guard(&guard).err()?.0 {
+                Stop::Read(stream) => {
+                    let Some(instances) = self.types.get(stream.aggregate_type()) else {
+                        not_added(stream.aggregate_type())
+                    };
+                    let state = instances.state_json(stream.id());
+                    states.insert(stream, state);
+                }
+                Stop::Rejected(code) => return Some(code),
+                Stop::Failed(reason) => panic!("the guard of {source} failed: {reason}"),
+            }
         }
     }
 
@@ -401,9 +431,21 @@ enum Delivered {
 /// [`Instances`] of a type that is only known by its name.
 trait AnyInstances: Any {
     fn deliver(&mut self, id: &str, command: &JsonCommand, now: Timestamp) -> Delivered;
+
+    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
+
+    fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
 }
 
 impl<A: Aggregate> AnyInstances for Instances<A> {
+    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
+        A::guard(guard)
+    }
+
+    fn state_json(&self, id: &str) -> Option<Box<RawValue>> {
+        serde_json::value::to_raw_value(&self.by_id.get(id)?.given.state).ok()
+    }
+
     fn deliver(&mut self, id: &str, command: &JsonCommand, now: Timestamp) -> Delivered {
         let command = effects::parse::<A>(command).unwrap_or_else(|error| panic!("{error}"));
         match self.decide(id, command, now) {

@@ -110,6 +110,27 @@ fn a_rejected_deposit_is_refunded() {
 }
 
 #[test]
+fn a_deposit_in_another_currency_is_refunded() {
+    let with_yen = |is_closed| {
+        let mut world = bank();
+        let (owner, currency) = ("yoko".to_owned(), "JPY".to_owned());
+        let open = AccountCommand::OpenAccount { owner, currency };
+        world.send::<Account>("yen", open).unwrap();
+        if is_closed {
+            let close = AccountCommand::CloseAccount {};
+            world.send::<Account>("yen", close).unwrap();
+        }
+        world
+    };
+    for (is_closed, reason) in [(false, "currency-mismatch".to_owned()), (true, not_open())] {
+        let refund = RefundStarted { reason };
+        let events = vec![TransferDebited {}, refund, TransferRefunded {}];
+        let ran = run(with_yen(is_closed), "ada", "yen", 100);
+        assert_eq!(ran, (events, [100, 0]));
+    }
+}
+
+#[test]
 fn a_rejected_refund_is_escalated() {
     let world = bank().reactor::<Account>("close-when-empty", |state, event, effects| {
         if matches!(event, AccountEvent::MoneyWithdrawn { .. }) && state.balance_cents == 0 {

@@ -1,0 +1,92 @@
+//! Guards: checks of an effect's command against the states of other aggregates, just before its delivery.
+//!
+//! A guard is code and is not stored. Its rejection is stored at the target under the effect's key, like the
+//! target's own, so the effect has one outcome whatever later attempts find.
+
+use std::collections::BTreeMap;
+
+use serde_json::value::RawValue;
+
+use crate::api::aggregate::Aggregate;
+use crate::api::names::StreamName;
+use crate::format::effects::{Delivery, JsonCommand};
+use crate::format::lasting::Refusal;
+
+/// The most aggregates that a guard may read for one command.
+const MAX_STATES: usize = 16;
+
+/// The states that were read so far, as JSON; `None` for an aggregate without events.
+pub(crate) type States = BTreeMap<StreamName, Option<Box<RawValue>>>;
+
+/// A command that an aggregate has sent, as [`Aggregate::guard`] sees it.
+#[derive(Debug)]
+pub struct Guard<'a> {
+    pub(crate) source: &'a StreamName,
+    pub(crate) delivery: &'a Delivery,
+    pub(crate) states: &'a States,
+}
+
+impl Guard<'_> {
+    /// The id of the aggregate that sent the command.
+    #[must_use]
+    pub fn source_id(&self) -> &str {
+        self.source.id()
+    }
+
+    /// The id of the aggregate that is to get it.
+    #[must_use]
+    pub fn target_id(&self) -> &str {
+        self.delivery.target.id()
+    }
+
+    /// The command, if it is for an aggregate of type `T`.
+    #[must_use]
+    pub fn command<T: Aggregate>(&self) -> Option<T::Command> {
+        let is_for_t = self.delivery.target.aggregate_type() == T::TYPE;
+        is_for_t.then(|| super::parse::<T>(&self.delivery.command).ok())?
+    }
+
+    /// An aggregate's current state, read from the JSON that clients see; the default if it has no events.
+    ///
+    /// # Errors
+    /// Pass every error on with `?`: the guard is run again once the state is read.
+    pub fn state<T: Aggregate>(&self, id: &str) -> Result<T::State, GuardError> {
+        let failed = |reason: String| GuardError(Stop::Failed(reason));
+        let stream = StreamName::new(T::TYPE, id).map_err(|error| failed(error.to_string()))?;
+        match self.states.get(&stream) {
+            Some(Some(json)) => serde_json::from_str(json.get())
+                .map_err(|error| failed(format!("the state of {stream} does not parse: {error}"))),
+            Some(None) => Ok(T::State::default()),
+            None if self.states.len() < MAX_STATES => Err(GuardError(Stop::Read(stream))),
+            None => Err(failed(format!("it reads over {MAX_STATES} aggregates"))),
+        }
+    }
+}
+
+/// Why a guard does not let a command pass.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(transparent)]
+pub struct GuardError(pub(crate) Stop);
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stop {
+    #[error("the state of {0} has not been read yet")]
+    Read(StreamName),
+    #[error("it rejects the command as `{0}`")]
+    Rejected(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl GuardError {
+    /// Rejects the command with this code, such as `currency-mismatch`, as if its target had.
+    #[must_use]
+    pub fn rejected(code: impl Into<String>) -> Self {
+        Self(Stop::Rejected(code.into()))
+    }
+}
+
+/// The command that has a target store a rejection with this code.
+pub(crate) fn rejecting(code: &str) -> JsonCommand {
+    Refusal::rejection(code, "the guard of the command's sender has rejected it").command()
+}
