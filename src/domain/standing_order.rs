@@ -1,7 +1,8 @@
 //! A standing order: a timer that starts a transfer at a fixed interval.
 //!
 //! Payment n is the transfer `<id>.<n>`, due n intervals after the start. Payments that an outage has delayed
-//! are all made, one after the other.
+//! are all made, one after the other. A payment whose transfer cannot be started, because its id is taken, is
+//! recorded as failed, and the next one is made as usual. How a started transfer ends, the transfer tells.
 
 use jiff::{SignedDuration, Timestamp};
 use phalanx_actors::effects::Effects;
@@ -41,6 +42,11 @@ pub struct StandingOrderState {
     pub payments: i64,
     /// Whether the standing order is active.
     pub status: StandingOrderStatus,
+    /// Number of payments whose transfer could not be started. They are not among `payments`.
+    #[serde(default)]
+    pub failed_payments: i64,
+    /// The code with which the last of them was rejected.
+    pub last_failure: Option<String>,
 }
 
 /// Whether a standing order is active.
@@ -79,6 +85,14 @@ pub enum StandingOrderCommand {
         /// When this payment was due.
         due: Timestamp,
     },
+    /// Reply: the transfer of a payment was not started.
+    #[schemars(skip)]
+    FailPayment {
+        /// The payment's number.
+        number: i64,
+        /// The rejection's code.
+        reason: String,
+    },
 }
 
 /// What happened to a standing order.
@@ -106,6 +120,13 @@ pub enum StandingOrderEvent {
     },
     /// The standing order was stopped.
     StandingOrderStopped {},
+    /// The transfer of a payment could not be started, so no money has moved.
+    PaymentFailed {
+        /// The payment's number.
+        number: i64,
+        /// The rejection's code.
+        reason: String,
+    },
 }
 
 /// Why a standing order rejects a command.
@@ -138,6 +159,7 @@ pub enum StandingOrderRejection {
 impl Aggregate for StandingOrder {
     const TYPE: &'static str = "standing_order";
     const DESCRIPTION: &'static str = "A standing order: the same transfer at a fixed interval.";
+    const STATE_SCHEMA_VERSION: u16 = 2;
 
     type State = StandingOrderState;
     type Command = StandingOrderCommand;
@@ -174,6 +196,10 @@ impl Aggregate for StandingOrder {
                     every_s,
                 }
             }
+            // The reply may come after the order was stopped.
+            StandingOrderCommand::FailPayment { number, reason } => {
+                StandingOrderEvent::PaymentFailed { number, reason }
+            }
             _ if state.status != StandingOrderStatus::Active => {
                 return Err(StandingOrderRejection::StandingOrderNotActive);
             }
@@ -181,7 +207,7 @@ impl Aggregate for StandingOrder {
                 StandingOrderEvent::StandingOrderStopped {}
             }
             StandingOrderCommand::Pay { due } => StandingOrderEvent::PaymentStarted {
-                number: state.payments + 1,
+                number: state.payments + state.failed_payments + 1,
                 due,
             },
         }])
@@ -200,7 +226,14 @@ impl Aggregate for StandingOrder {
                 (state.amount_cents, state.every_s) = (*amount_cents, *every_s);
                 state.status = StandingOrderStatus::Active;
             }
-            StandingOrderEvent::PaymentStarted { number, .. } => state.payments = *number,
+            StandingOrderEvent::PaymentStarted { number, .. } => {
+                state.payments = number.saturating_sub(state.failed_payments);
+            }
+            StandingOrderEvent::PaymentFailed { reason, .. } => {
+                state.payments = state.payments.saturating_sub(1);
+                state.failed_payments += 1;
+                state.last_failure = Some(reason.clone());
+            }
             StandingOrderEvent::StandingOrderStopped {} => {
                 state.status = StandingOrderStatus::Stopped
             }
@@ -221,11 +254,18 @@ impl Aggregate for StandingOrder {
                     amount_cents: state.amount_cents,
                 };
                 let id = format!("{}.{number}", effects.aggregate_id());
-                effects.send::<Transfer>(&id, transfer);
+                let failed = StandingOrderCommand::FailPayment {
+                    number: *number,
+                    reason: String::new(),
+                };
+                effects
+                    .send::<Transfer>(&id, transfer)
+                    .rejected_with(failed, "reason");
                 // From when it was due, not from now, so that lateness does not add up.
                 *due
             }
             StandingOrderEvent::StandingOrderStopped {} => return effects.cancel(TIMER),
+            StandingOrderEvent::PaymentFailed { .. } => return,
         };
         if let Ok(due) = since.checked_add(SignedDuration::from_secs(state.every_s)) {
             effects.timer(TIMER, due, StandingOrderCommand::Pay { due });

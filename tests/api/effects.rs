@@ -1,14 +1,21 @@
 //! Work across aggregates on one node: sagas, timers, claims, scheduled commands and batches.
 
 mod batches;
+mod outcome;
 mod parked;
+mod rejected;
+mod sample_failures;
 mod samples;
 mod scheduled;
 
+use std::process::Command;
+use std::sync::Barrier;
 use std::time::Duration;
 
+use harness::backup::Ran;
 use harness::client;
-use harness::http::Request;
+use harness::http::{Request, Response};
+use harness::node::{NodeSetup, binary};
 use harness::wait;
 use serde_json::{Value, json};
 
@@ -18,7 +25,11 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Opens the account `a` with 100 cents, and `b` without any.
 fn bank() -> Fixture {
-    let fixture = Fixture::new();
+    bank_with(|setup| setup)
+}
+
+fn bank_with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Fixture {
+    let fixture = Fixture::with(change);
     for request in [
         client::open("a"),
         client::open("b"),
@@ -53,6 +64,31 @@ fn post(fixture: &Fixture, target: &str) -> Value {
     let response = fixture.send(&Request::post(target, ""));
     assert_eq!(response.status, 200, "{target}: {}", response.text());
     response.json()
+}
+
+/// Sends all requests at the same moment.
+fn in_parallel(fixture: &Fixture, requests: impl IntoIterator<Item = Request>) -> Vec<Response> {
+    let requests: Vec<Request> = requests.into_iter().collect();
+    let start = &Barrier::new(requests.len());
+    std::thread::scope(|scope| {
+        let send = |request| {
+            let mut http = fixture.node.client();
+            scope.spawn(move || {
+                start.wait();
+                http.send(&request)
+            })
+        };
+        let sent: Vec<_> = requests.into_iter().map(send).collect();
+        sent.into_iter().map(|it| it.join().unwrap()).collect()
+    })
+}
+
+/// Runs `phalanx effects` against the node.
+fn effects_cli(fixture: &Fixture, arguments: &[&str]) -> Ran {
+    let mut command = Command::new(binary());
+    let url = format!("http://{}", fixture.node.address);
+    command.arg("effects").args(arguments).args(["--url", &url]);
+    Ran::of(command)
 }
 
 fn wait_until_nothing_is_pending(fixture: &Fixture) {

@@ -1,6 +1,9 @@
 //! Effects on three nodes: under kills and pauses, in parallel, and across an upgrade.
 
+mod deployment;
 mod faults;
+mod lost_shard;
+mod sample_upgrade;
 mod upgrade;
 
 use std::time::Duration;

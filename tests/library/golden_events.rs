@@ -214,6 +214,10 @@ fn the_stored_bytes_of_a_standing_order_are_unchanged() {
             due: time("2026-11-21T09:00:00.5Z"),
         },
         StandingOrderEvent::StandingOrderStopped {},
+        StandingOrderEvent::PaymentFailed {
+            number: 300,
+            reason: text("taken"),
+        },
     ];
     let mut state = StandingOrderState::default();
     events

@@ -132,3 +132,45 @@ fn a_start_is_checked() {
         Err(StandingOrderRejection::StandingOrderAlreadyStarted)
     );
 }
+
+#[test]
+fn a_payment_whose_transfer_id_is_taken_fails_and_the_next_is_made() {
+    let mut world = paying(100);
+    let other = TransferCommand::StartTransfer {
+        from: "ada".to_owned(),
+        to: "ada".to_owned(),
+        amount_cents: 1,
+    };
+    world.send::<Transfer>("rent.1", other).unwrap();
+    let counts = |world: &World| {
+        let state = world.state::<StandingOrder>("rent");
+        (state.payments, state.failed_payments, received(world))
+    };
+
+    world.advance(MINUTE);
+    let reason = "transfer-already-started".to_owned();
+    let last_failure = world.state::<StandingOrder>("rent").last_failure;
+    assert_eq!(last_failure.as_ref(), Some(&reason));
+    let failed = StandingOrderEvent::PaymentFailed { number: 1, reason };
+    assert_eq!(world.events::<StandingOrder>("rent").last(), Some(&failed));
+    assert_eq!(counts(&world), (0, 1, 0));
+
+    world.advance(MINUTE);
+    assert_eq!(counts(&world), (1, 1, 10));
+    let next = world.state::<Transfer>("rent.2");
+    assert_eq!(next.status, TransferStatus::Completed);
+}
+
+#[test]
+fn a_failure_is_recorded_after_later_payments_and_after_a_stop() {
+    let mut world = paying(100);
+    world.advance(2 * MINUTE);
+    let stop = StandingOrderCommand::StopStandingOrder {};
+    world.send::<StandingOrder>("rent", stop).unwrap();
+    let (number, reason) = (1, "late".to_owned());
+    let fail = StandingOrderCommand::FailPayment { number, reason };
+    world.send::<StandingOrder>("rent", fail).unwrap();
+    let state = world.state::<StandingOrder>("rent");
+    assert_eq!((state.payments, state.failed_payments), (1, 1));
+    assert_eq!(state.status, StandingOrderStatus::Stopped);
+}

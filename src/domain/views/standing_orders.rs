@@ -1,6 +1,8 @@
 //! `standing_orders`: every standing order with its number of payments.
 
-use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
+use phalanx_actors::projection::{
+    EventMeta, Handled, HandlerError, Projection, Row, Rows, Subscriptions, Table,
+};
 
 use super::{own_row, sequence};
 use crate::domain::{StandingOrder, StandingOrderEvent};
@@ -52,12 +54,16 @@ fn handle(event: &StandingOrderEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>)
             .with("every_s", *every_s)
             .with("payments", 0_i64)
             .with("status", "active"),
-        StandingOrderEvent::PaymentStarted { number, .. } => {
-            own_row(rows, TABLE, meta)?.with("payments", *number)
-        }
+        StandingOrderEvent::PaymentStarted { .. } => count(own_row(rows, TABLE, meta)?, 1)?,
+        StandingOrderEvent::PaymentFailed { .. } => count(own_row(rows, TABLE, meta)?, -1)?,
         StandingOrderEvent::StandingOrderStopped {} => {
             own_row(rows, TABLE, meta)?.with("status", "stopped")
         }
     };
     rows.put(TABLE, row.with("sequence_number", sequence(meta)))
+}
+
+fn count(row: Row, payments: i64) -> Result<Row, HandlerError> {
+    let payments = row.integer("payments")? + payments;
+    Ok(row.with("payments", payments))
 }
