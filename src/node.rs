@@ -20,6 +20,7 @@ pub(crate) mod recovery;
 mod repair;
 mod replicas;
 mod routing;
+pub(crate) mod shapes;
 mod shutdown;
 mod starter;
 
@@ -32,13 +33,14 @@ use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::shard::ShardHandle;
 pub use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::tasks::Tasks;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub use self::builder::NodeBuilder;
 pub use self::error::NodeError;
 pub(crate) use self::error::NodeFailure;
+use self::shapes::{Held, ShapeCheck, ShapeFailure};
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::Router;
 use crate::journal::Journal;
@@ -72,6 +74,10 @@ pub struct Node {
     journal: Journal,
     grace: Duration,
     linger: Duration,
+    /// Keeps the translations of events in force.
+    _shapes: Arc<ShapeCheck>,
+    /// Closed once the cluster's catalog has admitted this build.
+    shape_failure: oneshot::Receiver<ShapeFailure>,
 }
 
 impl Node {
@@ -108,7 +114,8 @@ impl Node {
     /// The committed events of the shards with a replica on this node.
     #[must_use]
     pub fn feed(&self) -> Arc<dyn Feed> {
-        Arc::new(self.journal.clone())
+        let feed: Arc<dyn Feed> = Arc::new(self.journal.clone());
+        Held::new(&self.model, feed)
     }
 
     /// The address of the HTTP listener.

@@ -8,19 +8,24 @@ mod pending;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use phalanx_actors::format::catalog::Conflict;
 use phalanx_actors::format::effects::BOOKKEEPING_TYPE;
 use phalanx_actors::format::record::hash_key;
+use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::replay::verify::{Divergence, EventCount, StreamCheck};
+use phalanx_actors::runtime::shapes::ShapeError;
 use phalanx_actors::runtime::types::TypeRegistry;
 use serde::Serialize;
 
 use crate::journal::{Identity, Journal, OpenError};
+use crate::node::shapes::{self, ShapeFailure};
 use crate::timeline;
 
 /// Streams that a worker takes at once.
@@ -53,7 +58,7 @@ pub enum VerifyError {
 pub struct Finding {
     /// Its type.
     pub aggregate_type: String,
-    /// Its id.
+    /// Its id; `*` if this build would misread the type's events, and nothing was replayed.
     pub aggregate_id: String,
     /// Where it departs from what was recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -142,6 +147,19 @@ pub fn verify(
     for shard in 0..identity.shards {
         journal.shard_health(shard)?;
     }
+    let catalog = shapes::in_directory(data_dir, &journal, identity.shards);
+    let _installed = match catalog.and_then(|it| shapes::install(types.shapes(), &it)) {
+        Ok(installed) => installed,
+        Err(ShapeFailure::Refused(ShapeError::Conflicts(conflicts))) => {
+            return Ok(Total::of_conflicts(&conflicts).report(
+                types,
+                &identity,
+                0,
+                started.elapsed(),
+            ));
+        }
+        Err(failure) => return Err(JournalError::Io(Arc::new(failure)).into()),
+    };
     let events = (0..identity.shards)
         .map(|shard| timeline::events_between(&journal, shard, 0, journal.indexed(shard)))
         .sum();
@@ -260,7 +278,10 @@ impl<'a> Source<'a> {
                 self.after = None;
             }
             // Receipts and settlements are records of effects, not aggregates: they have no state.
-            found.retain(|stream| stream.aggregate_type() != BOOKKEEPING_TYPE);
+            // The catalog of shapes was read before.
+            found.retain(|stream| {
+                ![BOOKKEEPING_TYPE, SHAPES_TYPE].contains(&stream.aggregate_type())
+            });
             if !found.is_empty() {
                 self.seen += found.len() as u64;
                 return Ok(found.into_iter().map(|stream| (shard, stream)).collect());
@@ -314,6 +335,22 @@ struct Total {
 }
 
 impl Total {
+    fn of_conflicts(conflicts: &[Conflict]) -> Self {
+        let mut total = Self::default();
+        for (number, conflict) in conflicts.iter().enumerate() {
+            let finding = Finding {
+                aggregate_type: conflict.aggregate_type().to_owned(),
+                aggregate_id: "*".to_owned(),
+                divergence: None,
+                failure: Some(conflict.to_string()),
+            };
+            let key = (finding.aggregate_type.clone(), format!("{number:09}"));
+            total.findings.insert(key, finding);
+            total.failing += 1;
+        }
+        total
+    }
+
     fn add(&mut self, stream: &StreamName, check: StreamCheck) {
         let kind = stream.aggregate_type();
         self.checked += 1;

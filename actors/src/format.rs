@@ -1,5 +1,6 @@
 //! The stored forms of records, events and states, and the checks of their serialization.
 
+pub mod catalog;
 pub mod codec;
 pub mod effects;
 #[doc(hidden)]
@@ -9,6 +10,8 @@ mod json_text;
 pub mod lasting;
 pub(crate) mod payload;
 pub mod record;
+pub mod schedule_id;
+pub(crate) mod shape;
 pub mod state_hash;
 pub mod variant;
 pub mod version;

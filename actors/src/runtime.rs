@@ -11,6 +11,7 @@ pub mod model;
 pub mod passivation;
 pub mod publications;
 pub mod sequencer;
+pub mod shapes;
 pub mod shard;
 pub mod shard_term;
 mod spare_actors;

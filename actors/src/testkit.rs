@@ -8,9 +8,11 @@
 //! The examples about effects use a `Booking`. `Book` reserves a `Seat`, claims the guest's name and
 //! sets the timer `expiry`; `Pay` cancels the timer, and `Expire` releases the name.
 
+mod command;
 mod effects;
 mod projection;
 mod publication;
+mod shapes;
 mod what_if;
 mod world;
 
@@ -26,8 +28,10 @@ use crate::api::evolution::schema_of;
 use crate::format::effects::Action;
 use crate::format::payload::{self, Encoding};
 
+pub use self::command::command;
 pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
+pub use self::shapes::shapes;
 pub use self::what_if::{WhatIf, what_if};
 pub use self::world::{World, world};
 

@@ -7,7 +7,7 @@
 
 use phalanx_actors::format::effects;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::names::{Position, ShardId, StreamName};
 
 use super::catalog::{self, Target};
 use super::error::BackupError;
@@ -109,6 +109,26 @@ impl Cut {
             return Ok(Some((shard, record)));
         }
         Ok(None)
+    }
+
+    /// The newest record of a stream in the whole timeline, also behind the cut. It reads the stream's shard
+    /// once more, up to the first damage, which the cut reports if it gets there.
+    pub(crate) async fn newest_record(
+        &self,
+        store: &Store,
+        stream: &StreamName,
+    ) -> Result<Option<Record>, BackupError> {
+        let folder = ShardFolder {
+            store: store.clone(),
+            timeline: self.manifest.timeline,
+            shard: stream.shard(self.manifest.shards),
+        };
+        let mut reader = ShardReader::open(folder, READ_AHEAD_SEGMENTS as usize).await?;
+        let mut newest = None;
+        while let Ok(Some(_)) = reader.peek(0).await {
+            newest = reader.take().filter(|it| it.stream == *stream).or(newest);
+        }
+        Ok(newest)
     }
 
     /// The last position that was read of each shard.

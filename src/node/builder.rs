@@ -16,12 +16,13 @@ use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistr
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::access::Access;
 use super::care::scrub::Scrubber;
 use super::care::{ballast, reclaim, restart};
 use super::core::{Core, CoreDeps};
+use super::shapes::ShapeCheck;
 use super::shutdown::Signals;
 use super::{Node, NodeError, NodeFailure, hidden_types, members, open_files, outbox, read_side};
 use crate::auth::Catalog;
@@ -68,6 +69,7 @@ pub struct NodeBuilder {
     refused_projection: Option<ProjectionError>,
     publications: PublicationRegistry,
     refused_publication: Option<PublicationError>,
+    validates_commands: bool,
     pub(crate) extra: ExtraSettings,
 }
 
@@ -93,6 +95,15 @@ impl NodeBuilder {
         hook: impl Fn(&A::State, &A::Event, &mut Effects<'_, A>) + Send + Sync + 'static,
     ) -> Self {
         self.types.add_reactor::<A>(name, hook);
+        self
+    }
+
+    /// Refuses a client's command that violates its JSON Schema, such as `#[schemars(range(max = 99))]`, with
+    /// 400 and a pointer. It holds for all types, added before or after. Effects are not checked, and a retry
+    /// still gets its stored reply.
+    #[must_use]
+    pub fn validate_commands(mut self) -> Self {
+        self.validates_commands = true;
         self
     }
 
@@ -226,15 +237,18 @@ impl NodeBuilder {
         let data_dir = settings.node.data_dir.clone();
         let mut restarts = false;
         let mut starting = Box::pin(self.launch(settings));
-        let started = tokio::select! {
+        let mut started = tokio::select! {
             node = &mut starting => Some(node?),
             signal = signals.next() => {
                 tracing::info!(signal, "asked to stop while starting; will stop once it has started");
                 None
             }
         };
-        if let Some(node) = &started {
+        let mut refused = None;
+        if let Some(node) = &mut started {
+            let shape_failure = std::mem::replace(&mut node.shape_failure, oneshot::channel().1);
             tokio::select! {
+                Ok(failure) = shape_failure => refused = Some(failure),
                 signal = signals.next() => tracing::info!(signal, "asked to stop"),
                 displaced = node.displaced() => return Err(displaced.into()),
                 _ = node.panicked() => {}
@@ -246,7 +260,8 @@ impl NodeBuilder {
                 Some(node) => node,
                 None => starting.await?,
             };
-            node.stop().await
+            let stopped = node.stop().await;
+            refused.map_or(stopped, |failure| Err(failure.into()))
         };
         tokio::select! {
             stopped = stopping => match stopped {
@@ -276,6 +291,9 @@ impl NodeBuilder {
             return Err(error.into());
         }
         self.publications.check(&self.types)?;
+        if self.validates_commands {
+            self.types.validate_commands()?;
+        }
         if self.types.iter().next().is_none() {
             return Err(NodeError::NoTypes.into());
         }
@@ -313,6 +331,8 @@ impl NodeBuilder {
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let member_cache = Arc::new(members::member_cache(&settings, &journal)?);
+        let is_alone = members::is_alone(&settings, &member_cache);
+        let shapes = ShapeCheck::begin(&settings, types.shapes(), &journal, is_alone)?;
         let timeline = members::timeline(&settings, &journal)?;
         let members = members::connect(&settings, &journal, &member_cache, &timeline)?;
         let deps = CoreDeps {
@@ -337,7 +357,7 @@ impl NodeBuilder {
             let deps = ProjectionDeps {
                 feed: Arc::clone(&feed),
                 journal: Arc::new(journal.clone()),
-                streams: Arc::new(core.streams.clone()),
+                streams: read_side::streams(&core),
                 clock,
             };
             read_side::start(&settings, &projections, &journal, &timeline, missing, deps).await?
@@ -349,6 +369,15 @@ impl NodeBuilder {
         let (backup, shippers) = Backup::start(&settings, backup_store, router, local, timeline);
         background.extend(shippers);
         background.extend(members.listen(services));
+        let (refused, shape_failure) = oneshot::channel();
+        let check =
+            Arc::clone(&shapes).run(core.router.clone(), journal.clone(), Arc::clone(&peers));
+        background.push(tasks.spawn("event-shapes", async move {
+            if let Err(failure) = check.await {
+                tracing::error!(%failure, "this node serves no aggregate");
+                let _unheard = refused.send(failure);
+            }
+        }));
         background.push(tasks.spawn("metrics", metrics::upkeep(prometheus.clone())));
         background.push(tasks.spawn("scrub", Scrubber::new(&settings, journal.clone()).run()));
         if core.router.has_peers() {
@@ -410,6 +439,8 @@ impl NodeBuilder {
             journal,
             grace: Duration::from_millis(settings.node.shutdown_grace_ms),
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
+            _shapes: shapes,
+            shape_failure,
         })
     }
 }

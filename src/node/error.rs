@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use phalanx_actors::projection::ProjectionError;
 use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
-use phalanx_actors::runtime::types::RegistrationError;
+use phalanx_actors::runtime::types::{RegistrationError, SchemaError};
 
+use super::shapes::ShapeFailure;
 use crate::auth::AuthError;
 use crate::backup::BackupError;
 use crate::journal::OpenError;
@@ -125,6 +126,8 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Publication(#[from] PublicationError),
     #[error(transparent)]
+    Schema(#[from] SchemaError),
+    #[error(transparent)]
     Sink(#[from] SinkError),
     #[error(transparent)]
     Tracing(#[from] OtlpError),
@@ -136,6 +139,8 @@ pub(crate) enum NodeFailure {
         address: SocketAddr,
         source: AuthError,
     },
+    #[error(transparent)]
+    Shapes(#[from] ShapeFailure),
     #[error(transparent)]
     Panic(#[from] TaskPanic),
 }
@@ -151,9 +156,11 @@ impl From<NodeFailure> for NodeError {
             }
             NodeFailure::Settings(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Publication(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Schema(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Sink(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Backup(error) => io::Error::other(error),
+            NodeFailure::Shapes(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Panic(panic) => io::Error::other(panic),
         })
     }

@@ -4,6 +4,7 @@ use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 
+use super::shapes::ShapeLog;
 use crate::auth::audit::Audit;
 use crate::cluster::effects::schedule::Schedule;
 use crate::cluster::membership::members::Members;
@@ -16,5 +17,6 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<Claim>()?;
     types.register_hidden::<Schedule>()?;
     types.register_hidden::<OutboxLog>()?;
+    types.register_hidden::<ShapeLog>()?;
     Ok(())
 }

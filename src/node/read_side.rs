@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
-use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::replay::ports::{Feed, Streams};
 
 use super::NodeError;
 use super::core::Core;
+use super::shapes::Held;
 use crate::journal::Journal;
 use crate::projection::{ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress};
 use crate::settings::Settings;
@@ -23,11 +24,18 @@ const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The committed events of all shards: of the journal alone where there are no other members.
 pub(crate) fn feed(core: &Core, journal: &Journal) -> Arc<dyn Feed> {
-    if core.router.has_peers() {
+    let feed: Arc<dyn Feed> = if core.router.has_peers() {
         Arc::new(core.feed.clone())
     } else {
         Arc::new(journal.clone())
-    }
+    };
+    Held::new(&core.model, feed)
+}
+
+/// The records of any aggregate.
+pub(crate) fn streams(core: &Core) -> Arc<dyn Streams> {
+    let streams: Arc<dyn Streams> = Arc::new(core.streams.clone());
+    Held::new(&core.model, streams)
 }
 
 /// Counts the shards whose events can be had from nowhere, until it is dropped: members come and go.

@@ -26,6 +26,7 @@ mod protocol;
 mod raw;
 mod reads;
 mod released;
+mod shapes;
 mod streams;
 #[cfg(feature = "failpoints")]
 mod supervision;

@@ -26,6 +26,17 @@ mod http {
     include!("../../examples/guest-list/tests/http.rs");
 }
 
+/// Its own test has a path relative to the project.
+#[test]
+fn the_recorded_shapes_are_those_of_the_events() {
+    let directory = harness::temp_dir();
+    let file = directory.path().join("shapes.json");
+    let recorded = include_str!("../../examples/guest-list/tests/shapes/guest_list.json");
+    std::fs::write(&file, recorded).unwrap();
+    testkit::shapes::<guest_list::GuestList>(&file);
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), recorded);
+}
+
 #[tokio::test]
 async fn a_test_node_works_in_an_async_test_and_cleans_up() {
     let mut data_dir = PathBuf::new();

@@ -6,8 +6,13 @@
 //! the chain fits. Every reader of events goes through [`EventSchema::decode`]. An unknown version
 //! is an error.
 //!
+//! Edits that lose nothing need no new version: another order of variants or fields, a new variant, a new
+//! field with a default, and a new name with the old one as its alias. A node refuses to start with any other.
+//!
 //! Invariant: stored events never change, nor do their sequence numbers and positions. The parts of
 //! a split event share both, and a dropped event keeps both.
+
+pub(crate) mod translation;
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -19,11 +24,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use self::translation::{Translation, TranslationSlot};
 use super::aggregate::Aggregate;
+use crate::format::catalog::{DeclaredEvent, Fields};
 use crate::format::codec::{self, CodecError};
-use crate::format::payload::{self, Encoding, Unstorable};
+use crate::format::payload::{self, Encoding, StoredFields, Unstorable};
 use crate::format::record::{RecordView, StoredEvent};
+use crate::format::shape::{Shape, trace};
 use crate::format::variant;
+use crate::replay::fold::guarded;
 
 /// The current form of a stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,14 +73,29 @@ impl<E> From<E> for Upcast<E> {
     }
 }
 
-type Decode<T> = Box<dyn Fn(Encoding, &[u8]) -> Result<T, CodecError> + Send + Sync>;
-type Show = fn(Encoding, &[u8]) -> Result<Box<RawValue>, String>;
+type Decode<T> = Box<dyn Fn(StoredFields<'_>) -> Result<T, CodecError> + Send + Sync>;
+
+/// The struct of one old version.
+#[derive(Clone, Copy)]
+struct OldVersion {
+    show: fn(StoredFields<'_>) -> Result<Box<RawValue>, String>,
+    trace: fn() -> Shape,
+}
+
+impl OldVersion {
+    fn of<T: DeserializeOwned + Serialize>() -> Self {
+        Self {
+            show: show::<T>,
+            trace: trace::of::<T>,
+        }
+    }
+}
 
 /// An unfinished chain of an event type's versions; `T` is the latest so far. See [`first`].
 pub struct Released<T> {
     /// From the stored fields of version n (at place n - 1) to the last shape.
     decoders: Vec<Decode<T>>,
-    shows: Vec<Show>,
+    versions: Vec<OldVersion>,
 }
 
 /// Starts a chain with version 1. `T` is a struct with the fields that the variant had, in the same order and
@@ -79,8 +103,8 @@ pub struct Released<T> {
 #[must_use]
 pub fn first<T: DeserializeOwned + Serialize + 'static>() -> Released<T> {
     Released {
-        decoders: vec![Box::new(Encoding::decode::<T>)],
-        shows: vec![show::<T>],
+        decoders: vec![Box::new(|fields| fields.decode::<T>())],
+        versions: vec![OldVersion::of::<T>()],
     }
 }
 
@@ -94,14 +118,13 @@ impl<T: 'static> Released<T> {
     /// Adds the next version, with the fields of `U`; `step` converts the previous version to it.
     #[must_use]
     pub fn then<U: DeserializeOwned + Serialize + 'static>(self, step: fn(T) -> U) -> Released<U> {
-        let behind = |decode: Decode<T>| -> Decode<U> {
-            Box::new(move |encoding, bytes| Ok(step(decode(encoding, bytes)?)))
-        };
+        let behind =
+            |decode: Decode<T>| -> Decode<U> { Box::new(move |fields| Ok(step(decode(fields)?))) };
         let mut decoders: Vec<Decode<U>> = self.decoders.into_iter().map(behind).collect();
-        decoders.push(Box::new(Encoding::decode::<U>));
-        let mut shows = self.shows;
-        shows.push(show::<U>);
-        Released { decoders, shows }
+        decoders.push(Box::new(|fields| fields.decode::<U>()));
+        let mut versions = self.versions;
+        versions.push(OldVersion::of::<U>());
+        Released { decoders, versions }
     }
 
     /// Ends the chain; `step` converts the last old version to the current one.
@@ -112,20 +135,19 @@ impl<T: 'static> Released<T> {
         R: Into<Upcast<E>> + 'static,
     {
         let behind = |decode: Decode<T>| -> Decode<Upcast<E>> {
-            Box::new(move |encoding, bytes| Ok(step(decode(encoding, bytes)?).into()))
+            Box::new(move |fields| Ok(step(decode(fields)?).into()))
         };
         History {
             decoders: self.decoders.into_iter().map(behind).collect(),
-            shows: self.shows,
+            versions: self.versions,
         }
     }
 }
 
 fn show<T: DeserializeOwned + Serialize>(
-    encoding: Encoding,
-    bytes: &[u8],
+    stored: StoredFields<'_>,
 ) -> Result<Box<RawValue>, String> {
-    let fields: T = encoding.decode(bytes).map_err(|error| error.to_string())?;
+    let fields: T = stored.decode().map_err(|error| error.to_string())?;
     let json = serde_json::to_string(&fields).map_err(|error| error.to_string())?;
     variant::without_absent(json, &fields).map_err(|error| error.to_string())
 }
@@ -133,7 +155,7 @@ fn show<T: DeserializeOwned + Serialize>(
 /// A complete chain: the old versions of an event type, and their conversion to the current one.
 pub struct History<E> {
     decoders: Vec<Decode<Upcast<E>>>,
-    shows: Vec<Show>,
+    versions: Vec<OldVersion>,
 }
 
 impl<E> fmt::Debug for History<E> {
@@ -146,12 +168,14 @@ impl<E> fmt::Debug for History<E> {
 #[derive(Debug)]
 pub struct Upcasters<E> {
     histories: Vec<(&'static str, History<E>)>,
+    accepted: Vec<(&'static str, &'static str)>,
 }
 
 impl<E> Default for Upcasters<E> {
     fn default() -> Self {
         Self {
             histories: Vec::new(),
+            accepted: Vec::new(),
         }
     }
 }
@@ -163,10 +187,19 @@ impl<E> Upcasters<E> {
         self.histories.push((name, history));
         self
     }
+
+    /// Replaces one recorded shape of the event type `name` by this build's, without a check. The refusal at
+    /// start names the `fingerprint`. Use it only if no event of that shape is stored, or this build reads
+    /// those as they were meant, and stop the builds that write it first. It has no effect afterwards.
+    #[must_use]
+    pub fn accept(mut self, name: &'static str, fingerprint: &'static str) -> Self {
+        self.accepted.push((name, fingerprint));
+        self
+    }
 }
 
-/// The payload of a variant that is no longer produced: `NoteAdded(Retired)`. It keeps the variant's index,
-/// which is part of the stored bytes. It has no values, so `evolve` needs only `Event::NoteAdded(never) =>
+/// The payload of a variant that is no longer produced: `NoteAdded(Retired)`. It keeps the name under which
+/// its stored events find their upcaster. It has no values, so `evolve` needs only `Event::NoteAdded(never) =>
 /// match *never {}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, JsonSchema)]
 pub enum Retired {}
@@ -203,6 +236,8 @@ pub enum UpcasterError {
 /// One event type.
 struct EventType<E> {
     name: &'static str,
+    /// With its aliases.
+    names: &'static [&'static str],
     history: Option<History<E>>,
 }
 
@@ -220,6 +255,8 @@ pub struct EventSchema<E> {
     /// Every type is in its first version.
     is_first: bool,
     problem: Option<UpcasterError>,
+    accepted: Vec<(&'static str, &'static str)>,
+    translation: TranslationSlot,
 }
 
 impl<E> fmt::Debug for EventSchema<E> {
@@ -235,7 +272,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         E: JsonSchema,
     {
         let has_upcasters = |name: &str| upcasters.histories.iter().any(|(of, _)| *of == name);
-        let event_type = |names: &[&'static str]| {
+        let event_type = |names: &'static [&'static str]| {
             let is_primary = |name: &&&str| names.len() == 1 || is_in_schema::<E>(name);
             let name = (names.iter().find(is_primary))
                 // A retired variant is not in the schema.
@@ -243,6 +280,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
                 .or(names.first());
             EventType {
                 name: name.copied().unwrap_or_default(),
+                names,
                 history: None,
             }
         };
@@ -251,6 +289,8 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
             types: variants.into_iter().map(event_type).collect(),
             is_first: upcasters.histories.is_empty(),
             problem: None,
+            accepted: upcasters.accepted,
+            translation: TranslationSlot::default(),
         };
         for (event, history) in upcasters.histories {
             let found = schema.types.iter_mut().find(|known| known.name == event);
@@ -290,34 +330,92 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         variant::variant_name(event).map_or(1, |name| self.version(name))
     }
 
+    pub(crate) fn translation(&self) -> &TranslationSlot {
+        &self.translation
+    }
+
+    pub(crate) fn accepted(&self) -> &[(&'static str, &'static str)] {
+        &self.accepted
+    }
+
+    /// Traces every version of every event type.
+    pub(crate) fn declare(&self) -> Vec<DeclaredEvent> {
+        let fields = |shape| Fields {
+            shape: match shape {
+                // A variant without braces may gain fields too.
+                Shape::Unit => Shape::Struct(Vec::new()),
+                shape => shape,
+            },
+            outline: None,
+        };
+        let declare = |(index, known): (u32, &EventType<E>)| {
+            let old = known.history.iter().flat_map(|history| &history.versions);
+            // `Retired` asks for nothing.
+            let current = Some(trace::of_variant::<E>(index)).filter(|it| *it != Shape::Unknown);
+            DeclaredEvent {
+                name: known.name,
+                names: known.names,
+                current: current.is_some().then(|| known.version()),
+                versions: (old.map(|old| (old.trace)()).chain(current))
+                    .map(fields)
+                    .collect(),
+            }
+        };
+        (0..).zip(&self.types).map(declare).collect()
+    }
+
     /// Appends an event in the first encoding that it survives, and returns it as replay will read it.
     pub(crate) fn append(&self, out: &mut Vec<u8>, event: &E) -> Result<E, Unstorable>
     where
         E: fmt::Debug + PartialEq,
     {
-        let version = self.version_of(event);
-        let read = |bytes: &[u8]| match self.decode(&StoredEvent { version, bytes })? {
+        let (version, start) = (self.version_of(event), out.len());
+        let read = |translation: Option<&Translation>, bytes: &[u8]| match self
+            .decode_by(translation, &StoredEvent { version, bytes })?
+        {
             Upcast::One(event) => Ok(event),
             _ => Err(CodecError::decoding("it is taken for an older version")),
         };
-        payload::append_event(out, event, read)
+        let copy = payload::append_event(out, event, |bytes| read(None, bytes))?;
+        let Some(translation) = self.translation.for_events() else {
+            return Ok(copy);
+        };
+        let encoded = out.split_off(start);
+        for bytes in translation.stored_forms(&encoded, || serde_json::to_value(event).ok()) {
+            let again = guarded(|| read(Some(&translation), &bytes).map_err(|e| e.to_string()));
+            if let Some(again) = again.ok().filter(|it| payload::is_same_event(&copy, it)) {
+                out.extend_from_slice(&bytes);
+                return Ok(again);
+            }
+        }
+        Err(Unstorable::in_recorded_shapes::<E>())
     }
 
-    /// A stored event's type, and the encoding and bytes of its fields.
-    fn type_of<'e>(
+    /// A stored event's variant index, type and fields.
+    fn type_of<'a>(
         &self,
-        stored: &StoredEvent<'e>,
-    ) -> Result<(&EventType<E>, Encoding, &'e [u8]), CodecError> {
+        translation: Option<&'a Translation>,
+        stored: &StoredEvent<'a>,
+    ) -> Result<(u32, &EventType<E>, StoredFields<'a>), CodecError> {
         let (encoding, bytes) = Encoding::of(stored.bytes);
-        let (tag, fields) = codec::take_borrowed::<u32>(bytes)?;
-        let known = usize::try_from(tag)
+        let (tag, bytes) = codec::take_borrowed::<u32>(bytes)?;
+        let (index, shape) = match translation {
+            Some(translation) => translation.locate(tag, stored.version)?,
+            None => (tag, None),
+        };
+        let known = usize::try_from(index)
             .ok()
-            .and_then(|tag| self.types.get(tag));
+            .and_then(|index| self.types.get(index));
         let known = known.ok_or(CodecError::EventType {
             tag,
             known: self.types.len(),
         })?;
-        Ok((known, encoding, fields))
+        let fields = StoredFields {
+            encoding,
+            bytes,
+            shape,
+        };
+        Ok((index, known, fields))
     }
 
     /// Decodes a stored event and upcasts it to its current form.
@@ -325,17 +423,28 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     /// # Errors
     /// Its type, version or shape is unknown.
     pub fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, CodecError> {
-        if self.is_first && stored.version == 1 {
+        self.decode_by(self.translation.for_events().as_deref(), stored)
+    }
+
+    fn decode_by(
+        &self,
+        translation: Option<&Translation>,
+        stored: &StoredEvent<'_>,
+    ) -> Result<Upcast<E>, CodecError> {
+        if self.is_first && stored.version == 1 && translation.is_none() {
             return match payload::decode_variant(stored.bytes) {
                 Ok(event) => Ok(Upcast::One(event)),
                 // A type that is not known here is told apart from damage.
-                Err(error) => Err(self.type_of(stored).err().unwrap_or(error)),
+                Err(error) => Err(self.type_of(None, stored).err().unwrap_or(error)),
             };
         }
-        let (known, encoding, fields) = self.type_of(stored)?;
+        let (index, known, fields) = self.type_of(translation, stored)?;
         let current = known.version();
         if stored.version == current {
-            return Ok(Upcast::One(payload::decode_variant(stored.bytes)?));
+            return Ok(Upcast::One(match translation {
+                Some(_) => fields.decode_variant(index)?,
+                None => payload::decode_variant(stored.bytes)?,
+            }));
         }
         let earlier = usize::from(stored.version).checked_sub(1);
         let history = known.history.as_ref();
@@ -347,13 +456,14 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
                 known: current,
             });
         };
-        decoder(encoding, fields)
+        decoder(fields)
     }
 
     /// A stored event's name and version; `None` for an unknown type.
     #[must_use]
     pub fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {
-        let (known, ..) = self.type_of(stored).ok()?;
+        let translation = self.translation.for_events();
+        let (_, known, _) = self.type_of(translation.as_deref(), stored).ok()?;
         Some((known.name, stored.version))
     }
 
@@ -365,11 +475,13 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         &self,
         stored: &StoredEvent<'_>,
     ) -> Result<(&'static str, Box<RawValue>), String> {
-        let (known, encoding, fields) = self.type_of(stored).map_err(|error| error.to_string())?;
+        let translation = self.translation.for_events();
+        let found = self.type_of(translation.as_deref(), stored);
+        let (_, known, fields) = found.map_err(|error| error.to_string())?;
         let earlier = usize::from(stored.version).checked_sub(1);
         let history = known.history.as_ref();
-        if let Some(show) = earlier.and_then(|place| history?.shows.get(place)) {
-            return Ok((known.name, show(encoding, fields)?));
+        if let Some(old) = earlier.and_then(|place| history?.versions.get(place)) {
+            return Ok((known.name, (old.show)(fields)?));
         }
         let event = self.decode(stored).map_err(|error| error.to_string())?;
         let event = event.events().first().ok_or("it was dropped")?;
@@ -422,6 +534,13 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
     let made: &'static EventSchema<A::Event> =
         Box::leak(Box::new(EventSchema::new(A::upcasters())));
     let mut schemas = schemas.write().unwrap_or_else(|broken| broken.into_inner());
-    schemas.insert(key, made);
-    made
+    let first: &'static (dyn Any + Send + Sync) = *schemas.entry(key).or_insert(made);
+    first.downcast_ref().unwrap_or(made)
+}
+
+/// The version that snapshots and state hashes of `A` carry: its `STATE_SCHEMA_VERSION`, unless the state has
+/// had another shape under that.
+pub(crate) fn state_version<A: Aggregate>() -> u16 {
+    let translated = schema_of::<A>().translation.state_version();
+    translated.unwrap_or(A::STATE_SCHEMA_VERSION)
 }

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{self, CodecError};
+use super::shape::{Shape, reader};
 use crate::replay::fold::guarded;
 
 /// First byte of an event or snapshot in MessagePack. In bincode both begin with a variable-length
@@ -35,6 +36,14 @@ impl Encoding {
         match bytes.split_first() {
             Some((&MARKER, rest)) => (Self::MessagePack, rest),
             _ => (Self::Bincode, bytes),
+        }
+    }
+
+    /// What stands before a value.
+    pub(crate) fn marker(self) -> &'static [u8] {
+        match self {
+            Self::Bincode => &[],
+            Self::MessagePack => &[MARKER],
         }
     }
 
@@ -104,11 +113,52 @@ pub(crate) fn decode_variant<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Cod
     if encoding == Encoding::Bincode {
         return encoding.decode(bytes);
     }
-    let (index, fields) = codec::take_borrowed::<u32>(bytes)?;
-    let mut whole = vec![VARIANT_HEADER];
-    append_message_pack(&mut whole, &index)?;
-    whole.extend_from_slice(fields);
-    encoding.decode(&whole)
+    let (index, bytes) = codec::take_borrowed::<u32>(bytes)?;
+    let fields = StoredFields {
+        encoding,
+        bytes,
+        shape: None,
+    };
+    fields.decode_variant(index)
+}
+
+/// The fields of a stored event.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoredFields<'a> {
+    pub(crate) encoding: Encoding,
+    pub(crate) bytes: &'a [u8],
+    /// The shape that wrote them, unless it is that of the reader. MessagePack needs none.
+    pub(crate) shape: Option<&'a Shape>,
+}
+
+impl StoredFields<'_> {
+    /// Decodes them as a struct.
+    pub(crate) fn decode<T: DeserializeOwned>(self) -> Result<T, CodecError> {
+        match (self.encoding, self.shape) {
+            (Encoding::Bincode, Some(shape)) => {
+                reader::read(shape, self.bytes).map_err(CodecError::decoding)
+            }
+            (encoding, _) => encoding.decode(self.bytes),
+        }
+    }
+
+    /// Decodes them as the variant that has this index in `T`.
+    pub(crate) fn decode_variant<T: DeserializeOwned>(self, index: u32) -> Result<T, CodecError> {
+        let mut whole = Vec::with_capacity(self.bytes.len() + 8);
+        match (self.encoding, self.shape) {
+            (Encoding::Bincode, Some(shape)) => {
+                return reader::read_variant(index, shape, self.bytes)
+                    .map_err(CodecError::decoding);
+            }
+            (Encoding::Bincode, None) => codec::append(&mut whole, &index)?,
+            (Encoding::MessagePack, _) => {
+                whole.push(VARIANT_HEADER);
+                append_message_pack(&mut whole, &index)?;
+            }
+        }
+        whole.extend_from_slice(self.bytes);
+        self.encoding.decode(&whole)
+    }
 }
 
 /// A value that survives neither encoding.
@@ -123,6 +173,18 @@ pub(crate) struct Unstorable {
     message_pack: String,
 }
 
+impl Unstorable {
+    /// Of an event that reads back in the shape of this build, but in none that is recorded.
+    pub(crate) fn in_recorded_shapes<T>() -> Self {
+        let reason = "it fits no recorded shape";
+        Self {
+            type_name: type_name::<T>(),
+            bincode: reason.to_owned(),
+            message_pack: reason.to_owned(),
+        }
+    }
+}
+
 impl From<Unstorable> for CodecError {
     fn from(unstorable: Unstorable) -> Self {
         Self::encoding(unstorable)
@@ -135,13 +197,16 @@ pub(crate) fn append_event<E: Debug + PartialEq + Serialize>(
     event: &E,
     read: impl Fn(&[u8]) -> Result<E, CodecError>,
 ) -> Result<E, Unstorable> {
-    #[expect(
-        clippy::eq_op,
-        reason = "an event that holds a NaN does not equal itself"
-    )]
-    let is_same = |a: &E, b: &E| a == b || (a != a && debug_eq(a, b));
     let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append_variant(out, event);
-    append_checked(out, event, write, read, is_same)
+    append_checked(out, event, write, read, is_same_event)
+}
+
+#[expect(
+    clippy::eq_op,
+    reason = "an event that holds a NaN does not equal itself"
+)]
+pub(crate) fn is_same_event<E: Debug + PartialEq>(a: &E, b: &E) -> bool {
+    a == b || (a != a && debug_eq(a, b))
 }
 
 /// Appends `value` in the first encoding from which it reads back unchanged, and returns what was read.

@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::codec::CodecError;
 use super::payload::Encoding;
 use crate::api::aggregate::Aggregate;
+use crate::api::evolution::state_version;
 use crate::replay::fold::guarded;
 
 /// Bytes of state that a record may cost, on average.
@@ -33,12 +34,12 @@ impl StateHash {
     /// # Errors
     /// When the state cannot be represented.
     pub fn of<A: Aggregate>(state: &A::State) -> Result<Self, CodecError> {
-        Ok(Self::of_bytes::<A>(&encode(state, 0)?))
+        Ok(Self::of_bytes(state_version::<A>(), &encode(state, 0)?))
     }
 
-    fn of_bytes<A: Aggregate>(bytes: &[u8]) -> Self {
+    fn of_bytes(state_version: u16, bytes: &[u8]) -> Self {
         Self {
-            state_version: A::STATE_SCHEMA_VERSION,
+            state_version,
             hash: xxhash_rust::xxh3::xxh3_64(bytes),
         }
     }
@@ -64,6 +65,8 @@ pub(crate) struct Hasher {
     last: usize,
     /// Bytes that may be encoded by now.
     saved: usize,
+    /// Looked up once.
+    state_version: Option<u16>,
 }
 
 impl Hasher {
@@ -76,7 +79,8 @@ impl Hasher {
         self.saved = 0;
         let bytes = guarded(|| encode(state, self.last).map_err(|error| error.to_string())).ok()?;
         self.last = bytes.len();
-        Some(StateHash::of_bytes::<A>(&bytes))
+        let version = *self.state_version.get_or_insert_with(state_version::<A>);
+        Some(StateHash::of_bytes(version, &bytes))
     }
 }
 

@@ -111,7 +111,8 @@ impl<A: Aggregate> Folded<A> {
         };
         let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, &snapshot);
         let read = |bytes: &[u8]| Ok(payload::decode::<SnapshotIn<A::State>>(bytes)?.state);
-        let mut sealed = codec::draft(ValueType::Snapshot, A::STATE_SCHEMA_VERSION, 64, |out| {
+        let version = evolution::state_version::<A>();
+        let mut sealed = codec::draft(ValueType::Snapshot, version, 64, |out| {
             payload::append_checked(out, &self.state, write, read, payload::debug_eq)?;
             Ok(())
         })?;
@@ -119,12 +120,12 @@ impl<A: Aggregate> Folded<A> {
         Ok(sealed)
     }
 
-    /// Reads a snapshot; `None` when it is damaged, of another schema version, or the domain's code fails
+    /// Reads a snapshot; `None` when it is damaged, of another version or shape, or the domain's code fails
     /// on it.
     #[must_use]
     pub fn from_snapshot(bytes: &[u8]) -> Option<Self> {
         let (version, content) = codec::open(ValueType::Snapshot, bytes).ok()?;
-        if version != A::STATE_SCHEMA_VERSION {
+        if version != evolution::state_version::<A>() {
             return None;
         }
         let read = || payload::decode(content).map_err(|error| error.to_string());

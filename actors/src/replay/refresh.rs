@@ -12,6 +12,7 @@ use super::ports::{self, Journal, JournalError};
 use super::snapshots::ends_in;
 use super::verify::{has_hash, recorded_hash};
 use crate::api::aggregate::Aggregate;
+use crate::api::evolution::state_version;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 
@@ -195,7 +196,7 @@ impl<A: Aggregate> Refresh<A> {
 
     /// Keeps a faulty build on a follower from leaving wrong snapshots behind for its successor.
     fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
-        let is_comparable = |version| self.compares_hashes && version == A::STATE_SCHEMA_VERSION;
+        let is_comparable = |version| self.compares_hashes && version == state_version::<A>();
         let recorded = recorded_hash(record).filter(|hash| is_comparable(hash.state_version));
         let Some(recorded) = recorded else {
             return Ok(());

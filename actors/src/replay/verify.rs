@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::fold::{Folded, LoadError, guarded};
 use super::ports::{self, Journal, JournalError};
 use crate::api::aggregate::Aggregate;
-use crate::api::evolution::{Upcast, schema_of};
+use crate::api::evolution::{Upcast, schema_of, state_version};
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::{Record, RecordView};
 use crate::format::state_hash::StateHash;
@@ -268,7 +268,7 @@ pub(super) fn recorded_hash(record: &Record) -> Option<StateHash> {
 /// Whether a state has the recorded hash; `None` when the hash is of another schema version, or when equal
 /// states have different hashes, as those with a `HashMap` do.
 pub(super) fn has_hash<A: Aggregate>(folded: &Folded<A>, recorded: StateHash) -> Option<bool> {
-    if recorded.state_version != A::STATE_SCHEMA_VERSION {
+    if recorded.state_version != state_version::<A>() {
         return None;
     }
     let agrees = StateHash::of::<A>(&folded.state).ok() == Some(recorded);

@@ -24,6 +24,8 @@ use super::types::{AnswerReceiver, ErasedType, unknown_type};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
+use crate::format::effects::BOOKKEEPING_TYPE;
+use crate::format::lasting::Refusal;
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 
 /// How long a request waits for passivation to make room.
@@ -127,6 +129,14 @@ impl CommandModel {
         &self.0.types
     }
 
+    /// The newest data format that every member is known to read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accepted_format(&self) -> u32 {
+        let journal = &self.0.services.journal;
+        1 + u32::from(journal.accepts_format_2()) + u32::from(journal.accepts_format_3())
+    }
+
     /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> u64 {
@@ -208,6 +218,7 @@ impl CommandModel {
             Ok(())
         };
         let mut checks = vec![("admission".to_owned(), admitting)];
+        checks.extend(self.failed_shape_check());
         for handle in &self.0.shards {
             let state = match (handle.refusal(), handle.serving()) {
                 (Some(reason), _) => Err(reason),
@@ -217,6 +228,14 @@ impl CommandModel {
             checks.push((format!("shard {}", handle.shard()), state));
         }
         checks
+    }
+
+    /// The entry of [`Self::readiness`] while events may not be read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failed_shape_check(&self) -> Option<(String, Result<(), String>)> {
+        let failure = self.0.types.shapes().check().err()?;
+        Some(("event shapes".to_owned(), Err(failure.detail)))
     }
 
     /// Decides a command. Dropping the future does not undo the command.
@@ -249,7 +268,15 @@ impl CommandModel {
             lasting,
         } = command;
         let bytes = weight(&request);
-        let admitted = match self.admit(&stream, term, bytes).await {
+        let mut kind = stream.aggregate_type();
+        // A refusal needs none of the aggregate's code, so the actor of any type can store it.
+        if lasting.is_some()
+            && self.0.types.erased(kind).is_none()
+            && Refusal::asked_by(&request).is_some()
+        {
+            kind = BOOKKEEPING_TYPE;
+        }
+        let admitted = match self.admit(kind, &stream, term, bytes).await {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
@@ -275,7 +302,10 @@ impl CommandModel {
         {
             return Answer::State(view);
         }
-        let admitted = match self.admit(&stream, None, 256).await {
+        let admitted = match self
+            .admit(stream.aggregate_type(), &stream, None, 256)
+            .await
+        {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
@@ -292,11 +322,12 @@ impl CommandModel {
 
     async fn admit(
         &self,
+        kind: &str,
         stream: &StreamName,
         term: Option<u64>,
         bytes: usize,
     ) -> Result<Admitted<'_>, Failure> {
-        let erased = self.erased(stream)?;
+        let erased = self.erased(kind)?;
         let (handle, shard_term) = self.serving(stream)?;
         if term.is_some_and(|term| term != shard_term.term()) {
             return Err(Failure::new(
@@ -361,9 +392,17 @@ impl CommandModel {
             })
     }
 
-    fn erased(&self, stream: &StreamName) -> Result<&Arc<dyn ErasedType>, Failure> {
-        let name = stream.aggregate_type();
-        self.0.types.erased(name).ok_or_else(|| unknown_type(name))
+    /// A type's code, unless its events may not be read yet.
+    fn erased(&self, name: &str) -> Result<&Arc<dyn ErasedType>, Failure> {
+        let erased = self
+            .0
+            .types
+            .erased(name)
+            .ok_or_else(|| unknown_type(name))?;
+        if !name.starts_with('_') {
+            self.0.types.shapes().check()?;
+        }
+        Ok(erased)
     }
 
     fn serving(&self, stream: &StreamName) -> Result<(&ShardHandle, Arc<ShardTerm>), Failure> {

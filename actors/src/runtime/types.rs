@@ -2,6 +2,8 @@
 //! behind a type-erased interface.
 
 mod erased;
+mod guard;
+mod validation;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -12,6 +14,9 @@ use serde_json::{Map, Value, json};
 
 use self::erased::Typed;
 pub(crate) use self::erased::{AnswerReceiver, ErasedType};
+use self::validation::CommandSchemas;
+pub use self::validation::SchemaError;
+use super::shapes::Shapes;
 use crate::api::aggregate::{Aggregate, Justification};
 use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::{self, UpcasterError};
@@ -68,6 +73,7 @@ pub struct TypeRegistry {
     hidden: BTreeMap<&'static str, Arc<dyn ErasedType>>,
     /// For each type `A` that has any, its `Vec<Reactor<A>>`.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
+    shapes: Shapes,
 }
 
 impl TypeRegistry {
@@ -88,6 +94,7 @@ impl TypeRegistry {
         let description = describe::<A>()?;
         let typed = Typed::<A>::new(&description);
         self.types.insert(name, (description, Arc::new(typed)));
+        self.shapes.register::<A>();
         Ok(())
     }
 
@@ -126,7 +133,8 @@ impl TypeRegistry {
         Arc::clone(self.reactors.get(A::TYPE)?).downcast().ok()
     }
 
-    /// Checks that a command parses. `is_effect` admits the commands that are hidden from clients.
+    /// Checks that a command parses, and fits its schema if that is enforced. `is_effect` admits the commands
+    /// that are hidden from clients, and skips the schema.
     ///
     /// # Errors
     /// The failure that sending it would give.
@@ -140,6 +148,13 @@ impl TypeRegistry {
         let known = self.erased(aggregate_type);
         let known = known.ok_or_else(|| unknown_type(aggregate_type))?;
         known.check_command(command, body, is_effect)
+    }
+
+    /// The shapes of the types that are not hidden.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shapes(&self) -> &Shapes {
+        &self.shapes
     }
 
     /// The description of a type that is not hidden.

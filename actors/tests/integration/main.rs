@@ -19,6 +19,7 @@ mod refresh;
 mod release;
 mod residency;
 mod serde_types;
+mod shapes;
 mod snapshots;
 mod state_cache;
 mod support;

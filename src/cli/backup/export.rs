@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_actors::runtime::shapes::Shapes;
 
 use super::offline::{self, Stopped, TargetArguments};
 use crate::backup::{BackupError, Cut, Store};
@@ -19,6 +20,7 @@ use crate::cli::{output, refusal};
 use crate::http::{ExportError, Exporter};
 use crate::journal::{Journal, LogPayload, OpenError};
 use crate::node::NodeBuilder;
+use crate::node::shapes::{self, ShapeFailure};
 use crate::settings::PublicUrl;
 use crate::util::Backoff;
 
@@ -63,6 +65,8 @@ enum Failed {
     Open(#[from] OpenError),
     #[error(transparent)]
     Journal(#[from] JournalError),
+    #[error(transparent)]
+    Shapes(#[from] ShapeFailure),
     #[error(
         "this directory has no replica of shard {0}; export from the running cluster or a backup"
     )]
@@ -114,13 +118,16 @@ impl Arguments {
         let exporter = Exporter::new(&types, wanted, url.as_str());
         let exporter = exporter.map_err(|error| output::unusable(&error))?;
         if let Some(data_dir) = &self.data_dir {
-            return Ok(from_directory(data_dir, &exporter, out).map_err(Stopped::Failed));
+            return Ok(
+                from_directory(data_dir, types.shapes(), &exporter, out).map_err(Stopped::Failed)
+            );
         }
         let settings = offline::load_settings(self.config.as_deref())?;
         let store = offline::open_store(&settings, self.from.as_deref())?;
         Ok(offline::run(from_backup(
             &store,
             &self.target,
+            types.shapes(),
             &exporter,
             out,
         )))
@@ -160,10 +167,15 @@ fn get_page(url: &str, path: &str) -> Result<Page, AskError> {
 async fn from_backup(
     store: &Store,
     target: &TargetArguments,
+    shapes: &Shapes,
     exporter: &Exporter<'_>,
     out: &mut Output,
 ) -> Result<(), Failed> {
     let mut cut = Cut::open(store, &target.target(), target.timeline).await?;
+    let recorded = cut.newest_record(store, &shapes::stream()).await?;
+    let catalog = recorded.as_ref().map(shapes::catalog_of).transpose();
+    let catalog = catalog.map_err(ShapeFailure::from)?.unwrap_or_default();
+    let _installed = shapes::install(shapes, &catalog)?;
     let mut lines = BytesMut::new();
     while let Some((shard, record)) = cut.next(&mut |_| {}).await? {
         exporter.put(&mut lines, shard, &record)?;
@@ -178,10 +190,13 @@ async fn from_backup(
 
 fn from_directory(
     data_dir: &Path,
+    shapes: &Shapes,
     exporter: &Exporter<'_>,
     out: &mut Output,
 ) -> Result<(), Failed> {
     let (journal, identity) = Journal::open_read_only(data_dir)?;
+    let catalog = shapes::in_directory(data_dir, &journal, identity.shards)?;
+    let _installed = shapes::install(shapes, &catalog)?;
     let mut lines = BytesMut::new();
     for shard in 0..identity.shards {
         let bounds = journal.log_bounds(shard)?.ok_or(Failed::NoReplica(shard))?;

@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// The script that installs a prebuilt RocksDB. Phalanx's own build uses the same one.
 pub(super) const SETUP_SCRIPT: &str = "setup-rocksdb";
 
-const TEMPLATE: [(&str, &str); 11] = [
+const TEMPLATE: [(&str, &str); 13] = [
     (
         ".cargo/config.toml",
         include_str!("template/cargo-config.toml.in"),
@@ -27,6 +27,14 @@ const TEMPLATE: [(&str, &str); 11] = [
         include_str!("template/tests/domain.rs.in"),
     ),
     ("tests/http.rs", include_str!("template/tests/http.rs.in")),
+    (
+        "tests/shapes.rs",
+        include_str!("template/tests/shapes.rs.in"),
+    ),
+    (
+        "tests/shapes/guest_list.json",
+        include_str!("template/tests/shapes/guest_list.json.in"),
+    ),
 ];
 
 const MAX_NAME_BYTES: usize = 64;

@@ -49,6 +49,8 @@ impl Router {
         shard: ShardId,
         mut work: impl FnMut(Leadership) -> F,
     ) {
+        // The work may read events.
+        self.types().shapes().released().await;
         loop {
             let leadership = self.0.model.wait_for_leadership(shard).await;
             tokio::select! {

@@ -63,6 +63,7 @@ impl Snapshotter {
 
     /// Works until it is dropped.
     pub(crate) async fn run(mut self) {
+        self.model.types().shapes().released().await;
         let (mut sweep, mut needs_sweep) = (None, true);
         loop {
             sleep(ROUND_INTERVAL).await;

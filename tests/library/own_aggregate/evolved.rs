@@ -6,7 +6,7 @@ use phalanx_actors::prelude::*;
 #[derive(Debug)]
 struct GuestList;
 
-/// The events of today. A variant that is no longer made keeps its place: places are stored.
+/// The events of today. A variant that is no longer made keeps its name, for its upcaster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 enum GuestListEvent {
     /// The list was opened. Nobody changed this one.
@@ -65,7 +65,7 @@ fn invited(name: String) -> GuestListEvent {
 impl Aggregate for GuestList {
     const TYPE: &'static str = "guest_list";
     const DESCRIPTION: &'static str = "The guest list of one evening, some years later.";
-    /// The guests have tables now: snapshots of the old shape are dropped, their lists replayed.
+    /// The upcasters give other states than the first release did: snapshots are dropped, their lists replayed.
     const STATE_SCHEMA_VERSION: u16 = 2;
 
     type State = GuestListState;

@@ -36,7 +36,7 @@ impl CommandModel {
         limit: usize,
         max_bytes: usize,
     ) -> Result<HistoryPage, Failure> {
-        let erased = self.erased(stream)?;
+        let erased = self.erased(stream.aggregate_type())?;
         let expected_bytes = limit.saturating_mul(EXPECTED_EVENT_BYTES).min(max_bytes);
         let (shard_term, _permit) = self.settled(stream, expected_bytes, Past::Told).await?;
         let shard = shard_term.shard();
@@ -96,7 +96,7 @@ impl CommandModel {
         stream: &StreamName,
         at: At,
     ) -> Result<Option<StateView>, Failure> {
-        let erased = self.erased(stream)?;
+        let erased = self.erased(stream.aggregate_type())?;
         let past = match at {
             At::Time(_) => Past::Decided,
             At::Sequence(_) => Past::Told,
@@ -128,7 +128,7 @@ impl CommandModel {
         stream: &StreamName,
         comparison: &Comparison,
     ) -> Result<Option<Compared>, Failure> {
-        let erased = self.erased(stream)?;
+        let erased = self.erased(stream.aggregate_type())?;
         let bytes = comparison_weight(comparison);
         let (shard_term, _permit) = self.settled(stream, bytes, Past::Told).await?;
         let (shard, term) = (shard_term.shard(), shard_term.term());

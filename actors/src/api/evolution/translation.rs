@@ -1,0 +1,195 @@
+//! How this build reads and writes one aggregate type's events when the catalog has other tags or shapes.
+//!
+//! Every reader of events, users' code included, decodes through the type's one [`EventSchema`], so the
+//! translation is installed there, for the whole process.
+//!
+//! [`EventSchema`]: super::EventSchema
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::RwLock;
+use serde_json::Value;
+
+use crate::format::catalog::{Declared, Layout, TypeShapes};
+use crate::format::codec::{self, CodecError};
+use crate::format::payload::Encoding;
+use crate::format::shape::{Shape, writer};
+
+/// The differences between a build and a catalog that has admitted it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Translation {
+    /// What snapshots and state hashes carry.
+    state_version: u16,
+    /// Empty if every tag is its variant's index, and every shape is this build's.
+    sources: Vec<Source>,
+    /// The current shape of each variant; `None` if it is retired.
+    own: Vec<Option<(u16, Shape)>>,
+}
+
+/// How the events of one layout are read.
+#[derive(Debug, PartialEq, Eq)]
+struct Source {
+    tag: u32,
+    version: u16,
+    /// `Err` says why they cannot be.
+    variant: Result<u32, String>,
+    /// `None` if it is this build's.
+    shape: Option<Shape>,
+    /// The names of this build's fields that the layout lacks.
+    added: Vec<String>,
+}
+
+impl Translation {
+    pub(crate) fn new(shapes: &TypeShapes, declared: &Declared) -> Self {
+        let source = |layout: &Layout| {
+            let owner = declared.owner(layout);
+            let own = owner.and_then(|(_, event)| event.fields(layout.version));
+            let (variant, added) = match layout.read_by(declared) {
+                Ok((index, added)) => (Ok(index), added),
+                Err(problem) => {
+                    let (event, version) = (layout.event(), layout.version);
+                    let reason = format!(
+                        "event `{event}`, version {version}: {problem}; a newer build wrote it, and must be deployed to read it"
+                    );
+                    (Err(reason), Vec::new())
+                }
+            };
+            let shape = &layout.fields.shape;
+            Source {
+                tag: layout.tag,
+                version: layout.version,
+                variant,
+                shape: own
+                    .is_none_or(|own| own.shape != *shape)
+                    .then(|| shape.clone()),
+                added,
+            }
+        };
+        // Unknown tags and versions are refused without a translation too.
+        let is_native = |layout: &Layout| match declared.owner(layout) {
+            Some((index, event)) => {
+                let own = event.fields(layout.version);
+                index == layout.tag && own.is_none_or(|own| own.shape == layout.fields.shape)
+            }
+            None => usize::try_from(layout.tag).is_ok_and(|tag| tag >= declared.events.len()),
+        };
+        let own = declared.events.iter().map(|event| {
+            let version = event.current?;
+            Some((version, event.fields(version)?.shape.clone()))
+        });
+        Self {
+            state_version: shapes
+                .state_version(declared)
+                .unwrap_or(declared.state_version),
+            sources: match shapes.events.iter().all(is_native) {
+                true => Vec::new(),
+                false => shapes.events.iter().map(source).collect(),
+            },
+            own: own.collect(),
+        }
+    }
+
+    /// Whether events are stored as a release without a catalog would store them.
+    pub(crate) fn is_native(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// The index of the variant that reads a stored event, and the event's shape unless it is this build's.
+    pub(super) fn locate(
+        &self,
+        tag: u32,
+        version: u16,
+    ) -> Result<(u32, Option<&Shape>), CodecError> {
+        let found = self
+            .sources
+            .iter()
+            .find(|s| (s.tag, s.version) == (tag, version));
+        let source = found.ok_or_else(|| {
+            CodecError::decoding(format_args!(
+                "this build does not know event type number {tag} in version {version}: a newer build wrote it"
+            ))
+        })?;
+        let variant = source.variant.as_ref().map_err(CodecError::decoding)?;
+        Ok((*variant, source.shape.as_ref()))
+    }
+
+    /// An event that is encoded as this build declares it, in each layout that it may fit. The oldest comes
+    /// first, because most builds read it. `json` is called only for MessagePack.
+    pub(super) fn stored_forms<'a>(
+        &'a self,
+        encoded: &'a [u8],
+        json: impl Fn() -> Option<Value> + 'a,
+    ) -> impl Iterator<Item = Vec<u8>> + 'a {
+        let (encoding, bytes) = Encoding::of(encoded);
+        let parts = codec::take_borrowed::<u32>(bytes).ok();
+        self.sources.iter().filter_map(move |source| {
+            let (index, fields) = parts?;
+            let (version, own) = self.own.get(usize::try_from(index).ok()?)?.as_ref()?;
+            if source.variant != Ok(index) || source.version != *version {
+                return None;
+            }
+            let mut out = encoding.marker().to_vec();
+            codec::append(&mut out, &source.tag).ok()?;
+            match (encoding, &source.shape) {
+                (Encoding::Bincode, Some(stored)) => {
+                    writer::rewrite(own, stored, fields, &mut out).ok()?;
+                }
+                // An earlier build would ignore the field.
+                (Encoding::MessagePack, _)
+                    if !source.added.is_empty() && uses(&json()?, &source.added) =>
+                {
+                    return None;
+                }
+                _ => out.extend_from_slice(fields),
+            }
+            Some(out)
+        })
+    }
+}
+
+/// Whether a field of one of these names has a value, anywhere.
+fn uses(json: &Value, names: &[String]) -> bool {
+    match json {
+        Value::Array(items) => items.iter().any(|item| uses(item, names)),
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(name, value)| (names.contains(name) && !value.is_null()) || uses(value, names)),
+        _ => false,
+    }
+}
+
+/// The translation that is in force for one aggregate type.
+#[derive(Debug, Default)]
+pub(crate) struct TranslationSlot {
+    /// Spares the usual case the lock.
+    translates_events: AtomicBool,
+    /// With the token of those who rely on it.
+    current: RwLock<(Option<Arc<Translation>>, Weak<()>)>,
+}
+
+impl TranslationSlot {
+    /// Puts a translation in force. No other can replace it while the token lives, so `None` is returned then.
+    pub(crate) fn install(&self, translation: &Arc<Translation>) -> Option<Arc<()>> {
+        let mut current = self.current.write();
+        if let Some(token) = current.1.upgrade() {
+            return (current.0.as_ref() == Some(translation)).then_some(token);
+        }
+        let token = Arc::new(());
+        *current = (Some(Arc::clone(translation)), Arc::downgrade(&token));
+        (self.translates_events).store(!translation.is_native(), Ordering::Release);
+        Some(token)
+    }
+
+    /// `None` while events need no translation.
+    pub(super) fn for_events(&self) -> Option<Arc<Translation>> {
+        if !self.translates_events.load(Ordering::Acquire) {
+            return None;
+        }
+        self.current.read().0.clone().filter(|it| !it.is_native())
+    }
+
+    pub(super) fn state_version(&self) -> Option<u16> {
+        self.current.read().0.as_ref().map(|it| it.state_version)
+    }
+}

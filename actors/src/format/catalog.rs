@@ -1,0 +1,353 @@
+//! The catalog: every shape in which a cluster's events and states may be stored.
+//!
+//! A stored event starts with a *tag*. The tag and the event's version name one *layout*. At first the tags
+//! are the variants' indexes. A variant whose index is taken, and a changed shape of the same version, get
+//! an unused tag, which earlier builds refuse.
+//!
+//! Invariant: a tag and a version never come to mean anything else, unless a build
+//! [accepts](crate::evolution::Upcasters::accept) that.
+//!
+//! The catalog is stored as JSON: never rename a field.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::shape::Shape;
+use super::shape::compare::{self, Mismatch};
+use super::shape::outline::Outline;
+
+/// The shapes of all aggregate types, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog(pub(crate) BTreeMap<String, TypeShapes>);
+
+impl Catalog {
+    /// Whether it has everything that `other` has.
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        let has = |(name, theirs)| self.0.get(name).is_some_and(|ours| ours.includes(theirs));
+        other.0.iter().all(has)
+    }
+
+    /// Adds what a node has recorded for itself, for the types where that only continues this catalog.
+    pub fn extend(&mut self, local: &Self) {
+        for (name, theirs) in &local.0 {
+            let ours = self.0.entry(name.clone()).or_default();
+            if theirs.includes(ours) && !ours.includes(theirs) {
+                ours.clone_from(theirs);
+            }
+        }
+    }
+}
+
+/// The shapes of one aggregate type, oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TypeShapes {
+    pub(crate) events: Vec<Layout>,
+    #[serde(default)]
+    states: Vec<StateLayout>,
+}
+
+/// One shape of one version of an event type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    event: String,
+    pub(crate) version: u16,
+    pub(crate) tag: u32,
+    /// Counts the builds that added layouts, from 1.
+    revision: u32,
+    /// A build has stated that no such event is stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unused: bool,
+    #[serde(flatten)]
+    pub(crate) fields: Fields,
+}
+
+/// The fields of one version of an event type.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fields {
+    pub(crate) shape: Shape,
+    /// `None` if the shape tells everything, and for the old versions of an upcaster, which have no schema.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) outline: Option<Outline>,
+}
+
+impl Fields {
+    /// The names of the fields that `declared` adds to these.
+    fn read_by(&self, declared: &Self) -> Result<Vec<String>, Mismatch> {
+        let mut added = compare::check(&self.shape, &declared.shape)?;
+        if let (Some(stored), Some(declared)) = (&self.outline, &declared.outline) {
+            added.extend(stored.check(declared)?);
+        }
+        Ok(added)
+    }
+
+    /// Whether they hold the same values, in whatever order.
+    fn is_equivalent(&self, other: &Self) -> bool {
+        self.read_by(other).is_ok() && other.read_by(self).is_ok()
+    }
+}
+
+/// One shape of the state. Snapshots and state hashes carry `stored_version`, so those of another shape are
+/// dropped like those of another `STATE_SCHEMA_VERSION`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StateLayout {
+    version: u16,
+    fingerprint: String,
+    stored_version: u16,
+}
+
+/// An aggregate type as this build declares it.
+#[derive(Debug)]
+pub(crate) struct Declared {
+    pub(crate) aggregate_type: &'static str,
+    /// By variant index.
+    pub(crate) events: Vec<DeclaredEvent>,
+    pub(crate) state_version: u16,
+    pub(crate) state: Fields,
+    /// Event types, each with the fingerprint of a layout.
+    pub(crate) accepted: Vec<(&'static str, &'static str)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct DeclaredEvent {
+    pub(crate) name: &'static str,
+    /// With its aliases.
+    pub(crate) names: &'static [&'static str],
+    /// From version 1. A retired variant has only those of its upcasters.
+    pub(crate) versions: Vec<Fields>,
+    /// The version in which it is written; `None` if it is retired.
+    pub(crate) current: Option<u16>,
+}
+
+impl DeclaredEvent {
+    pub(crate) fn fields(&self, version: u16) -> Option<&Fields> {
+        self.versions.get(usize::from(version).checked_sub(1)?)
+    }
+
+    fn owns(&self, layout: &Layout) -> bool {
+        self.names.contains(&&*layout.event)
+    }
+}
+
+impl Declared {
+    /// The variant that reads a layout, and its index.
+    pub(crate) fn owner(&self, layout: &Layout) -> Option<(u32, &DeclaredEvent)> {
+        (0..)
+            .zip(&self.events)
+            .find(|(_, event)| event.owns(layout))
+    }
+}
+
+/// Why a build cannot read a layout.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Problem {
+    #[error(
+        "this build has no such variant (a renamed one needs `#[serde(alias)]`, a dropped one `Retired`)"
+    )]
+    NoVariant,
+    #[error("this build has no upcaster for that version")]
+    NoVersion,
+    #[error(transparent)]
+    Fields(#[from] Mismatch),
+}
+
+/// Events that may be stored, and that this build would misread.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Conflict {
+    aggregate_type: &'static str,
+    layout: Layout,
+    problem: Problem,
+}
+
+impl Conflict {
+    /// The aggregate type of the events.
+    #[must_use]
+    pub fn aggregate_type(&self) -> &'static str {
+        self.aggregate_type
+    }
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Layout { event, version, .. } = &self.layout;
+        write!(
+            f,
+            "`{}`, event `{event}`, version {version}: {}. Undo the edit, or keep the stored fields as \
+             `struct {event}V{version} {}` in an upcaster of `Aggregate::upcasters`. If no such event was \
+             ever stored, add `.accept(\"{event}\", \"{}\")` there instead",
+            self.aggregate_type,
+            self.problem,
+            self.layout.fields.shape,
+            self.layout.fingerprint(),
+        )
+    }
+}
+
+impl Layout {
+    /// The index of the variant that reads it, and the names of the fields which that adds.
+    pub(crate) fn read_by(&self, declared: &Declared) -> Result<(u32, Vec<String>), Problem> {
+        let (index, event) = declared.owner(self).ok_or(Problem::NoVariant)?;
+        let fields = event.fields(self.version).ok_or(Problem::NoVersion)?;
+        Ok((index, self.fields.read_by(fields)?))
+    }
+
+    pub(crate) fn event(&self) -> &str {
+        &self.event
+    }
+
+    /// The same in every cluster, so that one build serves all.
+    fn fingerprint(&self) -> String {
+        format!("{:08x}", hash(self.version, &self.fields) >> 32)
+    }
+}
+
+fn hash(version: u16, fields: &Fields) -> u64 {
+    // Shapes hold only strings and numbers, which always have a JSON form.
+    xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&(version, fields)).unwrap_or_default())
+}
+
+/// Whether a build may be older than the catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rollback {
+    /// A build that was recorded before need not read what later ones added. It refuses those events one by one.
+    Allowed,
+    Refused,
+}
+
+impl TypeShapes {
+    fn includes(&self, other: &Self) -> bool {
+        // An upcaster's struct has no outline, so that may be known on one side only.
+        let is_same = |a: &Layout, b: &Layout| {
+            (a.tag, a.version, &a.event, &a.fields.shape)
+                == (b.tag, b.version, &b.event, &b.fields.shape)
+        };
+        let has = |theirs| self.events.iter().any(|ours| is_same(ours, theirs));
+        other.events.iter().all(has) && other.states.iter().all(|s| self.states.contains(s))
+    }
+
+    /// Adds the shapes of a build.
+    ///
+    /// # Errors
+    /// The layouts that it cannot read.
+    pub(crate) fn admit(
+        mut self,
+        declared: &Declared,
+        rollback: Rollback,
+    ) -> Result<Self, Vec<Conflict>> {
+        self.apply_accepted(declared);
+        let revision = self.add_events(declared);
+        self.add_state(declared);
+        let must_be_read = |layout: &&Layout| {
+            !layout.is_unused && (rollback == Rollback::Refused || layout.revision <= revision)
+        };
+        let conflict = |layout: &Layout| {
+            Some(Conflict {
+                problem: layout.read_by(declared).err()?,
+                aggregate_type: declared.aggregate_type,
+                layout: layout.clone(),
+            })
+        };
+        let conflicts = self.events.iter().filter(must_be_read).filter_map(conflict);
+        let conflicts: Vec<_> = conflicts.collect();
+        conflicts.is_empty().then_some(self).ok_or(conflicts)
+    }
+
+    /// Without the states, which may change freely, and with one line for each layout.
+    pub(crate) fn events_as_json(&self) -> serde_json::Result<String> {
+        let lines = self.events.iter().map(serde_json::to_string);
+        let lines: Vec<_> = lines.collect::<Result<_, _>>()?;
+        Ok(format!("{{\"events\": [\n{}\n]}}\n", lines.join(",\n")))
+    }
+
+    /// The version that snapshots and state hashes of an admitted build carry.
+    pub(crate) fn state_version(&self, declared: &Declared) -> Option<u16> {
+        let fingerprint = format!("{:016x}", hash(declared.state_version, &declared.state));
+        let found = self.states.iter().find(|s| s.fingerprint == fingerprint);
+        found.map(|state| state.stored_version)
+    }
+
+    fn apply_accepted(&mut self, declared: &Declared) {
+        for layout in &mut self.events {
+            let named = (&*layout.event, &*layout.fingerprint());
+            if !declared.accepted.iter().any(|accepted| *accepted == named) {
+                continue;
+            }
+            let owner = declared.owner(layout);
+            match owner.and_then(|(_, event)| event.fields(layout.version)) {
+                Some(fields) => layout.fields.clone_from(fields),
+                None => layout.is_unused = true,
+            }
+        }
+    }
+
+    /// Returns the newest revision that the build needs.
+    fn add_events(&mut self, declared: &Declared) -> u32 {
+        let next = self.events.iter().map(|l| l.revision).max().unwrap_or(0) + 1;
+        let mut needed = 0;
+        for (index, event) in (0..).zip(&declared.events) {
+            for (version, fields) in (1..).zip(&event.versions) {
+                // An old version is only read, so the shape of its struct need not be recorded again.
+                let serves = |layout: &&Layout| {
+                    (event.owns(layout) && layout.version == version)
+                        && (event.current != Some(version) || layout.fields.is_equivalent(fields))
+                };
+                let revision = self.events.iter().find(serves).map_or(next, |l| l.revision);
+                needed = needed.max(revision);
+                if revision == next {
+                    self.events.push(Layout {
+                        event: event.name.to_owned(),
+                        version,
+                        tag: self.choose_tag(declared, index, event, version),
+                        revision,
+                        is_unused: false,
+                        fields: fields.clone(),
+                    });
+                }
+            }
+        }
+        needed
+    }
+
+    /// The event type's first tag, or its index if it is new. If that is taken, one that no variant has.
+    fn choose_tag(
+        &self,
+        declared: &Declared,
+        index: u32,
+        event: &DeclaredEvent,
+        version: u16,
+    ) -> u32 {
+        let first = self.events.iter().find(|layout| event.owns(layout));
+        let wanted = first.map_or(index, |layout| layout.tag);
+        let takes = |l: &Layout| l.tag == wanted && (first.is_none() || l.version == version);
+        if !self.events.iter().any(takes) {
+            return wanted;
+        }
+        let variants = u32::try_from(declared.events.len()).unwrap_or(u32::MAX);
+        self.events
+            .iter()
+            .map(|l| l.tag + 1)
+            .fold(variants, u32::max)
+    }
+
+    fn add_state(&mut self, declared: &Declared) {
+        if self.state_version(declared).is_some() {
+            return;
+        }
+        let (version, hash) = (
+            declared.state_version,
+            hash(declared.state_version, &declared.state),
+        );
+        // Derived from the shape, so that it differs between shapes even if this is never recorded.
+        let [low, high, ..] = hash.to_le_bytes();
+        let derived = (0..0x8000).map(|n| 0x8000 | u16::from_le_bytes([low, high]).wrapping_add(n));
+        let is_free = |wanted: &u16| self.states.iter().all(|s| s.stored_version != *wanted);
+        let stored_version = [version].into_iter().chain(derived).find(is_free);
+        self.states.push(StateLayout {
+            version,
+            fingerprint: format!("{hash:016x}"),
+            stored_version: stored_version.unwrap_or(u16::MAX),
+        });
+    }
+}

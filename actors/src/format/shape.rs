@@ -1,0 +1,179 @@
+//! The shape of a type: the fields, variants and primitives that its `Deserialize` asks for, in order.
+//!
+//! bincode stores neither names nor types, so only the shape that wrote some bytes says what they mean.
+//! Newtypes and boxes leave no trace in the bytes, and none in a shape.
+//!
+//! Shapes are stored as JSON in the [catalog](super::catalog): never rename a variant or a field.
+
+pub(crate) mod compare;
+pub(crate) mod outline;
+mod probe;
+pub(crate) mod reader;
+pub(crate) mod trace;
+pub(crate) mod writer;
+
+use std::fmt;
+
+use serde::de::Error as _;
+use serde::de::value::Error;
+use serde::{Deserialize, Serialize};
+
+/// Levels of a value that are read or written in another shape.
+const MAX_VALUE_DEPTH: usize = 256;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Shape {
+    Unit,
+    Bool,
+    I8,
+    I16,
+    I32,
+    I64,
+    I128,
+    U8,
+    U16,
+    U32,
+    U64,
+    U128,
+    F32,
+    F64,
+    Char,
+    String,
+    Bytes,
+    /// Read by looking at the data, so only ever stored as MessagePack: `flatten`, untagged and internally
+    /// tagged enums, `serde_json::Value`.
+    Any,
+    /// It could not be traced.
+    Unknown,
+    Option(Box<Shape>),
+    List(Box<Shape>),
+    Map(Box<Shape>, Box<Shape>),
+    Tuple(Vec<Shape>),
+    Struct(Vec<Member>),
+    Enum(Vec<Member>),
+    /// An adjacently tagged enum. In bincode it has the bytes of an [`Self::Enum`].
+    Tagged(Vec<Member>),
+    /// The shape that stands so many levels above this one.
+    Recursive(usize),
+}
+
+/// A field or a variant.
+#[derive(Debug, Clone, Eq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    /// Its name and aliases. serde does not say which is which.
+    pub(crate) names: Vec<String>,
+    pub(crate) shape: Shape,
+    /// Whether this build reads a struct without this field. It says nothing about stored bytes.
+    #[serde(skip)]
+    pub(crate) has_default: bool,
+}
+
+impl PartialEq for Member {
+    fn eq(&self, other: &Self) -> bool {
+        self.names == other.names && self.shape == other.shape
+    }
+}
+
+impl Member {
+    /// Whether it answers to every name of `stored`.
+    pub(crate) fn covers(&self, stored: &Self) -> bool {
+        stored.names.iter().all(|name| self.names.contains(name))
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.names.join("|")
+    }
+}
+
+impl Shape {
+    /// Whether `wanted` holds for it or for any shape within it.
+    pub(crate) fn contains(&self, wanted: fn(&Self) -> bool) -> bool {
+        let within = |shape: &Self| shape.contains(wanted);
+        wanted(self)
+            || match self {
+                Self::Option(inner) | Self::List(inner) => within(inner),
+                Self::Map(key, value) => within(key) || within(value),
+                Self::Tuple(elements) => elements.iter().any(within),
+                Self::Struct(members) | Self::Enum(members) | Self::Tagged(members) => {
+                    members.iter().any(|member| within(&member.shape))
+                }
+                _ => false,
+            }
+    }
+
+    /// Whether some part of it hides its fields.
+    pub(crate) fn is_opaque(&self) -> bool {
+        self.contains(|shape| matches!(shape, Self::Any | Self::Unknown))
+    }
+}
+
+/// Close to Rust's notation. Enums are not spelled out, because they may have hundreds of variants.
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unit => f.write_str("()"),
+            Self::String => f.write_str("String"),
+            Self::Any => f.write_str("a self-describing value"),
+            Self::Unknown => f.write_str("an untraceable type"),
+            Self::Option(inner) => write!(f, "Option<{inner}>"),
+            Self::List(inner) => write!(f, "Vec<{inner}>"),
+            Self::Map(key, value) => write!(f, "Map<{key}, {value}>"),
+            Self::Tuple(elements) => {
+                let elements: Vec<_> = elements.iter().map(Self::to_string).collect();
+                write!(f, "({})", elements.join(", "))
+            }
+            Self::Struct(fields) if fields.is_empty() => f.write_str("{}"),
+            Self::Struct(fields) => {
+                let field = |field: &Member| format!("{}: {}", field.name(), field.shape);
+                let fields: Vec<_> = fields.iter().map(field).collect();
+                write!(f, "{{ {} }}", fields.join(", "))
+            }
+            Self::Enum(_) => f.write_str("an enum"),
+            Self::Tagged(_) => f.write_str("an adjacently tagged enum"),
+            Self::Recursive(_) => f.write_str("a recursive type"),
+            primitive => f.write_str(&format!("{primitive:?}").to_lowercase()),
+        }
+    }
+}
+
+/// A shape with those above it, on the way through a value. It is never [`Shape::Recursive`].
+#[derive(Debug, Clone, Copy)]
+struct Node<'a> {
+    shape: &'a Shape,
+    parent: Option<&'a Node<'a>>,
+    depth: usize,
+}
+
+impl<'a> Node<'a> {
+    fn root(shape: &'a Shape) -> Self {
+        Self {
+            shape,
+            parent: None,
+            depth: 0,
+        }
+    }
+
+    /// The node of a shape directly within this one.
+    fn child(&'a self, shape: &'a Shape) -> Result<Self, Error> {
+        let depth = self.depth + 1;
+        if depth > MAX_VALUE_DEPTH {
+            return Err(Error::custom("the value is nested too deeply"));
+        }
+        let Shape::Recursive(levels) = shape else {
+            let parent = Some(self);
+            return Ok(Self {
+                shape,
+                parent,
+                depth,
+            });
+        };
+        let mut above = std::iter::successors(Some(self), |node| node.parent);
+        let ancestor = levels.checked_sub(1).and_then(|skipped| above.nth(skipped));
+        let ancestor = ancestor.ok_or_else(|| Error::custom("the recorded shape is invalid"))?;
+        Ok(Self { depth, ..*ancestor })
+    }
+}
+
+#[cfg(test)]
+mod tests;

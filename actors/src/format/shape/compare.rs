@@ -1,0 +1,114 @@
+//! Decides whether a type reads what another shape has stored, as it was meant.
+//!
+//! Fields and variants are matched by name, so their order is free. A type may add variants, and fields
+//! with a default. Everything else would lose or change a value.
+
+use super::{Member, Shape};
+
+/// Why stored values cannot be read. Paths name a field or a variant, as in `lines[].price`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Mismatch {
+    #[error(
+        "{} is stored as {stored}, but this build declares {declared}",
+        subject(path)
+    )]
+    Type {
+        path: String,
+        stored: String,
+        declared: String,
+    },
+    #[error("`{0}` is stored, but this build lacks it (a renamed one needs `#[serde(alias)]`)")]
+    Missing(String),
+    #[error("`{0}` is not stored, and has no `#[serde(default)]`")]
+    Required(String),
+    #[error("it has changed, and holds a type whose `Deserialize` cannot be traced")]
+    Untraceable,
+}
+
+fn subject(path: &str) -> String {
+    match path {
+        "" => "it".to_owned(),
+        path => format!("`{path}`"),
+    }
+}
+
+/// The names of the fields that `declared` has and `stored` lacks.
+///
+/// # Errors
+/// The first difference that is not harmless.
+pub(crate) fn check(stored: &Shape, declared: &Shape) -> Result<Vec<String>, Mismatch> {
+    let mut added = Vec::new();
+    compare(stored, declared, "", &mut added)?;
+    if stored != declared && stored.contains(|shape| *shape == Shape::Unknown) {
+        return Err(Mismatch::Untraceable);
+    }
+    Ok(added)
+}
+
+pub(super) fn join(path: &str, name: &str) -> String {
+    match path {
+        "" => name.to_owned(),
+        path => format!("{path}.{name}"),
+    }
+}
+
+fn compare(
+    stored: &Shape,
+    declared: &Shape,
+    path: &str,
+    added: &mut Vec<String>,
+) -> Result<(), Mismatch> {
+    match (stored, declared) {
+        (Shape::Option(stored), Shape::Option(declared)) => compare(stored, declared, path, added),
+        (Shape::List(stored), Shape::List(declared)) => {
+            compare(stored, declared, &format!("{path}[]"), added)
+        }
+        (Shape::Map(stored_key, stored), Shape::Map(declared_key, declared)) => {
+            compare(stored_key, declared_key, &join(path, "(key)"), added)?;
+            compare(stored, declared, &format!("{path}[]"), added)
+        }
+        (Shape::Tuple(stored), Shape::Tuple(declared)) if stored.len() == declared.len() => {
+            let mut pairs = stored.iter().zip(declared).enumerate();
+            pairs.try_for_each(|(index, (stored, declared))| {
+                compare(stored, declared, &join(path, &index.to_string()), added)
+            })
+        }
+        (Shape::Struct(stored), Shape::Struct(declared)) => {
+            compare_members(stored, declared, path, added)?;
+            for field in declared {
+                let old = stored.iter().find(|old| field.covers(old));
+                if old.is_none() && !field.has_default {
+                    return Err(Mismatch::Required(join(path, &field.name())));
+                }
+                let is_new = |name: &&String| old.is_none_or(|old| !old.names.contains(name));
+                added.extend(field.names.iter().filter(is_new).cloned());
+            }
+            Ok(())
+        }
+        (Shape::Enum(stored), Shape::Enum(declared))
+        | (Shape::Tagged(stored), Shape::Tagged(declared)) => {
+            compare_members(stored, declared, path, added)
+        }
+        _ if stored == declared => Ok(()),
+        _ => Err(Mismatch::Type {
+            path: path.to_owned(),
+            stored: stored.to_string(),
+            declared: declared.to_string(),
+        }),
+    }
+}
+
+fn compare_members(
+    stored: &[Member],
+    declared: &[Member],
+    path: &str,
+    added: &mut Vec<String>,
+) -> Result<(), Mismatch> {
+    stored.iter().try_for_each(|old| {
+        let path = join(path, &old.name());
+        match declared.iter().find(|new| new.covers(old)) {
+            Some(new) => compare(&old.shape, &new.shape, &path, added),
+            None => Err(Mismatch::Missing(path)),
+        }
+    })
+}

@@ -1,0 +1,580 @@
+//! A deserializer that follows one path into a type, notes what the type asks for there, and gives up.
+//!
+//! Going straight to one place means that no value has to be made up for it, so types that validate their
+//! input can be traced. Only what stands in the way, such as the earlier elements of a tuple, gets a *sample*:
+//! candidates are tried until the type accepts one.
+
+use std::any::type_name;
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::fmt::Display;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess,
+    SeqAccess, VariantAccess, Visitor,
+};
+
+use super::Shape;
+use crate::replay::fold::guarded;
+
+/// Samples of text, for the types that commonly parse it. Their count bounds the tries for any type.
+const TEXTS: [&str; 12] = [
+    "1",
+    "a",
+    "2000-01-01T00:00:00Z",
+    "2000-01-01",
+    "2000-01-01T00:00:00",
+    "2000-01-01T00:00:00+00:00[UTC]",
+    "00:00:00",
+    "PT1S",
+    "00000000-0000-4000-8000-000000000000",
+    "a@example.com",
+    "https://example.com/",
+    "EUR",
+];
+/// Ends the sample of an enum whose first variant holds the enum again.
+const MAX_SAMPLE_DEPTH: usize = 16;
+
+/// From a shape to one directly within it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    /// Of an option or a list.
+    Inner,
+    Key,
+    Value,
+    Element(usize),
+    Field(&'static str),
+    Variant(u32),
+    /// The second field of a struct, after this variant in its first.
+    Content([&'static str; 2], u32),
+}
+
+/// What a type asks for.
+#[derive(Debug, Clone)]
+pub(super) enum Request {
+    Leaf(Shape),
+    Option,
+    List,
+    Map,
+    Tuple(usize),
+    Struct(&'static [&'static str]),
+    Enum(&'static [&'static str]),
+}
+
+/// What to find out at the end of the path, besides the request.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Question {
+    #[default]
+    Nothing,
+    /// Which field or variant has this name?
+    Identify(&'static str),
+    /// Is a struct with only these fields complete?
+    Complete(Vec<&'static str>),
+}
+
+/// What one pass has found.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) request: Option<Request>,
+    /// The Rust types at that place: its newtypes and what they wrap.
+    pub(super) types: Vec<&'static str>,
+    /// Equal for the names of one field or variant.
+    pub(super) identity: Option<u64>,
+    /// `Err` names the first field that is missing; `None` if a sample was refused.
+    pub(super) completeness: Option<Result<(), &'static str>>,
+}
+
+/// The state of the passes over one type.
+#[derive(Debug, Default)]
+pub(super) struct Prober {
+    question: Question,
+    findings: Findings,
+    /// Which candidate each Rust type gets as its sample.
+    choices: HashMap<&'static str, usize>,
+    has_new_choice: bool,
+}
+
+/// Runs a type's `Deserialize` on a probe. It is not generic over the path, so each type is compiled once.
+pub(super) type Subject = fn(Probe<'_>);
+
+pub(super) fn subject<T: DeserializeOwned>(probe: Probe<'_>) {
+    let _stopped = T::deserialize(probe);
+}
+
+/// Follows `path` into the subject and answers the question there.
+pub(super) fn ask(
+    prober: &RefCell<Prober>,
+    subject: Subject,
+    path: &[Step],
+    question: Question,
+) -> Findings {
+    prober.borrow_mut().question = question;
+    loop {
+        let mode = Mode::Follow(path);
+        // A domain's `Deserialize` may panic on a sample.
+        let _panicked = guarded(|| {
+            subject(Probe { prober, mode });
+            Ok(())
+        });
+        let mut prober = prober.borrow_mut();
+        let findings = std::mem::take(&mut prober.findings);
+        if !std::mem::take(&mut prober.has_new_choice) {
+            return findings;
+        }
+    }
+}
+
+/// Ends a pass. Only a missing field matters afterwards.
+#[derive(Debug, thiserror::Error)]
+#[error("the probe has stopped")]
+pub(super) struct Stop(Option<&'static str>);
+
+const STOP: Stop = Stop(None);
+
+impl de::Error for Stop {
+    fn custom<T: Display>(_: T) -> Self {
+        STOP
+    }
+
+    fn missing_field(field: &'static str) -> Self {
+        Self(Some(field))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Mode<'a> {
+    Follow(&'a [Step]),
+    Sample {
+        choice: usize,
+        depth: usize,
+    },
+    /// This variant of an enum without fields.
+    Tag(u32),
+}
+
+impl Mode<'_> {
+    const SAMPLE: Self = Self::Sample {
+        choice: 0,
+        depth: 0,
+    };
+
+    /// For the parts of a sample. [`Probe::element`] picks their candidates.
+    fn deeper(self) -> Result<Self, Stop> {
+        match self {
+            Self::Sample { depth, .. } if depth < MAX_SAMPLE_DEPTH => Ok(Self::Sample {
+                choice: 0,
+                depth: depth + 1,
+            }),
+            _ => Err(STOP),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Probe<'a> {
+    prober: &'a RefCell<Prober>,
+    mode: Mode<'a>,
+}
+
+impl<'a> Probe<'a> {
+    fn with(self, mode: Mode<'a>) -> Self {
+        Self { mode, ..self }
+    }
+
+    fn is_at_end(self) -> bool {
+        matches!(self.mode, Mode::Follow([]))
+    }
+
+    fn note_type(self, name: &'static str) -> Self {
+        if self.is_at_end() {
+            self.prober.borrow_mut().findings.types.push(name);
+        }
+        self
+    }
+
+    /// Notes the request and returns the question, if this is the end of the path.
+    fn arrive(self, request: Request) -> Option<Question> {
+        let mut prober = self.is_at_end().then(|| self.prober.borrow_mut())?;
+        prober.findings.request = Some(request);
+        Some(prober.question.clone())
+    }
+
+    /// The candidate to give for a primitive.
+    fn leaf(self, shape: Shape) -> Result<usize, Stop> {
+        self.arrive(Request::Leaf(shape));
+        match self.mode {
+            Mode::Sample { choice, .. } => Ok(choice),
+            Mode::Follow(_) | Mode::Tag(_) => Err(STOP),
+        }
+    }
+
+    fn number(self, shape: Shape) -> Result<u8, Stop> {
+        Ok([1, 0, 100].get(self.leaf(shape)?).copied().unwrap_or(2))
+    }
+
+    fn text(self, shape: Shape) -> Result<&'static str, Stop> {
+        TEXTS.get(self.leaf(shape)?).copied().ok_or(STOP)
+    }
+
+    /// Deserializes one part. If its sample is refused, the next pass tries another one.
+    fn element<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Stop> {
+        let name = type_name::<S::Value>();
+        let result = seed.deserialize(self.choose(name));
+        result.inspect_err(|_| self.refused(name))
+    }
+
+    fn choose(self, name: &'static str) -> Self {
+        let Mode::Sample { depth, .. } = self.mode else {
+            return self;
+        };
+        let choice = self.prober.borrow().choices.get(name).copied().unwrap_or(0);
+        self.with(Mode::Sample { choice, depth })
+    }
+
+    /// The innermost type that has candidates left moves on to its next one.
+    fn refused(self, name: &'static str) {
+        let prober = &mut *self.prober.borrow_mut();
+        if matches!(self.mode, Mode::Sample { .. }) && !prober.has_new_choice {
+            let choice = prober.choices.entry(name).or_default();
+            prober.has_new_choice = *choice + 1 < TEXTS.len();
+            *choice += usize::from(prober.has_new_choice);
+        }
+    }
+
+    /// Notes which field or variant has this name. serde's identifiers are private enums.
+    fn identify<'de, S: DeserializeSeed<'de>>(self, seed: S, name: &str) -> Stop {
+        let identifier: Result<_, Stop> = seed.deserialize(name.into_deserializer());
+        self.prober.borrow_mut().findings.identity = identifier.ok().map(|identifier| {
+            let mut hasher = DefaultHasher::new();
+            std::mem::discriminant(&identifier).hash(&mut hasher);
+            hasher.finish()
+        });
+        STOP
+    }
+
+    fn items(self, items: impl IntoIterator<Item = (Key<'a>, Mode<'a>)>) -> Items<'a> {
+        Items {
+            probe: self,
+            items: items.into_iter().collect(),
+        }
+    }
+
+    /// The elements of a tuple or a list, or the fields of a struct in order.
+    fn elements(self, len: usize) -> Result<Items<'a>, Stop> {
+        let modes = match self.mode {
+            Mode::Follow([Step::Inner, rest @ ..]) => vec![Mode::Follow(rest)],
+            Mode::Follow([Step::Element(index), rest @ ..]) => {
+                [vec![Mode::SAMPLE; *index], vec![Mode::Follow(rest)]].concat()
+            }
+            mode => vec![mode.deeper()?; len],
+        };
+        Ok(self.items(modes.into_iter().map(|mode| (Key::Probed(mode), mode))))
+    }
+
+    fn tuple<'de, V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Stop> {
+        self.arrive(Request::Tuple(len));
+        visitor.visit_seq(self.elements(len)?)
+    }
+
+    fn structure<'de, V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        let question = self.arrive(Request::Struct(fields));
+        let items = match (&question, self.mode) {
+            (Some(Question::Identify(name)), _) => vec![(Key::Identify(name), Mode::SAMPLE)],
+            (Some(Question::Complete(names)), _) => {
+                let sample = |name: &&'static str| (Key::Name(name), Mode::SAMPLE);
+                names.iter().map(sample).collect()
+            }
+            (_, Mode::Follow([Step::Field(name), rest @ ..])) => {
+                vec![(Key::Name(name), Mode::Follow(rest))]
+            }
+            (_, Mode::Follow([Step::Content([tag, content], variant), rest @ ..])) => vec![
+                (Key::Name(tag), Mode::Tag(*variant)),
+                (Key::Name(content), Mode::Follow(rest)),
+            ],
+            _ => return visitor.visit_seq(self.elements(fields.len())?),
+        };
+        let visited = visitor.visit_map(self.items(items));
+        if matches!(question, Some(Question::Complete(_))) {
+            self.prober.borrow_mut().findings.completeness = match &visited {
+                Ok(_) => Some(Ok(())),
+                Err(Stop(missing)) => missing.map(Err),
+            };
+        }
+        Err(STOP)
+    }
+}
+
+macro_rules! numbers {
+    ($($method:ident $visit:ident $shape:ident,)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+            visitor.$visit(self.number(Shape::$shape)?.try_into().map_err(|_| STOP)?)
+        }
+    )*};
+}
+
+#[expect(
+    clippy::unnecessary_fallible_conversions,
+    reason = "one macro serves all widths"
+)]
+impl<'de> Deserializer<'de> for Probe<'_> {
+    type Error = Stop;
+
+    numbers! {
+        deserialize_i8 visit_i8 I8,
+        deserialize_i16 visit_i16 I16,
+        deserialize_i32 visit_i32 I32,
+        deserialize_i64 visit_i64 I64,
+        deserialize_i128 visit_i128 I128,
+        deserialize_u8 visit_u8 U8,
+        deserialize_u16 visit_u16 U16,
+        deserialize_u32 visit_u32 U32,
+        deserialize_u64 visit_u64 U64,
+        deserialize_u128 visit_u128 U128,
+        deserialize_f32 visit_f32 F32,
+        deserialize_f64 visit_f64 F64,
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_str(self.text(Shape::Any)?)
+    }
+
+    serde::forward_to_deserialize_any! { identifier ignored_any }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_bool(self.leaf(Shape::Bool)? == 0)
+    }
+
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.leaf(Shape::Char)?;
+        visitor.visit_char('a')
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_str(self.text(Shape::String)?)
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        visitor.visit_bytes(&vec![1; 16 << self.leaf(Shape::Bytes)?])
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.deserialize_bytes(visitor)
+    }
+
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.leaf(Shape::Unit)?;
+        visitor.visit_unit()
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.deserialize_unit(visitor)
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        visitor.visit_newtype_struct(self.note_type(type_name::<V::Value>()))
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        let probe = self.note_type(type_name::<V::Value>());
+        probe.arrive(Request::Option);
+        match self.mode {
+            Mode::Follow([Step::Inner, rest @ ..]) => {
+                visitor.visit_some(self.with(Mode::Follow(rest)))
+            }
+            Mode::Sample { .. } => visitor.visit_none(),
+            Mode::Follow(_) | Mode::Tag(_) => Err(STOP),
+        }
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        let probe = self.note_type(type_name::<V::Value>());
+        probe.arrive(Request::List);
+        let is_retry = matches!(self.mode, Mode::Sample { choice: 1.., .. });
+        visitor.visit_seq(self.elements(usize::from(is_retry))?)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Stop> {
+        self.note_type(type_name::<V::Value>()).tuple(len, visitor)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.deserialize_tuple(len, visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        let probe = self.note_type(type_name::<V::Value>());
+        probe.arrive(Request::Map);
+        let entry = match self.mode {
+            Mode::Follow([Step::Key, rest @ ..]) => {
+                Some((Key::Probed(Mode::Follow(rest)), Mode::SAMPLE))
+            }
+            Mode::Follow([Step::Value, rest @ ..]) => {
+                Some((Key::Probed(Mode::SAMPLE), Mode::Follow(rest)))
+            }
+            Mode::Sample { .. } => None,
+            Mode::Follow(_) | Mode::Tag(_) => return Err(STOP),
+        };
+        visitor.visit_map(self.items(entry))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        let probe = self.note_type(type_name::<V::Value>());
+        probe.structure(fields, visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        let probe = self.note_type(type_name::<V::Value>());
+        let (variant, mode) = match (probe.arrive(Request::Enum(variants)), self.mode) {
+            (Some(Question::Identify(name)), mode) => (Err(name), mode),
+            (_, Mode::Follow([Step::Variant(index), rest @ ..])) => {
+                (Ok(*index), Mode::Follow(rest))
+            }
+            (_, Mode::Tag(index)) => (Ok(index), Mode::SAMPLE),
+            (_, Mode::Sample { choice, .. }) => {
+                let index = u32::try_from(choice).map_err(|_| STOP)?;
+                (Ok(index), self.mode.deeper()?)
+            }
+            (_, Mode::Follow(_)) => return Err(STOP),
+        };
+        visitor.visit_enum(Variant(self.with(mode), variant))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Key<'a> {
+    Name(&'static str),
+    Identify(&'static str),
+    Probed(Mode<'a>),
+}
+
+/// The entries of a map or a struct; as a sequence, only their values.
+struct Items<'a> {
+    probe: Probe<'a>,
+    items: VecDeque<(Key<'a>, Mode<'a>)>,
+}
+
+impl<'de> SeqAccess<'de> for Items<'_> {
+    type Error = Stop;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Stop> {
+        let next = self.items.pop_front();
+        next.map(|(_, mode)| self.probe.with(mode).element(seed))
+            .transpose()
+    }
+}
+
+impl<'de> MapAccess<'de> for Items<'_> {
+    type Error = Stop;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Stop> {
+        match self.items.front().map(|(key, _)| *key) {
+            None => Ok(None),
+            Some(Key::Name(name)) => seed.deserialize(name.into_deserializer()).map(Some),
+            Some(Key::Identify(name)) => Err(self.probe.identify(seed, name)),
+            Some(Key::Probed(mode)) => self.probe.with(mode).element(seed).map(Some),
+        }
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Stop> {
+        self.next_element_seed(seed)?.ok_or(STOP)
+    }
+
+    /// Most maps ask for whole entries, so their values are reached without a sample of the key.
+    fn next_entry_seed<K: DeserializeSeed<'de>, V: DeserializeSeed<'de>>(
+        &mut self,
+        key: K,
+        value: V,
+    ) -> Result<Option<(K::Value, V::Value)>, Stop> {
+        if let Some((Key::Probed(_), Mode::Follow(_))) = self.items.front() {
+            return self.next_value_seed(value).and(Err(STOP));
+        }
+        let key = self.next_key_seed(key)?;
+        key.map(|key| Ok((key, self.next_value_seed(value)?)))
+            .transpose()
+    }
+}
+
+/// The variant with this index, or a name to identify.
+struct Variant<'a>(Probe<'a>, Result<u32, &'static str>);
+
+impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
+    type Error = Stop;
+    type Variant = Probe<'a>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Probe<'a>), Stop> {
+        match self.1 {
+            Ok(index) => {
+                let index: de::value::U32Deserializer<Stop> = index.into_deserializer();
+                Ok((seed.deserialize(index)?, self.0))
+            }
+            Err(name) => Err(self.0.identify(seed, name)),
+        }
+    }
+}
+
+/// The fields of a variant have no Rust type, so none is noted.
+impl<'de> VariantAccess<'de> for Probe<'_> {
+    type Error = Stop;
+
+    fn unit_variant(self) -> Result<(), Stop> {
+        self.leaf(Shape::Unit).map(drop)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Stop> {
+        self.element(seed)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Stop> {
+        self.tuple(len, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Stop> {
+        self.structure(fields, visitor)
+    }
+}

@@ -1,0 +1,173 @@
+//! Finds the shape of a type by [probing](super::probe) each place in it.
+
+use std::cell::RefCell;
+
+use serde::de::DeserializeOwned;
+
+use super::probe::{self, Findings, Prober, Question, Request, Step, Subject};
+use super::{Member, Shape};
+
+/// Deeper places are unknown. It keeps a shape's JSON within the nesting that `serde_json` reads.
+const MAX_DEPTH: usize = 36;
+/// Further places are unknown. Types that refer to one another can unfold into very many.
+const MAX_PLACES: usize = 50_000;
+/// A name that no field or variant has.
+const NO_NAME: &str = "\0";
+
+pub(crate) fn of<T: DeserializeOwned>() -> Shape {
+    Tracer::new(probe::subject::<T>, Vec::new()).shape()
+}
+
+/// The shape of the fields of an enum's variant.
+pub(crate) fn of_variant<T: DeserializeOwned>(index: u32) -> Shape {
+    Tracer::new(probe::subject::<T>, vec![Step::Variant(index)]).shape()
+}
+
+struct Tracer {
+    subject: Subject,
+    prober: RefCell<Prober>,
+    path: Vec<Step>,
+    /// The Rust types of the shapes above the current place, outermost first.
+    ancestors: Vec<Vec<&'static str>>,
+    places: usize,
+}
+
+impl Tracer {
+    fn new(subject: Subject, path: Vec<Step>) -> Self {
+        Self {
+            subject,
+            prober: RefCell::default(),
+            path,
+            ancestors: Vec::new(),
+            places: 0,
+        }
+    }
+
+    fn ask(&self, question: Question) -> Findings {
+        probe::ask(&self.prober, self.subject, &self.path, question)
+    }
+
+    fn shape(&mut self) -> Shape {
+        self.places += 1;
+        if self.ancestors.len() >= MAX_DEPTH || self.places > MAX_PLACES {
+            return Shape::Unknown;
+        }
+        let Findings { request, types, .. } = self.ask(Question::Nothing);
+        let is_same = |ancestor: &Vec<&str>| ancestor.iter().any(|name| types.contains(name));
+        if let Some(skipped) = self.ancestors.iter().rev().position(is_same) {
+            return Shape::Recursive(skipped + 1);
+        }
+        self.ancestors.push(types);
+        let shape = match request {
+            None => Shape::Unknown,
+            Some(Request::Leaf(shape)) => shape,
+            Some(Request::Option) => Shape::Option(self.below(Step::Inner).into()),
+            Some(Request::List) => Shape::List(self.below(Step::Inner).into()),
+            Some(Request::Map) => match self.below(Step::Key) {
+                // A struct with a flattened field.
+                Shape::Any => Shape::Any,
+                key => Shape::Map(key.into(), self.below(Step::Value).into()),
+            },
+            Some(Request::Tuple(len)) => self.tuple(len),
+            Some(Request::Struct(names)) => self.structure(names),
+            Some(Request::Enum(names)) => {
+                let variants = (0..).zip(self.group(names));
+                let variant = |(index, names)| member(names, self.below(Step::Variant(index)));
+                Shape::Enum(variants.map(variant).collect())
+            }
+        };
+        self.ancestors.pop();
+        shape
+    }
+
+    fn below(&mut self, step: Step) -> Shape {
+        self.path.push(step);
+        let shape = self.shape();
+        self.path.pop();
+        shape
+    }
+
+    fn tuple(&mut self, len: usize) -> Shape {
+        let elements = (0..len).map(|index| self.below(Step::Element(index)));
+        Shape::Tuple(elements.collect())
+    }
+
+    fn structure(&mut self, names: &'static [&'static str]) -> Shape {
+        // A hand-written `Deserialize` may take its fields only in order.
+        if names
+            .first()
+            .is_some_and(|name| self.identify(name).is_none())
+        {
+            return self.tuple(names.len());
+        }
+        let groups = self.group(names);
+        let field = |names: &&'static [&'static str]| {
+            let name = names.first().copied().unwrap_or_default();
+            member(names, self.below(Step::Field(name)))
+        };
+        let mut fields: Vec<Member> = groups.iter().map(field).collect();
+        if let Some(variants) = self.tagged(names, &fields) {
+            return Shape::Tagged(variants);
+        }
+        self.find_defaults(&mut fields);
+        Shape::Struct(fields)
+    }
+
+    /// The variants, if this struct is an adjacently tagged enum with a variant that bincode can read.
+    fn tagged(&mut self, names: &[&'static str], fields: &[Member]) -> Option<Vec<Member>> {
+        let (names, [tag, content]) = (names.try_into().ok()?, fields) else {
+            return None;
+        };
+        let (Shape::Enum(tags), Shape::Any) = (&tag.shape, &content.shape) else {
+            return None;
+        };
+        let variant = |(index, tag): (u32, &Member)| Member {
+            shape: self.below(Step::Content(names, index)),
+            ..tag.clone()
+        };
+        let variants: Vec<Member> = (0..).zip(tags).map(variant).collect();
+        let is_typed = |variant: &Member| !matches!(variant.shape, Shape::Any | Shape::Unknown);
+        variants.iter().any(is_typed).then_some(variants)
+    }
+
+    /// Offers the struct one more of its missing fields each time, until it is complete.
+    fn find_defaults(&self, fields: &mut [Member]) {
+        let mut required = Vec::new();
+        let is_complete = loop {
+            match self.ask(Question::Complete(required.clone())).completeness {
+                Some(Err(missing)) if !required.contains(&missing) => required.push(missing),
+                completeness => break completeness == Some(Ok(())),
+            }
+        };
+        for field in fields {
+            let is_required = field.names.iter().any(|name| required.contains(&&**name));
+            let is_option = matches!(field.shape, Shape::Option(_));
+            field.has_default = !is_required && (is_complete || is_option);
+        }
+    }
+
+    fn identify(&self, name: &'static str) -> Option<u64> {
+        self.ask(Question::Identify(name)).identity
+    }
+
+    /// The names of each field or variant. serde lists the aliases of one side by side.
+    fn group(&self, names: &'static [&'static str]) -> Vec<&'static [&'static str]> {
+        let identities: Vec<_> = names.iter().map(|name| self.identify(name)).collect();
+        // Identifiers that are no enum all look alike.
+        let unknown = self.identify(NO_NAME);
+        if identities.iter().all(|identity| *identity == unknown) {
+            return names.chunks(1).collect();
+        }
+        let mut rest = names;
+        let runs = identities.chunk_by(|a, b| a.is_some() && a == b);
+        runs.filter_map(|run| rest.split_off(..run.len())).collect()
+    }
+}
+
+fn member(names: &[&str], shape: Shape) -> Member {
+    Member {
+        names: names.iter().map(|name| (*name).to_owned()).collect(),
+        shape,
+        has_default: false,
+    }
+}

@@ -1,0 +1,206 @@
+//! Compares the registered aggregate types with a [`Catalog`], and holds them back until that is done.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::types::variants;
+use crate::api::aggregate::Aggregate;
+use crate::api::evolution::schema_of;
+use crate::api::evolution::translation::{Translation, TranslationSlot};
+use crate::api::request::{Failure, FailureKind};
+use crate::format::catalog::{Catalog, Conflict, Declared, Fields, Rollback};
+use crate::format::shape::outline::Outline;
+use crate::format::shape::{Shape, trace};
+
+/// Why a build must not read stored events.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum ShapeError {
+    /// It would misread them.
+    #[error("this build would misread stored events: {}", Listed(.0))]
+    Conflicts(Vec<Conflict>),
+    /// One process has one translation for each type.
+    #[error(
+        "another node in this process stores `{0}` in other shapes; run the two in separate processes"
+    )]
+    InUse(&'static str),
+}
+
+struct Listed<'a>(&'a [Conflict]);
+
+impl fmt::Display for Listed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let conflicts: Vec<_> = self.0.iter().map(Conflict::to_string).collect();
+        f.write_str(&conflicts.join(". And: "))
+    }
+}
+
+/// A catalog with this build's shapes in it.
+#[derive(Debug)]
+pub struct Admitted {
+    catalog: Catalog,
+    translations: Vec<(&'static str, &'static TranslationSlot, Arc<Translation>)>,
+}
+
+/// Keeps the translations of an [`Admitted`] in force.
+#[derive(Debug)]
+#[must_use = "another node of the process could replace the translations"]
+pub struct Installed {
+    _tokens: Vec<Arc<()>>,
+}
+
+impl Admitted {
+    /// What must be recorded before this build stores events.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Whether events are stored as a release without a catalog would store them.
+    #[must_use]
+    pub fn is_native(&self) -> bool {
+        (self.translations.iter()).all(|(.., translation)| translation.is_native())
+    }
+
+    /// Makes this process read and write events by the catalog.
+    ///
+    /// # Errors
+    /// [`ShapeError::InUse`].
+    pub fn install(&self) -> Result<Installed, ShapeError> {
+        let tokens = self.translations.iter().map(|(name, slot, translation)| {
+            slot.install(translation).ok_or(ShapeError::InUse(name))
+        });
+        Ok(Installed {
+            _tokens: tokens.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Registered {
+    declare: fn() -> Declared,
+    declared: OnceLock<Declared>,
+    slot: &'static TranslationSlot,
+}
+
+/// The shapes of a node's aggregate types, and whether their events may be read yet.
+#[derive(Debug, Default)]
+pub struct Shapes {
+    types: Vec<Registered>,
+    /// Spares requests the lock of `hold`.
+    is_held: AtomicBool,
+    /// Why they may not be read.
+    hold: watch::Sender<Option<String>>,
+}
+
+impl Shapes {
+    pub(super) fn register<A: Aggregate>(&mut self) {
+        self.types.push(Registered {
+            declare: declare::<A>,
+            declared: OnceLock::new(),
+            slot: schema_of::<A>().translation(),
+        });
+    }
+
+    /// Adds this build's shapes to a catalog.
+    ///
+    /// # Errors
+    /// [`ShapeError::Conflicts`].
+    pub fn admit(&self, recorded: &Catalog) -> Result<Admitted, ShapeError> {
+        let (mut catalog, mut translations) = (recorded.clone(), Vec::new());
+        let mut conflicts = Vec::new();
+        for registered in &self.types {
+            let declared = registered.declared.get_or_init(registered.declare);
+            let name = declared.aggregate_type;
+            let shapes = catalog.0.remove(name).unwrap_or_default();
+            match shapes.admit(declared, Rollback::Allowed) {
+                Ok(shapes) => {
+                    let translation = Arc::new(Translation::new(&shapes, declared));
+                    translations.push((name, registered.slot, translation));
+                    catalog.0.insert(name.to_owned(), shapes);
+                }
+                Err(found) => conflicts.extend(found),
+            }
+        }
+        if !conflicts.is_empty() {
+            return Err(ShapeError::Conflicts(conflicts));
+        }
+        Ok(Admitted {
+            catalog,
+            translations,
+        })
+    }
+
+    /// Keeps the node from reading the events of these types, for this reason.
+    pub fn hold(&self, reason: String) {
+        self.hold.send_replace(Some(reason));
+        self.is_held.store(true, Ordering::Release);
+    }
+
+    /// Ends a hold.
+    pub fn release(&self) {
+        self.is_held.store(false, Ordering::Release);
+        self.hold.send_replace(None);
+    }
+
+    /// Whether events may be read.
+    ///
+    /// # Errors
+    /// [`FailureKind::NotReady`], with the reason of the hold.
+    pub fn check(&self) -> Result<(), Failure> {
+        if !self.is_held.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let reason = self.hold.borrow().clone();
+        reason.map_or(Ok(()), |it| Err(Failure::new(FailureKind::NotReady, it)))
+    }
+
+    /// Waits until events may be read.
+    pub async fn released(&self) {
+        if self.is_held.load(Ordering::Acquire) {
+            // The sender is a field of `self`, so the channel stays open.
+            drop(self.hold.subscribe().wait_for(Option::is_none).await);
+        }
+    }
+}
+
+/// Traces the events and the state of `A`.
+pub(crate) fn declare<A: Aggregate>() -> Declared {
+    let schema = schema_of::<A>();
+    let mut events = schema.declare();
+    for described in variants::<A::Event>().unwrap_or_default() {
+        let event = events.iter_mut().find(|e| e.name == described.name);
+        let event = event.filter(|event| event.current.is_some());
+        if let Some(fields) = event.and_then(|event| event.versions.last_mut()) {
+            fields.outline = Outline::of(&fields.shape, &described.schema);
+            add_defaults(&mut fields.shape, &described.schema);
+        }
+    }
+    let shape = trace::of::<A::State>();
+    let outline = Outline::of(&shape, &schemars::schema_for!(A::State).to_value());
+    Declared {
+        aggregate_type: A::TYPE,
+        events,
+        state_version: A::STATE_SCHEMA_VERSION,
+        state: Fields { shape, outline },
+        accepted: schema.accepted().to_vec(),
+    }
+}
+
+/// Tracing cannot tell the defaults of a struct that has a required field without a sample. The schema can.
+fn add_defaults(shape: &mut Shape, schema: &Value) {
+    let Shape::Struct(fields) = shape else {
+        return;
+    };
+    let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
+    let is_optional = |name: &String| {
+        schema["properties"].get(name).is_some() && !required.iter().any(|r| r == name)
+    };
+    for field in fields {
+        field.has_default |= field.names.iter().any(is_optional);
+    }
+}

@@ -1,0 +1,56 @@
+//! Compares an aggregate's events with a file that holds the shapes in which they were released.
+
+use std::path::Path;
+use std::{fs, io};
+
+use crate::api::aggregate::Aggregate;
+use crate::format::catalog::{Rollback, TypeShapes};
+use crate::runtime::shapes::{ShapeError, declare};
+
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the file cannot be read: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("{0}. For a shape that was never deployed, restore the file from before it instead")]
+    Shapes(ShapeError),
+    #[error(
+        "the file lacks this build's shapes; run the test without the variable CI, and commit it"
+    )]
+    Outdated,
+}
+
+/// Asserts that `A` reads its events in every shape that the file at `path` records, as a node asserts when
+/// it starts. New shapes are added to the file, which is created if need be; commit it.
+///
+/// # Panics
+/// When `A` would misread a recorded shape; the message names the field and the remedy. With the environment
+/// variable `CI` set, also when the file would change.
+#[track_caller]
+#[expect(clippy::panic, reason = "a test kit reports by panicking")]
+pub fn shapes<A: Aggregate>(path: impl AsRef<Path>) {
+    let path = path.as_ref();
+    let may_write = std::env::var_os("CI").is_none_or(|value| value.is_empty());
+    if let Err(error) = check::<A>(path, may_write) {
+        panic!("{}: {error}", path.display());
+    }
+}
+
+fn check<A: Aggregate>(path: &Path, may_write: bool) -> Result<(), Failed> {
+    let recorded: TypeShapes = match fs::read_to_string(path) {
+        Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => TypeShapes::default(),
+        Err(error) => return Err(error.into()),
+    };
+    let admitted = recorded.clone().admit(&declare::<A>(), Rollback::Refused);
+    let admitted = admitted.map_err(|found| Failed::Shapes(ShapeError::Conflicts(found)))?;
+    if admitted.events == recorded.events {
+        return Ok(());
+    }
+    if !may_write {
+        return Err(Failed::Outdated);
+    }
+    fs::create_dir_all(path.with_file_name("."))?;
+    Ok(fs::write(path, admitted.events_as_json()?)?)
+}

@@ -1,0 +1,209 @@
+//! Keeps a node from reading events in other shapes than they were stored in.
+//!
+//! The catalog of shapes is in the cluster's `log`, and each node keeps a copy in a `file`. A build that the
+//! copy knows serves at once. Any other is held back until the catalog has admitted it.
+//!
+//! Invariant: once a catalog exists, a build's shapes are in it before that build stores an event.
+
+mod file;
+mod held;
+mod log;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use phalanx_actors::format::catalog::Catalog;
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::runtime::shapes::{Admitted, Installed, ShapeError, Shapes};
+
+pub(super) use self::held::Held;
+use self::log::LogError;
+pub(super) use self::log::ShapeLog;
+pub(crate) use self::log::{catalog_of, stream};
+use crate::cluster::routing::Router;
+use crate::journal::Journal;
+use crate::net::handshake::PROTOCOL_WITH_FORMAT_3;
+use crate::net::rpc::peers::Peers;
+use crate::settings::Settings;
+use crate::util::Backoff;
+
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// The data format in which the catalog may be in the log.
+const FORMAT_WITH_LOG: u32 = 3;
+const WAITING: &str = "this build's event shapes have yet to be compared with the cluster's";
+
+/// Why a build must not read the stored events.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ShapeFailure {
+    #[error(transparent)]
+    Refused(#[from] ShapeError),
+    #[error("failed to read the recorded event shapes: {0}")]
+    File(#[from] std::io::Error),
+    #[error("failed to read the recorded event shapes: {0}")]
+    Journal(#[from] JournalError),
+    #[error("failed to read the recorded event shapes: {0}")]
+    Record(#[from] CodecError),
+    #[error(
+        "the cluster has recorded other event shapes than this node began with; start it again to use them"
+    )]
+    Overtaken,
+}
+
+/// One node's comparison of its build with the catalog.
+#[derive(Debug)]
+pub(super) struct ShapeCheck {
+    data_dir: PathBuf,
+    /// What the file held at the start.
+    cached: Catalog,
+    /// Whether the log has to be asked.
+    is_shared: bool,
+    /// The catalog by which the node reads and writes, once it does.
+    serving: Mutex<Option<(Catalog, Installed)>>,
+}
+
+impl ShapeCheck {
+    /// Compares the build with the node's own copy, and holds its types back unless that settles it.
+    ///
+    /// A node without peers or a backup needs nothing but its file, as long as its events need no translation.
+    /// That leaves its positions and its data format as they are.
+    pub(super) fn begin(
+        settings: &Settings,
+        shapes: &Shapes,
+        journal: &Journal,
+        is_alone: bool,
+    ) -> Result<Arc<Self>, ShapeFailure> {
+        let data_dir = settings.node.data_dir.clone();
+        let may_be_logged = journal.format_version() >= FORMAT_WITH_LOG;
+        let cached = match file::read(&data_dir) {
+            Err(error) if may_be_logged => {
+                tracing::warn!(%error, "failed to read the event shapes; taking them from the log");
+                Catalog::default()
+            }
+            read => read?,
+        };
+        let admitted = shapes.admit(&cached)?;
+        let has_backup = !settings.backup.url.trim().is_empty();
+        let check = Self {
+            data_dir,
+            is_shared: !is_alone || has_backup || may_be_logged || !admitted.is_native(),
+            cached,
+            serving: Mutex::default(),
+        };
+        if check.is_shared && *admitted.catalog() != check.cached {
+            shapes.hold(WAITING.to_owned());
+        } else {
+            check.serve(shapes, &admitted)?;
+        }
+        Ok(Arc::new(check))
+    }
+
+    /// Brings the build into the cluster's catalog. After a failure the types stay held back.
+    pub(super) async fn run(
+        self: Arc<Self>,
+        router: Router,
+        journal: Journal,
+        peers: Arc<dyn Peers>,
+    ) -> Result<(), ShapeFailure> {
+        let shapes = router.types().shapes();
+        let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
+        if !self.is_shared {
+            return Ok(());
+        }
+        loop {
+            match self.attempt(&router, &journal, &*peers).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) if self.serving.lock().is_none() => {
+                    shapes.hold(format!("{WAITING}: {error}"));
+                }
+                Ok(Err(error)) => tracing::debug!(%error, "failed to record the event shapes"),
+                Err(failure) => {
+                    shapes.hold(failure.to_string());
+                    return Err(failure);
+                }
+            }
+            tokio::time::sleep(backoff.next()).await;
+        }
+    }
+
+    /// The inner error may pass.
+    async fn attempt(
+        &self,
+        router: &Router,
+        journal: &Journal,
+        peers: &dyn Peers,
+    ) -> Result<Result<(), LogError>, ShapeFailure> {
+        let is_older =
+            |peer| peers.is_connected(peer) && peers.protocol(peer) < PROTOCOL_WITH_FORMAT_3;
+        // Nothing is recorded beside such a member, and as a leader it would not know the stream.
+        let has_older = !journal.accepts_format_3() && peers.peers().into_iter().any(is_older);
+        let (sequence, recorded) = match has_older {
+            true => (0, Catalog::default()),
+            false => match log::read(router).await {
+                Ok(found) => found,
+                Err(error) => return Ok(Err(error)),
+            },
+        };
+        let shapes = router.types().shapes();
+        let mut known = recorded.clone();
+        known.extend(&self.cached);
+        let admitted = shapes.admit(&known)?;
+        let written = match *admitted.catalog() == recorded {
+            true => Ok(()),
+            false if !journal.accepts_format_3() => Err(LogError::FormatGate),
+            false => (log::write(router, sequence, admitted.catalog()).await)
+                .inspect(|()| tracing::info!("recorded this build's event shapes")),
+        };
+        // Without a catalog, events are stored as they always were, so nothing has to wait for one.
+        let needs_none = sequence == 0 && admitted.is_native() && self.serving.lock().is_none();
+        if written.is_ok() || (needs_none && !matches!(written, Err(LogError::Outdated))) {
+            self.serve(shapes, &admitted)?;
+        }
+        Ok(written)
+    }
+
+    fn serve(&self, shapes: &Shapes, admitted: &Admitted) -> Result<(), ShapeFailure> {
+        let catalog = admitted.catalog();
+        if *catalog != self.cached
+            && let Err(error) = file::write(&self.data_dir, catalog)
+        {
+            // A full disk must not keep a node from starting.
+            tracing::warn!(%error, "failed to write the event shapes");
+        }
+        let mut serving = self.serving.lock();
+        match &*serving {
+            Some((used, _)) if catalog.includes(used) => {}
+            Some(_) => return Err(ShapeFailure::Overtaken),
+            None => *serving = Some((catalog.clone(), admitted.install()?)),
+        }
+        shapes.release();
+        Ok(())
+    }
+}
+
+/// The catalog of a stopped node: that in its log if it has the replica, continued by its file.
+pub(crate) fn in_directory(
+    data_dir: &Path,
+    journal: &Journal,
+    shards: u32,
+) -> Result<Catalog, ShapeFailure> {
+    let stream = stream();
+    let (mut catalog, mut next) = (Catalog::default(), 1);
+    while let Some(last) = journal
+        .read_stream(stream.shard(shards), &stream, next, 64)?
+        .pop()
+    {
+        catalog = catalog_of(&last)?;
+        next = last.first_sequence + u64::from(last.event_count);
+    }
+    catalog.extend(&file::read(data_dir)?);
+    Ok(catalog)
+}
+
+/// Makes this process read events by a catalog, for a command that runs no node.
+pub(crate) fn install(shapes: &Shapes, catalog: &Catalog) -> Result<Installed, ShapeFailure> {
+    Ok(shapes.admit(catalog)?.install()?)
+}

@@ -1,0 +1,139 @@
+//! The cluster's catalog of event shapes: a hidden aggregate whose every event holds the whole catalog.
+//!
+//! Nodes compare and extend it themselves, and write it back on the condition that it has not changed. So a
+//! leader needs to know none of their types.
+
+use std::time::Duration;
+
+use phalanx_actors::format::catalog::Catalog;
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::record::{Record, RecordView};
+use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::fold;
+use phalanx_actors::request::{Answer, CommandRequest, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::{Aggregate, Context};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::protocol::RequestError;
+use crate::cluster::routing::Router;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct ShapeLog;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ShapeState {
+    /// As JSON text.
+    catalog: String,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(crate) enum ShapeCommand {
+    Record { catalog: String },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) enum ShapeEvent {
+    Recorded { catalog: String },
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ShapeRejection {
+    #[error("the catalog is empty")]
+    Empty {},
+}
+
+impl Aggregate for ShapeLog {
+    const TYPE: &'static str = SHAPES_TYPE;
+    const DESCRIPTION: &'static str = "The shapes in which events are stored.";
+
+    type State = ShapeState;
+    type Command = ShapeCommand;
+    type Event = ShapeEvent;
+    type Rejection = ShapeRejection;
+
+    fn decide(
+        _: &ShapeState,
+        ShapeCommand::Record { catalog }: ShapeCommand,
+        _: &Context<'_>,
+    ) -> Result<Vec<ShapeEvent>, ShapeRejection> {
+        if catalog.is_empty() {
+            return Err(ShapeRejection::Empty {});
+        }
+        Ok(vec![ShapeEvent::Recorded { catalog }])
+    }
+
+    fn evolve(state: &mut ShapeState, ShapeEvent::Recorded { catalog }: &ShapeEvent) {
+        state.catalog.clone_from(catalog);
+    }
+}
+
+/// Why the catalog was not read or written this time.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LogError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("the catalog cannot be read: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("another node has changed the catalog")]
+    Outdated,
+    #[error(
+        "they are recorded only after every member has been reached on a release that reads data format 3"
+    )]
+    FormatGate,
+}
+
+/// The one stream of [`ShapeLog`].
+pub(crate) fn stream() -> StreamName {
+    StreamName::new(SHAPES_TYPE, "cluster").expect("a valid id")
+}
+
+/// The catalog as of a record of that stream.
+pub(crate) fn catalog_of(record: &Record) -> Result<Catalog, CodecError> {
+    let events = fold::decode_events::<ShapeLog>(&RecordView::open(&record.bytes)?)?;
+    let last = events.iter().flat_map(|upcast| upcast.events()).next_back();
+    let json = last.map_or("", |ShapeEvent::Recorded { catalog }| catalog);
+    let unreadable =
+        |error: serde_json::Error| bincode::error::DecodeError::OtherString(error.to_string());
+    Ok(serde_json::from_str(json).map_err(unreadable)?)
+}
+
+/// The stream's sequence number and the catalog; 0 and an empty one before the first is recorded.
+pub(super) async fn read(router: &Router) -> Result<(u64, Catalog), LogError> {
+    let (answer, _) = Box::pin(router.read_fresh(&stream(), REQUEST_TIMEOUT)).await;
+    let Answer::State(view) = answer? else {
+        return Ok((0, Catalog::default()));
+    };
+    let state: ShapeState = serde_json::from_str(view.state.get())?;
+    Ok((view.sequence_number, serde_json::from_str(&state.catalog)?))
+}
+
+/// Replaces the catalog that was read at `sequence`.
+pub(super) async fn write(
+    router: &Router,
+    sequence: u64,
+    catalog: &Catalog,
+) -> Result<(), LogError> {
+    let body = serde_json::json!({ "catalog": serde_json::to_string(catalog)? });
+    let command = CommandEnvelope::new(CommandRequest {
+        command: "Record".to_owned(),
+        body: body.to_string().into(),
+        idempotency_key: None,
+        key_is_new: false,
+        request_id: None,
+        precondition: Precondition::AtSequence(sequence),
+        representation: false,
+        dry_run: false,
+        traceparent: None,
+        origin: None,
+    });
+    match Box::pin(router.submit(&stream(), &command, REQUEST_TIMEOUT)).await? {
+        Answer::Accepted(_) => Ok(()),
+        _ => Err(LogError::Outdated),
+    }
+}

@@ -1,0 +1,172 @@
+//! One small application in many builds, each with an everyday edit. This test binary runs them as programs.
+
+use std::process::{Command, ExitCode};
+
+use harness::node::NodeSetup;
+use phalanx::prelude::*;
+use phalanx_actors::evolution::first;
+use serde_json::Value;
+
+const BUILD: &str = "SHAPES_BUILD";
+const ARGUMENTS: &str = "SHAPES_ARGUMENTS";
+/// Runs `$0` as this test binary, and hands it the node's arguments, one to a line.
+const WRAPPER: [&str; 3] = [
+    "sh",
+    "-c",
+    r#"SHAPES_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact shapes::builds::program --ignored --nocapture"#,
+];
+
+#[derive(Debug, Deserialize, JsonSchema)]
+enum CourseCommand {
+    /// Stores this event, so that one command serves all builds.
+    Record { event: Value },
+}
+
+#[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
+enum CourseRejection {
+    #[error("{reason}")]
+    NoEvent { reason: String },
+}
+
+macro_rules! build {
+    ($name:ident, state { $($state:tt)* }, events { $($events:tt)* } $(, $upcasters:expr)?) => {
+        mod $name {
+            use super::*;
+
+            #[derive(Debug)]
+            struct Course;
+
+            #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+            struct State { $($state)* }
+
+            #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+            enum Event { $($events)* }
+
+            impl Aggregate for Course {
+                const TYPE: &'static str = "course";
+                const DESCRIPTION: &'static str = "A course with followers.";
+                type State = State;
+                type Command = CourseCommand;
+                type Event = Event;
+                type Rejection = CourseRejection;
+
+                fn decide(
+                    _: &State,
+                    CourseCommand::Record { event }: CourseCommand,
+                    _: &Context<'_>,
+                ) -> Result<Vec<Event>, CourseRejection> {
+                    let event = serde_json::from_value(event).map_err(|error| error.to_string());
+                    Ok(vec![event.map_err(|reason| CourseRejection::NoEvent { reason })?])
+                }
+
+                fn evolve(state: &mut State, event: &Event) {
+                    if let Event::Opened { title, body, .. } = event {
+                        (state.title, state.body) = (title.clone(), body.clone());
+                    }
+                }
+
+                $(fn upcasters() -> Upcasters<Event> { $upcasters })?
+            }
+
+            #[derive(Debug)]
+            struct Followers;
+
+            impl Projection for Followers {
+                const NAME: &'static str = "followers";
+                const VERSION: u32 = 1;
+                const DESCRIPTION: &'static str = "Who follows a course.";
+
+                fn tables() -> Vec<Table> {
+                    vec![Table::new("followers", "who").text("who").integer("follows")]
+                }
+
+                fn subscriptions() -> Subscriptions {
+                    Subscriptions::default().on::<Course>(|event, _, rows| {
+                        let (who, follows) = match event {
+                            Event::Followed { who } => (who, 1_i64),
+                            Event::Unfollowed { who } => (who, 0),
+                            _ => return Ok(()),
+                        };
+                        rows.put("followers", Row::default().with("who", who).with("follows", follows))
+                    })
+                }
+            }
+
+            pub(super) fn node() -> NodeBuilder {
+                Node::builder().aggregate::<Course>().projection::<Followers>()
+            }
+        }
+    };
+}
+
+build!(original, state { title: String, body: String }, events {
+    Opened { title: String, body: String, capacity: u32 },
+    Followed { who: String },
+    Unfollowed { who: String },
+});
+
+// Every harmless edit at once.
+build!(edited, state { body: String, title: String }, events {
+    Opened { body: String, title: String, capacity: u32, #[serde(default)] room: Option<String> },
+    Muted { who: String },
+    Followed { who: String },
+    Unfollowed { who: String },
+});
+
+build!(widened, state { title: String, body: String }, events {
+    Opened { title: String, body: String, capacity: i64 },
+    Followed { who: String },
+    Unfollowed { who: String },
+});
+
+#[derive(Serialize, Deserialize)]
+struct OpenedV1 {
+    title: String,
+    body: String,
+    capacity: u32,
+}
+
+// `widened` after doing what its refusal says.
+build!(upcast, state { title: String, body: String }, events {
+    Opened { title: String, body: String, capacity: i64 },
+    Followed { who: String },
+    Unfollowed { who: String },
+}, Upcasters::default().event("Opened", first::<OpenedV1>().now(|old| Event::Opened {
+    title: old.title,
+    body: old.body,
+    capacity: old.capacity.into(),
+})));
+
+#[test]
+#[ignore = "not a test: the program that the tests of this module start"]
+fn program() {
+    let node = match std::env::var(BUILD).as_deref() {
+        Ok("original") => original::node,
+        Ok("edited") => edited::node,
+        Ok("widened") => widened::node,
+        Ok("upcast") => upcast::node,
+        _ => return,
+    };
+    let arguments = std::env::var(ARGUMENTS).unwrap();
+    let code = phalanx::cli::run(["course"].into_iter().chain(arguments.lines()), node);
+    let number = (0..=u8::MAX).find(|number| ExitCode::from(*number) == code);
+    std::process::exit(number.unwrap().into());
+}
+
+fn this_binary() -> String {
+    std::env::current_exe().unwrap().display().to_string()
+}
+
+/// The same node as one of the builds above.
+pub(super) fn built_as(setup: &NodeSetup, build: &str) -> NodeSetup {
+    let setup = setup.clone().built_as(&this_binary());
+    setup.wrapped_by(&WRAPPER).variable(BUILD, build)
+}
+
+/// A command of that build which takes no settings.
+pub(super) fn command(build: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(WRAPPER[0]);
+    command.args(&WRAPPER[1..]).arg(this_binary());
+    command.args(arguments).env(BUILD, build);
+    command
+}
