@@ -502,7 +502,9 @@ impl Transport {
         let calls = self.calls(to, lane).map_err(not_sent)?;
         // The connection may be older than the new format.
         if (self.protocol_of(to)).is_some_and(|spoken| spoken < self.0.identity.protocol_min()) {
-            return Err(not_sent("its release cannot read this node's data format".to_owned()));
+            return Err(not_sent(
+                "its release cannot read this node's data format".to_owned(),
+            ));
         }
         calls.begin(kind, request, timeout)
     }
