@@ -52,7 +52,7 @@ pub(crate) enum Shape {
     Tuple(Vec<Shape>),
     Struct(Vec<Member>),
     Enum(Vec<Member>),
-    /// An adjacently tagged enum. In bincode it has the bytes of an [`Self::Enum`].
+    /// An adjacently tagged enum. bincode cannot read it, so it is only ever stored as MessagePack.
     Tagged(Vec<Member>),
     /// The shape that stands so many levels above this one.
     Recursive(usize),

@@ -149,13 +149,13 @@ fn what_was_recorded_must_stay_readable_unless_the_build_is_a_rollback() {
 fn accepting_replaces_the_one_shape_that_it_names() {
     build!(First, A { Sold { cents: u32 } });
     build!(Widened, B { Sold { cents: i64 } });
-    build!(Accepted, C { Sold { cents: i64 } }, Upcasters::default().accept("Sold", "FINGERPRINT"));
-    build!(Later, D { Sold { cents: String } }, Upcasters::default().accept("Sold", "FINGERPRINT"));
+    build!(Accepted, C { Sold { cents: i64 } }, Upcasters::default().accept("Sold", "d319d198"));
+    build!(Later, D { Sold { cents: String } }, Upcasters::default().accept("Sold", "d319d198"));
     let catalog = &mut Catalog::default();
     drop(start::<First>(catalog).unwrap());
     let refused = refusal::<Widened>(catalog);
     assert!(
-        refused.contains(r#".accept("Sold", "FINGERPRINT")"#),
+        refused.contains(r#".accept("Sold", "d319d198")"#),
         "{refused}"
     );
     drop(start::<Accepted>(catalog).unwrap());

@@ -83,8 +83,8 @@ fn whoever_fits_is_welcome_and_every_difference_is_named() {
         text.contains("9 shards") && text.contains("has 8"),
         "{text}"
     );
-    let text = refusal(|h| (h.from.protocol_min, h.from.protocol_max) = (8, 9)).to_string();
-    assert!(text.contains("versions 8 to 9"), "{text}");
+    let text = refusal(|h| (h.from.protocol_min, h.from.protocol_max) = (98, 99)).to_string();
+    assert!(text.contains("versions 98 to 99"), "{text}");
     let text = refusal(|h| h.to = 3).to_string();
     assert!(text.contains("wanted node 3"), "{text}");
     let text = refusal(|h| h.from.node = 4).to_string();

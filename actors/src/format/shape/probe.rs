@@ -347,7 +347,13 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         visitor.visit_str(self.text(Shape::Any)?)
     }
 
-    serde::forward_to_deserialize_any! { identifier ignored_any }
+    serde::forward_to_deserialize_any! { ignored_any }
+
+    /// The sample of an adjacently tagged enum is its first variant.
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+        self.leaf(Shape::Any)?;
+        visitor.visit_u64(0)
+    }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         visitor.visit_bool(self.leaf(Shape::Bool)? == 0)

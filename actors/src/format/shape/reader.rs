@@ -123,15 +123,9 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
                 let node = parent.child(&variant.shape)?;
                 visitor.visit_enum(Variant(name(variant), Reader { node, rest }))
             }
-            Shape::Tagged(variants) => {
-                let variant = take_variant(variants, rest)?;
-                let node = parent.child(&variant.shape)?;
-                visitor.visit_seq(Tagged(Some(name(variant)), Some(Reader { node, rest })))
-            }
-            Shape::Any | Shape::Unknown | Shape::Recursive(_) => Err(Error::custom(format_args!(
-                "{} cannot be read from bincode",
-                parent.shape
-            ))),
+            Shape::Any | Shape::Tagged(_) | Shape::Unknown | Shape::Recursive(_) => Err(
+                Error::custom(format_args!("{} cannot be read from bincode", parent.shape)),
+            ),
         }
     }
 
@@ -258,22 +252,5 @@ impl<'de> VariantAccess<'de> for Reader<'_, 'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.deserialize_any(visitor)
-    }
-}
-
-/// The tag and the content of an adjacently tagged enum.
-struct Tagged<'a, 'de>(Option<StrDeserializer<'a, Error>>, Option<Reader<'a, 'de>>);
-
-impl<'de> SeqAccess<'de> for Tagged<'_, 'de> {
-    type Error = Error;
-
-    fn next_element_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
-        match self.0.take() {
-            Some(tag) => seed.deserialize(tag).map(Some),
-            None => self.1.take().map(|it| seed.deserialize(it)).transpose(),
-        }
     }
 }

@@ -65,7 +65,7 @@ struct Everything {
     limits: BTreeMap<Iban, Option<Option<char>>>,
     tree: Tree,
     wait: Duration,
-    payment: Payment,
+    payment: Option<Payment>,
     #[serde(default, alias = "remark")]
     note: String,
 }
@@ -82,7 +82,8 @@ fn everything() -> Everything {
             children: vec![pair],
         },
         wait: Duration::from_millis(1500),
-        payment: Payment::Card(("ada".to_owned(), 200)),
+        // bincode cannot read any other.
+        payment: None,
         note: "ü".to_owned(),
     }
 }
@@ -110,7 +111,7 @@ fn types_that_validate_or_recurse_are_traced_whole() {
         shape.to_string(),
         "{ at: String, id: bytes, email: String, span: (String, u32, String, f64), \
          limits: Map<String, Option<Option<char>>>, tree: an enum, wait: { secs: u64, nanos: u32 }, \
-         payment: an adjacently tagged enum, note|remark: String }"
+         payment: Option<an adjacently tagged enum>, note|remark: String }"
     );
     assert!(!shape.is_opaque());
     let Shape::Struct(fields) = &shape else {
@@ -119,7 +120,7 @@ fn types_that_validate_or_recurse_are_traced_whole() {
     let defaults = fields.iter().filter(|field| field.has_default);
     assert_eq!(
         defaults.map(|f| f.name()).collect::<Vec<_>>(),
-        ["note|remark"]
+        ["payment", "note|remark"]
     );
     assert_eq!(read_as::<_, Everything>(&everything()), everything());
     let (bytes, mut again) = (codec::to_bytes(&everything()).unwrap(), Vec::new());
@@ -127,6 +128,22 @@ fn types_that_validate_or_recurse_are_traced_whole() {
     assert_eq!(again, bytes);
     let json = serde_json::to_string(&shape).unwrap();
     assert_eq!(serde_json::from_str::<Shape>(&json).unwrap(), shape);
+}
+
+#[test]
+fn a_default_is_found_beside_an_adjacently_tagged_enum() {
+    #![expect(dead_code, reason = "only their shapes matter")]
+    #[derive(Deserialize)]
+    struct Old {
+        payment: Payment,
+    }
+    #[derive(Deserialize)]
+    struct New {
+        payment: Payment,
+        #[serde(default)]
+        tip: u32,
+    }
+    compare::check(&trace::of::<Old>(), &trace::of::<New>()).unwrap();
 }
 
 #[test]

@@ -113,7 +113,7 @@ impl Tracer {
         Shape::Struct(fields)
     }
 
-    /// The variants, if this struct is an adjacently tagged enum with a variant that bincode can read.
+    /// The variants, if this struct is an adjacently tagged enum with a variant that can be traced.
     fn tagged(&mut self, names: &[&'static str], fields: &[Member]) -> Option<Vec<Member>> {
         let (names, [tag, content]) = (names.try_into().ok()?, fields) else {
             return None;

@@ -74,7 +74,7 @@ fn write(
                 return Err(does_not_fit());
             }
         }
-        (Shape::Enum(from), Shape::Enum(to)) | (Shape::Tagged(from), Shape::Tagged(to)) => {
+        (Shape::Enum(from), Shape::Enum(to)) => {
             let variant = take_variant(from, rest)?;
             let found = (0_u32..).zip(to).find(|(_, target)| variant.covers(target));
             let (index, target) = found.ok_or_else(does_not_fit)?;
