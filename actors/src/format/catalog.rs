@@ -271,7 +271,7 @@ impl TypeShapes {
     fn apply_accepted(&mut self, declared: &Declared) {
         for layout in &mut self.events {
             let named = (&*layout.event, &*layout.fingerprint());
-            if !declared.accepted.iter().any(|accepted| *accepted == named) {
+            if !declared.accepted.contains(&named) {
                 continue;
             }
             let owner = declared.owner(layout);

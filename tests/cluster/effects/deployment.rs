@@ -56,7 +56,7 @@ impl<C: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 'static> Aggr
     type Rejection = Never;
 
     fn decide((): &(), command: C, _: &Context<'_>) -> Result<Vec<Received>, Never> {
-        let number = json!(command)["Put"]["number"].as_u64().unwrap();
+        let number = json!(command)["Put"]["number"].as_u64().expect("a number");
         Ok(vec![Received::Received { number }])
     }
 
@@ -146,9 +146,13 @@ impl Member {
     fn run(&mut self, build: NodeBuilder) {
         self.stop();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
+        let runtime = runtime
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let node = runtime.block_on(Box::pin(build.start(self.settings.clone())));
-        self.running = Some((runtime, node.unwrap()));
+        self.running = Some((runtime, node.expect("the node starts")));
     }
 
     fn stop(&mut self) {

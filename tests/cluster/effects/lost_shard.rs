@@ -15,8 +15,9 @@ const STUCK: usize = 60;
 
 /// The `n`th id of a type in a shard.
 fn id_in(kind: &str, shard: u64, n: usize) -> String {
-    let name = StreamName::in_shard(kind, &n.to_string(), shard.try_into().unwrap(), SHARDS);
-    name.unwrap().id().to_owned()
+    let shard = shard.try_into().expect("a shard number");
+    let name = StreamName::in_shard(kind, &n.to_string(), shard, SHARDS);
+    name.expect("a valid name").id().to_owned()
 }
 
 #[test]

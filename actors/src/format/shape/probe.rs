@@ -317,10 +317,6 @@ macro_rules! numbers {
     )*};
 }
 
-#[expect(
-    clippy::unnecessary_fallible_conversions,
-    reason = "one macro serves all widths"
-)]
 impl<'de> Deserializer<'de> for Probe<'_> {
     type Error = Stop;
 

@@ -27,6 +27,7 @@ enum Payment {
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
+#[expect(clippy::large_enum_variant, reason = "only its schema matters")]
 enum Command {
     Fill(Line),
     Describe {
