@@ -156,6 +156,11 @@ pub trait Journal: Debug + Send + Sync + 'static {
         true
     }
 
+    /// Whether every member can read format 3; see [`crate::format::version`].
+    fn accepts_format_3(&self) -> bool {
+        true
+    }
+
     /// Saves a snapshot some time soon. It is a cache: losing it costs a replay.
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>);
 
@@ -313,6 +318,12 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// there is none. It may take a moment until a feed that gets its events from another node can
     /// show them.
     fn committed_position(&self, shard: ShardId) -> u64;
+
+    /// [`Feed::committed_position`], or the end of this node's log if that is further. What lies between
+    /// may be committed and not applied yet, as after a crash, or may never be committed.
+    fn logged_position(&self, shard: ShardId) -> u64 {
+        self.committed_position(shard)
+    }
 
     /// The records behind the cursor, in order, and moves it behind them. At least one if one is
     /// here, then until they weigh about `max_bytes`. The first may begin before the cursor when
