@@ -45,6 +45,7 @@ pub use self::query::subscription::{ChangeId, ChangeNotification, ChangeSubscrip
 pub(crate) use self::query::views::REPLICA_MOVE_TIMEOUT;
 pub use self::query::views::{FoundRow, Freshness, Page, Pairs, Views};
 pub use self::state::changes::RowChanges;
+pub(crate) use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
 pub use self::state::lag::Lag;
 pub use self::state::store_status::{StoreRole, StoreStatus};
@@ -458,6 +459,8 @@ async fn gauges(views: Views) {
         }
         for status in views.statuses() {
             control::gauges::show(&status);
+            let is_whole = views.coverage(status.name) == Some(Coverage::Whole);
+            metrics::show_whole(status.name, is_whole);
         }
         metrics::show_store(views.standing().state);
     }

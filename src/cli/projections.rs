@@ -132,6 +132,8 @@ struct Projection {
     /// The number of the rows that answer, which grows with each rebuild.
     build: i64,
     state: String,
+    /// Earlier releases do not say.
+    whole: Option<bool>,
     lag: Lag,
     events_per_second: f64,
     dead_letters: u64,
@@ -374,6 +376,9 @@ fn listed(all: &Projections) -> String {
     );
     for projection in &all.projections {
         let name = &projection.name;
+        if projection.whole == Some(false) {
+            writeln!(text, "{name} has not caught up on node {}", all.node).ok();
+        }
         for Shard { shard, failure } in &projection.shards {
             if let Some(failure) = failure {
                 // Writing to a string cannot fail.

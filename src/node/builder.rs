@@ -390,7 +390,10 @@ impl NodeBuilder {
                 settings.journal.reserve_free_bytes,
             ),
         ));
-        if running.is_some() {
+        if let Some(running) = &running {
+            let (views, router) = (running.views().clone(), core.router.clone());
+            let catch_up = read_side::catch_up::begin(views, router, Arc::clone(&feed));
+            background.push(tasks.spawn("view-catch-up", catch_up));
             let watch = read_side::watch_copies(Arc::clone(&feed), missing_shards);
             background.push(tasks.spawn("view-replicas", watch));
         }

@@ -1,5 +1,7 @@
 //! Builds a node's read side, if it has one.
 
+pub(super) mod catch_up;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

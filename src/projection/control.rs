@@ -1,5 +1,6 @@
 //! Supervision and administration of projections.
 
+mod catch_up;
 pub(super) mod corruption_recovery;
 pub(super) mod gauges;
 pub(super) mod operate;

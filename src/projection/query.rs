@@ -1,5 +1,6 @@
 //! The path from rows to clients: queries and change subscriptions.
 
+mod coverage;
 mod json;
 pub(super) mod lookup_batcher;
 pub(super) mod selection;

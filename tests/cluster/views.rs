@@ -4,6 +4,7 @@
 //! `PHALANX_VIEW_KILLS` (default 30) and `PHALANX_TOKENS` (default 3000) make longer runs by hand;
 //! `PHALANX_SEED` repeats the choices of a run.
 
+mod catch_up;
 mod dead_letters;
 mod everywhere;
 mod fewer_nodes;

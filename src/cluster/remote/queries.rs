@@ -170,6 +170,16 @@ impl Queries {
         query: &Query,
         whom: QueryTarget,
     ) -> Result<(NodeId, QueryResponse), Unanswered> {
+        self.ask_until(query, whom, &|_| true).await
+    }
+
+    /// [`Self::ask`] for a read, which passes over the members whose answers are not usable.
+    pub(crate) async fn ask_until(
+        &self,
+        query: &Query,
+        whom: QueryTarget,
+        is_usable: &(dyn Fn(&QueryResponse) -> bool + Sync),
+    ) -> Result<(NodeId, QueryResponse), Unanswered> {
         if let QueryTarget::Only(node) = whom
             && !self.0.peers.peers().contains(&node)
         {
@@ -195,6 +205,9 @@ impl Queries {
                 Step::Answered(answer) if answer.status == UNAVAILABLE => {
                     first = named(&answer).filter(|node| !tried.contains(node));
                     said = Some((member, answer));
+                }
+                Step::Answered(answer) if !is_usable(&answer) => {
+                    last = format!("node {member} lacks the view, or has not caught up");
                 }
                 Step::Answered(answer) => {
                     if !matches!(whom, QueryTarget::Only(_)) {

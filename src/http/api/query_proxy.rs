@@ -21,7 +21,7 @@ use crate::http::response::answers::timed_out;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, Reply, reply};
-use crate::http::routes::{NodeRole, Permission, Rules};
+use crate::http::routes::{NodeRole, Rules};
 use crate::settings::values::roles::Role;
 
 /// For how long a page of changes may wait for some, in milliseconds. Between nodes only.
@@ -163,7 +163,6 @@ pub(crate) async fn answer(
     whom: QueryTarget,
 ) -> Answered {
     let mut query = query_of(app, parts);
-    query.is_large = rules.permission != Permission::ViewRow;
     if let Some(timeout) = rules.forward_timeout {
         query.deadline = query.since + timeout;
     }
@@ -180,8 +179,21 @@ pub(crate) async fn ask(
     query: &Query,
     whom: QueryTarget,
 ) -> Result<(u64, QueryResponse), Box<Problem>> {
+    ask_until(app, query, whom, &|_| true).await
+}
+
+/// Asks one member after another, until an answer is usable.
+///
+/// # Errors
+/// As [`ask`].
+pub(crate) async fn ask_until(
+    app: &App,
+    query: &Query,
+    whom: QueryTarget,
+    is_usable: &(dyn Fn(&QueryResponse) -> bool + Sync),
+) -> Result<(u64, QueryResponse), Box<Problem>> {
     let asked = match &app.queries {
-        Some(queries) => Box::pin(queries.ask(query, whom)).await,
+        Some(queries) => Box::pin(queries.ask_until(query, whom, is_usable)).await,
         None => Err(Unanswered::Nobody("there are no other members".to_owned())),
     };
     asked.map_err(|error| {

@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod etag;
+pub(crate) mod source;
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -133,7 +134,7 @@ async fn row(
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
     let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
-    let found = tokio::time::timeout(limit, views.row(&view, &key, &fresh)).await;
+    let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
     let found = found.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
     let mut body = Vec::with_capacity(found.members.len() + 64);
     body.push(b'{');

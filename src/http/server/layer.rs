@@ -23,11 +23,13 @@ use super::admission::admit;
 use super::guard::REFUSED;
 use super::pieces::Pieces;
 use super::spans;
+use crate::cluster::remote::queries::QueryTarget;
 use crate::cluster::routing::removed;
 use crate::http::api::access::{self, audit};
 use crate::http::api::app::App;
 use crate::http::api::problem_reply::problem_reply_under;
 use crate::http::api::views::etag;
+use crate::http::api::views::source::{self, Source};
 use crate::http::api::{body, query_proxy};
 use crate::http::metrics::RouteMetrics;
 use crate::http::request::buffers::SMALL_ANSWER_BYTES;
@@ -139,27 +141,57 @@ impl Route {
         let whom = query_proxy::addressee(app, parts, rules.role)?;
         let answer = async {
             match whom {
+                _ if rules.role == NodeRole::Views => {
+                    self.read_view(parts, content, next, whom).await
+                }
                 Some(whom) => Box::pin(query_proxy::answer(app, parts, rules, whom))
                     .await
                     .map(Handled::Complete),
                 None => call(next, parts, content).await,
             }
         };
-        let handled = tokio::select! {
+        tokio::select! {
             biased;
-            handled = answer => handled?,
-            problem = closed(app), if rules.is_read_only => return Err(Box::new(problem)),
+            handled = answer => handled,
+            problem = closed(app), if rules.is_read_only => Err(Box::new(problem)),
+        }
+    }
+
+    /// Reads a row or a page, here or at another member.
+    async fn read_view(
+        &self,
+        parts: &Parts,
+        content: Bytes,
+        next: Next,
+        whom: Option<QueryTarget>,
+    ) -> Result<Handled, Box<Problem>> {
+        let (app, rules) = (&*self.app, &self.rules);
+        let view = source::view_of(parts.uri.path()).unwrap_or_default();
+        let chosen = if source::needs_member(app, &view) {
+            Box::pin(source::choose(app, parts, rules, &view, whom)).await?
+        } else {
+            Source::Local
         };
-        // Whichever member has read the rows, this one knows the caller.
-        Ok(match handled {
-            Handled::Complete(mut reply) if rules.role == NodeRole::Views => {
-                if rules.permission == Permission::ViewRow {
-                    reply = access::hide_foreign_row(rules, parts, reply)?;
-                }
-                Handled::Complete(etag::apply(&parts.headers, reply))
+        let (mut answered, is_stale) = match chosen {
+            Source::Member { reply, is_stale } => (Ok(reply), is_stale),
+            Source::Local => {
+                let was_stale = source::is_stale(app, &view);
+                let answered = match call(next, parts, content).await {
+                    Ok(Handled::Complete(reply)) => Ok(reply),
+                    Ok(stream) => return Ok(stream),
+                    Err(problem) => Err(problem),
+                };
+                (answered, was_stale || source::is_stale(app, &view))
             }
-            other => other,
-        })
+        };
+        if rules.permission == Permission::ViewRow {
+            // Whichever member has read the row, this one knows the caller.
+            answered = answered.and_then(|reply| access::hide_foreign_row(rules, parts, reply));
+            if is_stale {
+                answered = source::refuse_absence(&view, answered);
+            }
+        }
+        Ok(Handled::Complete(etag::apply(&parts.headers, answered?)))
     }
 
     /// Completes a reply, or renders the problem that stands for it, and counts it.

@@ -10,6 +10,7 @@ use crate::cluster::remote::queries::{self, Queries, QueryHandler};
 use crate::http::api::query_proxy::{
     CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of,
 };
+use crate::http::api::views::source::{self, WHOLE};
 
 /// Answers the requests of other members as this node's HTTP interface does.
 #[derive(Debug)]
@@ -30,18 +31,30 @@ impl QueryHandler for SiteQueryHandler {
     fn answer(&self, question: QueryRequest) -> BoxFuture<'static, Result<QueryResponse, String>> {
         let site = self.0.clone();
         Box::pin(async move {
-            if site.app.views.is_none() {
+            let Some(views) = &site.app.views else {
                 return Err("this node keeps no read models".to_owned());
+            };
+            let view = source::view_of(&question.target);
+            let wants_whole = question.headers.iter().any(|(name, _)| name == WHOLE);
+            if wants_whole && view.as_ref().is_some_and(|view| !views.is_current(view)) {
+                return Err("this node lacks the view, or has not caught up".to_owned());
             }
+            let is_stale = || view.as_ref().map(|view| source::is_stale(&site.app, view));
+            let was_stale = is_stale() == Some(true);
             let request = request_of(&question).map_err(|error| error.to_string())?;
             let response = site.route(request).await;
             let (head, body) = response.into_parts();
             let body = axum::body::to_bytes(body, MAX_ANSWER).await;
             let inner = [PLACE_NAME, queries::ASK];
             let names = CLIENT_IS_ANSWERED_WITH.into_iter().chain(inner);
+            let mut headers = picked(&head.headers, names);
+            if let Some(is_stale) = is_stale() {
+                let is_whole = !was_stale && !is_stale;
+                headers.push((WHOLE.to_owned(), is_whole.to_string().into_bytes()));
+            }
             Ok(QueryResponse {
                 status: head.status.as_u16(),
-                headers: picked(&head.headers, names),
+                headers,
                 body: body.map_err(|error| error.to_string())?,
             })
         })

@@ -21,6 +21,7 @@ use super::lookup_batcher::{Answer, Known};
 use super::selection::{Selection, parse_key};
 use crate::projection::pipeline::work::WriterHandle;
 use crate::projection::state::build::Build;
+use crate::projection::state::coverage::Coverage;
 use crate::projection::state::demand::Wanted;
 use crate::projection::state::entry::{Entry, Withheld};
 use crate::projection::state::error::{StoreError, ViewError};
@@ -160,6 +161,21 @@ impl Views {
         key: &str,
         fresh: &Freshness,
     ) -> Result<FoundRow, ViewError> {
+        let is_stale = || self.coverage(view) == Some(Coverage::Stale);
+        let was_stale = is_stale();
+        match self.look_up(view, key, fresh).await {
+            Err(ViewError::NoRow { .. }) if was_stale || is_stale() => Err(ViewError::stale(view)),
+            found => found,
+        }
+    }
+
+    /// [`Self::row`], but stale rows too say that there is none.
+    pub(crate) async fn look_up(
+        &self,
+        view: &str,
+        key: &str,
+        fresh: &Freshness,
+    ) -> Result<FoundRow, ViewError> {
         let entry = self.entry(view)?;
         let patience = self.patience(fresh);
         self.bide(entry, &patience).await;
@@ -243,6 +259,7 @@ impl Views {
                 reason: why.reason().to_owned(),
             });
         }
+        self.require_coverage(entry, &build)?;
         let reached = Reached::now(&build);
         Ok((build, reached))
     }
@@ -376,6 +393,8 @@ impl Views {
             // What comes of it is looked at next.
             let _released = tokio::time::timeout_at(patience.until, entry.released()).await;
         }
+        self.await_coverage(entry.definition.name, patience.until)
+            .await;
     }
 
     /// Waits until the view has reached every position, which costs nothing while it waits.

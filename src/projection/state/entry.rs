@@ -12,6 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::build::Build;
+use super::coverage::Coverage;
 use crate::projection::query::lookup_batcher::LookupBatcher;
 
 /// A build that is being filled to take the place of the one that answers.
@@ -50,6 +51,8 @@ pub(crate) struct Entry {
     pub(crate) definition: Arc<ProjectionDefinition>,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
+    /// Of the live build, which changes only under this lock. `None` where no node says where the shards end.
+    coverage: watch::Sender<Option<Coverage>>,
     pub(crate) rebuild: Mutex<Option<Rebuild>>,
     pub(crate) paused: watch::Sender<bool>,
     /// Events per second lately, as the bits of a float.
@@ -68,6 +71,7 @@ impl Entry {
             definition,
             live: watch::Sender::new(live),
             withheld: watch::Sender::new(None),
+            coverage: watch::Sender::new(None),
             rebuild: Mutex::new(None),
             paused: watch::Sender::new(paused),
             rate: AtomicU64::new(0),
@@ -96,6 +100,49 @@ impl Entry {
         self.withheld.send_if_modified(|withheld| {
             Arc::ptr_eq(&self.live.borrow(), build) && withheld.take().is_some()
         })
+    }
+
+    /// How much of the history the live build covers.
+    pub(crate) fn coverage(&self) -> Coverage {
+        let coverage = *self.coverage.borrow();
+        // The rows of an older version stand still while those of this one are built.
+        let is_outdated = || self.live().definition.is_none() && self.rebuild.lock().is_some();
+        match coverage {
+            Some(Coverage::Whole) if is_outdated() => Coverage::Stale,
+            coverage => coverage.unwrap_or(Coverage::Whole),
+        }
+    }
+
+    /// From now on, builds are whole only when they are marked so.
+    pub(crate) fn track_coverage(&self) {
+        self.coverage.send_modify(|coverage| {
+            *coverage = Some(Coverage::at_start(&self.live(), *self.paused.borrow()));
+        });
+    }
+
+    /// Notes that a build has caught up, unless another one is live by now.
+    pub(crate) fn mark_whole(&self, build: &Arc<Build>) -> bool {
+        self.coverage.send_if_modified(|coverage| {
+            !build.is_unknown()
+                && Arc::ptr_eq(&self.live(), build)
+                && coverage.replace(Coverage::Whole) != Some(Coverage::Whole)
+        })
+    }
+
+    /// Notes that whole rows may have fallen far behind.
+    pub(crate) fn mark_stale(&self) {
+        self.coverage.send_modify(|coverage| {
+            if *coverage == Some(Coverage::Whole) {
+                *coverage = Some(Coverage::Stale);
+            }
+        });
+    }
+
+    /// Waits until the live build is not partial.
+    pub(crate) async fn covered(&self) {
+        let mut coverage = self.coverage.subscribe();
+        // The sender lives as long as `self`: waiting cannot fail.
+        let _covered = coverage.wait_for(|it| *it != Some(Coverage::Partial)).await;
     }
 
     /// The build that answers.
@@ -131,7 +178,11 @@ impl Entry {
 
     /// The same, whatever is being built beside it.
     pub(crate) fn show(&self, live: Arc<Build>) {
-        self.live.send_replace(live);
+        self.coverage.send_modify(|coverage| {
+            let (old, is_paused) = (self.live(), *self.paused.borrow());
+            *coverage = coverage.map(|it| it.after_swap(&old, &live, is_paused));
+            self.live.send_replace(live);
+        });
     }
 
     /// Whether the build that answers has taken in a position.

@@ -153,8 +153,8 @@ pub enum ViewError {
     /// Too many queries at once.
     #[error("too many concurrent view queries")]
     Busy,
-    /// The database of read models cannot be asked now.
-    #[error("the database of read models is unavailable: {reason}")]
+    /// The database of read models cannot be asked now, or the view has not caught up on this node.
+    #[error("the read models are unavailable: {reason}")]
     Away {
         /// Why not.
         reason: String,

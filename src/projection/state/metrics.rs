@@ -23,6 +23,8 @@ pub(crate) const REBUILD_RATIO: &str = "phalanx_projection_rebuild_ratio";
 pub(crate) const REBUILD_RATE: &str = "phalanx_projection_rebuild_events_per_second";
 /// Seconds that a rebuild will take at that rate.
 pub(crate) const REBUILD_SECONDS: &str = "phalanx_projection_rebuild_seconds_left";
+/// Whether a view has caught up on this node.
+const WHOLE: &str = "phalanx_projection_whole";
 /// Whether the store of read models can be read.
 const STORE_UP: &str = "phalanx_projection_store_up";
 /// Whether this node fills the read models.
@@ -52,6 +54,7 @@ impl Default for WriterMetrics {
         describe_gauge!(REBUILD_RATE, "Events that a rebuild reads each second");
         describe_gauge!(REBUILD_SECONDS, "Seconds that a rebuild will take yet");
         describe_gauge!(REBUILD_RATIO, "How much of a rebuild is done, from 0 to 1");
+        describe_gauge!(WHOLE, "Whether a view has caught up on this node");
         describe_gauge!(STORE_UP, "Whether the store of read models can be read");
         describe_gauge!(STORE_WRITING, "Whether this node fills the read models");
         describe_counter!(DAMAGE_TOTAL, "Times that read models were found damaged");
@@ -81,6 +84,11 @@ pub(crate) fn damaged() {
 /// Counts a check by what came of it.
 pub(crate) fn checked(result: &'static str) {
     counter!(CHECKS_TOTAL, "result" => result).increment(1);
+}
+
+/// Sets whether a view has caught up.
+pub(crate) fn show_whole(projection: &'static str, is_whole: bool) {
+    gauge!(WHOLE, "projection" => projection).set(f64::from(u8::from(is_whole)));
 }
 
 /// Sets the gauges of the store, and creates its counters at 0 so that alerts see their first increase.

@@ -210,3 +210,49 @@ fn a_node_that_leads_nothing_guards_every_route_and_audits_operators() {
         assert!(!cluster.node(node).log().contains(&token("ops")));
     }
 }
+
+#[test]
+fn a_member_whose_view_has_not_caught_up_shows_a_caller_only_their_own_rows() {
+    let directory = temp_dir();
+    let policy = write_policy(directory.path());
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| setup.set("AUTH__POLICY_FILE", policy.display()));
+    cluster.start_ready();
+    let pause = |cluster: &Cluster, node| {
+        let request = Request::post("/v1/projections/accounts/pause", "");
+        assert_eq!(cluster.ask(node, &by("ops", request)).status, 200);
+    };
+    let store = |cluster: &Cluster, id, owner, nodes: &[u64]| {
+        let position = client::store(&mut cluster.anywhere(), &open_account(id, owner));
+        let target = format!("/v1/views/accounts?after={position}&wait=5s");
+        for node in nodes {
+            let mut there = Client::new(cluster.address(*node));
+            client::expect_success(&mut there, &by("root", Request::get(&target)));
+        }
+    };
+    store(&cluster, "ada", "ada", &[1, 2, 3]);
+    pause(&cluster, 3);
+    store(&cluster, "g-1", "grace", &[1, 2]);
+    cluster.kill(3);
+    cluster.start(3);
+    cluster.wait_ready(3);
+
+    let get = |target: &str| {
+        by(
+            "grace",
+            Request::get(&format!("/v1/views/accounts{target}")),
+        )
+    };
+    let mut http = Client::new(cluster.address(3));
+    assert_eq!(http.send_until_answered(&get("/g-1")).status, 200);
+    assert_eq!(ids(&http.send_until_answered(&get(""))), ["g-1"]);
+    assert_eq!(http.send_until_answered(&get("/ada")).status, 404);
+    assert_eq!(http.get("/v1/views/accounts/g-1").status, 401);
+
+    // Only old rows are left. Their refusal must not tell a foreign row from a missing one.
+    pause(&cluster, 1);
+    pause(&cluster, 2);
+    let [foreign, missing] = ["/ada", "/nobody"].map(|key| http.send(&get(key)));
+    assert_problem(&foreign, 503, "not-ready");
+    assert_eq!(foreign.json()["detail"], missing.json()["detail"]);
+}

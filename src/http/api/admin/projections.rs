@@ -21,7 +21,7 @@ use crate::http::routes::operation::{
     Tag, array, at_least, integer, limit, object, query, reference, string,
 };
 use crate::http::routes::{NodeRole, Permission};
-use crate::projection::{OperationError, Views};
+use crate::projection::{Coverage, OperationError, ProjectionStatus, Views};
 
 /// A retry handles every event that waits behind the dead letter.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -150,7 +150,10 @@ enum Action {
 async fn all(State(app): AppState, _: NoQuery) -> Answered {
     let statuses = app.views.as_ref().map(|views| {
         views.look();
-        views.statuses()
+        let statuses = views.statuses().into_iter();
+        statuses
+            .map(|it| Status::new(views, it))
+            .collect::<Vec<_>>()
     });
     let store = app.views.as_ref().map(|views| {
         let kind = if views.is_shared() {
@@ -228,7 +231,22 @@ fn decoded(name: &str) -> Result<std::borrow::Cow<'_, str>, Box<Problem>> {
 
 fn show(app: &App, views: &Views, name: &str) -> Answered {
     let status = views.status(name).ok_or(OperationError::Unknown)?;
-    rendered(&OfNode::new(app, status))
+    rendered(&OfNode::new(app, Status::new(views, status)))
+}
+
+/// A projection's status, and whether its view has caught up on this node.
+#[derive(Serialize)]
+struct Status {
+    #[serde(flatten)]
+    status: ProjectionStatus,
+    whole: bool,
+}
+
+impl Status {
+    fn new(views: &Views, status: ProjectionStatus) -> Self {
+        let whole = views.coverage(status.name) == Some(Coverage::Whole);
+        Self { status, whole }
+    }
 }
 
 /// What a node says, and which one.

@@ -71,6 +71,13 @@ async fn answer(
         return Ok(page(&app, &parts, &view).await?.map(Body::new));
     }
     let options = Options::read(&parts)?;
+    let name = super::decode(&view).unwrap_or_default();
+    if super::source::needs_member(&app, &name)
+        && let Some(stream) =
+            Box::pin(relay::from_whole(&app, &connection, &parts, &options)).await?
+    {
+        return Ok(stream);
+    }
     if let Some(whom) = query_proxy::any_other(&app) {
         return relay::answer(&app, &connection, &parts, &options, whom).await;
     }
@@ -199,6 +206,9 @@ impl Source {
         options: &Options<'_>,
         view: &str,
     ) -> Result<Result<Self, ViewError>, Box<Problem>> {
+        let (views, name) = super::find(app, view)?;
+        let until = Instant::now() + super::DEFAULT_WAIT;
+        views.await_coverage(&name, until).await;
         let sent = options.last_event_id.as_ref();
         let from = sent.filter(|sent| !id::has_unknown_shard(&sent.text, app.router.shards()));
         let mut followed = follow(app, options, view, from)?;

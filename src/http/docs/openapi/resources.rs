@@ -52,6 +52,7 @@ fn add_projections(components: &mut Components) {
         "version": count,
         "build": count,
         "state": one_of(&["running", "paused", "failing", "outdated", "checking", "repairing"]),
+        "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
         "aggregate_types": array(string()),
         "lag": reference("Lag"),
         "events_handled": count,

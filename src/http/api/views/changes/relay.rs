@@ -17,6 +17,7 @@ use crate::cluster::remote::queries::{Query, QueryTarget};
 use crate::http::api::app::App;
 use crate::http::api::query_proxy::{PAGE_WAIT, PLACE, ask, query_of, reply_of};
 use crate::http::api::sse::{self, LAST_EVENT_ID, Options, Ticket, Woken};
+use crate::http::api::views::source::ask_for_whole;
 use crate::http::request::connection_state::ConnectionState;
 use crate::http::response::problem::Problem;
 
@@ -33,21 +34,22 @@ pub(crate) async fn answer(
     options: &Options<'_>,
     whom: QueryTarget,
 ) -> Result<Response<Body>, Box<Problem>> {
-    let mut reader = Reader {
-        app: Arc::clone(app),
-        query: first_query(app, parts, options)?,
-        whom,
-        place: String::new(),
-        first: Bytes::new(),
-        checkpoints: options.checkpoints,
-        ticket: Ticket::take(app, connection)?,
-    };
+    let reader = Reader::new(app, connection, parts, options, whom)?;
     let (_, answer) = ask(app, &reader.query, whom).await?;
-    if answer.status != StatusCode::OK.as_u16() {
-        return Ok(reply_of(answer).map(Body::new));
-    }
-    reader.first = reader.take(answer);
-    Ok(sse::respond(&parts.method, reader))
+    Ok(reader.respond(parts, answer))
+}
+
+/// The same from a member whose rows are whole; `None` if none of them answers.
+pub(crate) async fn from_whole(
+    app: &Arc<App>,
+    connection: &ConnectionState,
+    parts: &request::Parts,
+    options: &Options<'_>,
+) -> Result<Option<Response<Body>>, Box<Problem>> {
+    let reader = Reader::new(app, connection, parts, options, QueryTarget::Any)?;
+    let answer = ask_for_whole(app, &reader.query).await;
+    let answer = answer.filter(|it| it.status != StatusCode::SERVICE_UNAVAILABLE.as_u16());
+    Ok(answer.map(|answer| reader.respond(parts, answer)))
 }
 
 /// The client's request with its id in the header and without the stream's options in the query, where
@@ -81,6 +83,33 @@ struct Reader {
 }
 
 impl Reader {
+    fn new(
+        app: &Arc<App>,
+        connection: &ConnectionState,
+        parts: &request::Parts,
+        options: &Options<'_>,
+        whom: QueryTarget,
+    ) -> Result<Self, Box<Problem>> {
+        Ok(Self {
+            app: Arc::clone(app),
+            query: first_query(app, parts, options)?,
+            whom,
+            place: String::new(),
+            first: Bytes::new(),
+            checkpoints: options.checkpoints,
+            ticket: Ticket::take(app, connection)?,
+        })
+    }
+
+    /// Opens the stream with its first page, or passes on the member's refusal.
+    fn respond(mut self, parts: &request::Parts, answer: QueryResponse) -> Response<Body> {
+        if answer.status != StatusCode::OK.as_u16() {
+            return reply_of(answer).map(Body::new);
+        }
+        self.first = self.take(answer);
+        sse::respond(&parts.method, self)
+    }
+
     /// Goes to the place behind a piece.
     fn take(&mut self, answer: QueryResponse) -> Bytes {
         let place = answer

@@ -52,9 +52,10 @@ function* ofCluster({ readiness, cluster, shards }) {
 function* ofViews({ projections }) {
   const standing = projections?.store?.standing;
   if (standing?.state === "away") yield { tone: "warn", text: `The views' database is unavailable: ${standing.reason ?? "no connection"}` };
-  for (const { name, state, lag, dead_letters: letters, rebuild } of projections?.projections ?? []) {
+  for (const { name, state, whole, lag, dead_letters: letters, rebuild } of projections?.projections ?? []) {
     const link = href(["views", name]);
     if (state !== "running") yield { tone: "warn", text: `View ${name} is ${state}.`, link };
+    else if (whole === false) yield { tone: "warn", text: `View ${name} is catching up.`, link };
     else if (lag.seconds > MAX_VIEW_LAG_S) yield { tone: "warn", text: `View ${name} is ${duration(lag.seconds)} behind.`, link };
     if (letters) yield { tone: "warn", text: `View ${name} has ${count(letters, "dead letter")}.`, link };
     if (rebuild) yield { tone: rebuild.failure ? "warn" : "info", text: `View ${name} is being rebuilt. ${rebuild.failure ?? ""}`, link };

@@ -33,7 +33,7 @@
  *   followers: {node: number, lag: number}[], refusal: string | null}} Shard
  *
  * @typedef {{percent: number, events_left: number, seconds_left: number | null, failure?: string}} Rebuild
- * @typedef {{name: string, description: string, state: string, lag: Lag, events_per_second: number, dead_letters: number,
+ * @typedef {{name: string, description: string, state: string, whole?: boolean, lag: Lag, events_per_second: number, dead_letters: number,
  *   rebuild: Rebuild | null, shards: {shard: number, committed: number, failure?: string}[]}} Projection
  * @typedef {{store: {standing: {state: string, reason?: string}} | null, projections: Projection[]}} Projections
  * @typedef {{id: number | string, aggregate_type: string, aggregate_id: string, sequence_number: number,

@@ -19,8 +19,9 @@ function description(name) {
 }
 
 /** @param {Projection} projection */
-function stateBadge({ state, rebuild }) {
+function stateBadge({ state, whole, rebuild }) {
   if (rebuild) return badge("info", `rebuilding, ${Math.floor(rebuild.percent)} %`);
+  if (state === "running" && whole === false) return badge("warn", "catching up");
   return badge(state === "running" ? "good" : state === "failing" ? "bad" : "warn", state);
 }
 

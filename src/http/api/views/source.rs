@@ -1,0 +1,183 @@
+//! Chooses whose rows answer a client: this node's if they are whole, else those of a member whose are.
+//!
+//! If no member's are, the request goes where it would have gone anyway. There a partial view is refused and a
+//! stale one answers, though never that a row does not exist.
+
+use std::borrow::Cow;
+
+use http::{StatusCode, request};
+use serde::Deserialize;
+
+use crate::cluster::protocol::QueryResponse;
+use crate::cluster::remote::queries::{Query, QueryTarget};
+use crate::http::api::app::App;
+use crate::http::api::query_proxy::{self, ask_until, reply_of};
+use crate::http::api::segments::decode;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, Reply};
+use crate::http::routes::{Permission, Rules};
+use crate::projection::{Coverage, ViewError};
+
+/// Between nodes only. In a request, it asks for whole rows or a refusal. In an answer, it says whether they were.
+pub(crate) const WHOLE: &str = "phalanx-whole";
+
+/// Members of earlier releases do not say whether their rows are whole. Up to this lag they count as whole.
+const MAX_UNMARKED_LAG_SECONDS: f64 = 2.0;
+
+/// Where the rows for a client come from.
+pub(crate) enum Source {
+    /// This node.
+    Local,
+    /// Another member, which has answered.
+    Member { reply: Reply, is_stale: bool },
+}
+
+/// What is read of the body of a member's answer.
+#[derive(Debug, Default, Deserialize)]
+struct Summary {
+    lag: Option<Lag>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Lag {
+    seconds: f64,
+}
+
+/// The view that a path, or a path with its query, is about.
+pub(crate) fn view_of(target: &str) -> Option<Cow<'_, str>> {
+    let name = target
+        .strip_prefix("/v1/views/")?
+        .split(['/', '?'])
+        .next()?;
+    decode(name)
+}
+
+/// Whether this node's own rows of a view are stale.
+pub(crate) fn is_stale(app: &App, view: &str) -> bool {
+    let views = app.views.as_ref();
+    views.is_some_and(|views| views.coverage(view) == Some(Coverage::Stale))
+}
+
+/// Whether a member with whole rows is to be looked for. Nodes that share a database have the same rows.
+pub(crate) fn needs_member(app: &App, view: &str) -> bool {
+    match &app.views {
+        Some(views) if views.is_shared() => false,
+        Some(views) => views.coverage(view).is_some_and(|it| it != Coverage::Whole),
+        None => query_proxy::any_other(app).is_some(),
+    }
+}
+
+/// The answer of a member whose rows are whole, which may be a 503 of its own. `None` if there is no such member.
+pub(crate) async fn ask_for_whole(app: &App, query: &Query) -> Option<QueryResponse> {
+    let mut query = query.clone();
+    query.headers.push((WHOLE.to_owned(), b"true".to_vec()));
+    let is_usable = |answer: &QueryResponse| has_view(answer) && is_whole(answer);
+    let asked = ask_until(app, &query, QueryTarget::Any, &is_usable).await;
+    asked.ok().map(|(_, answer)| answer)
+}
+
+/// Finds the source for a row or a page. `fallback` is whom a node without read models asks.
+///
+/// # Errors
+/// 503 when this node has no read models and no member can be asked.
+pub(crate) async fn choose(
+    app: &App,
+    parts: &request::Parts,
+    rules: &Rules,
+    view: &str,
+    fallback: Option<QueryTarget>,
+) -> Result<Source, Box<Problem>> {
+    let mut query = query_proxy::query_of(app, parts);
+    query.is_large = rules.permission != Permission::ViewRow;
+    let is_final = |answer: &QueryResponse| {
+        fallback.is_some() || answer.status != StatusCode::SERVICE_UNAVAILABLE.as_u16()
+    };
+    if let Some(answer) = ask_for_whole(app, &query).await.filter(is_final) {
+        let (reply, is_stale) = (reply_of(answer), false);
+        return Ok(Source::Member { reply, is_stale });
+    }
+    let Some(whom) = fallback else {
+        return Ok(Source::Local);
+    };
+    // During a deployment, only some members have a new view.
+    let is_usable = |answer: &QueryResponse| has_view(answer) || !app.view_keys.contains_key(view);
+    let (_, answer) = ask_until(app, &query, whom, &is_usable).await?;
+    let is_stale = !is_whole(&answer);
+    let reply = reply_of(answer);
+    Ok(Source::Member { reply, is_stale })
+}
+
+/// Refuses where stale rows say that a row does not exist. It comes after a foreign row was hidden, so that the two
+/// cases stay alike.
+pub(crate) fn refuse_absence(view: &str, answered: Answered) -> Answered {
+    let is_absent = match &answered {
+        Ok(reply) => has_code(reply.status().as_u16(), reply.body(), Code::RowNotFound),
+        Err(problem) => problem.code() == Code::RowNotFound,
+    };
+    if is_absent {
+        return Err(ViewError::stale(view).into());
+    }
+    answered
+}
+
+fn has_view(answer: &QueryResponse) -> bool {
+    !has_code(answer.status, &answer.body, Code::UnknownView)
+}
+
+fn has_code(status: u16, body: &[u8], code: Code) -> bool {
+    let described = code.describe();
+    status == described.status.as_u16()
+        && serde_json::from_slice::<serde_json::Value>(body)
+            .is_ok_and(|problem| problem["code"] == described.name)
+}
+
+fn is_whole(answer: &QueryResponse) -> bool {
+    if let Some((_, value)) = answer.headers.iter().find(|(name, _)| name == WHOLE) {
+        return value == b"true";
+    }
+    let summary: Summary = serde_json::from_slice(&answer.body).unwrap_or_default();
+    summary
+        .lag
+        .is_none_or(|lag| lag.seconds <= MAX_UNMARKED_LAG_SECONDS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(status: u16, mark: Option<&str>, body: &'static str) -> QueryResponse {
+        let header = |value: &str| (WHOLE.to_owned(), value.as_bytes().to_vec());
+        QueryResponse {
+            status,
+            headers: mark.map(header).into_iter().collect(),
+            body: body.into(),
+        }
+    }
+
+    #[test]
+    fn a_member_that_does_not_say_whether_it_is_whole_is_judged_by_its_lag() {
+        let far = r#"{"code":"row-not-found","lag":{"events":40000,"seconds":75.5}}"#;
+        let near = r#"{"rows":[],"next_cursor":null,"lag":{"events":3,"seconds":0.01}}"#;
+        assert!(!is_whole(&answer(404, None, far)));
+        assert!(is_whole(&answer(200, None, near)));
+        assert!(is_whole(&answer(200, None, "event: reset\n")));
+        assert!(is_whole(&answer(404, Some("true"), far)));
+        assert!(!is_whole(&answer(200, Some("false"), near)));
+    }
+
+    #[test]
+    fn a_row_with_a_column_named_code_is_no_problem() {
+        let body = r#"{"code":"unknown-view"}"#;
+        assert!(has_view(&answer(200, None, body)));
+        assert!(!has_view(&answer(404, None, body)));
+    }
+
+    #[test]
+    fn the_view_is_read_from_the_target() {
+        for target in ["/v1/views/a_b", "/v1/views/a%5Fb/k", "/v1/views/a_b?x=/"] {
+            assert_eq!(view_of(target).as_deref(), Some("a_b"), "{target}");
+        }
+        assert_eq!(view_of("/v1/projections/a_b"), None);
+    }
+}

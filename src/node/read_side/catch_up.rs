@@ -1,0 +1,94 @@
+//! Tells the views how far they must get before they answer: to the ends of the shards, which this node learns
+//! after its start and again after it was cut off. Its own replicas cannot say, because they may be far behind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::Feed;
+use tokio::time::Instant;
+
+use crate::cluster::routing::Router;
+use crate::projection::Views;
+use crate::util::Backoff;
+use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+
+/// How long one question to a leader may take.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shard may lack a leader before its replicas are asked instead.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
+/// A process that did not run for this long has been away, as in a suspended virtual machine.
+const MAX_STANDSTILL: Duration = Duration::from_secs(10);
+
+/// Holds the views back now, and returns the task that releases them.
+pub(crate) fn begin(
+    views: Views,
+    router: Router,
+    feed: Arc<dyn Feed>,
+) -> impl Future<Output = ()> + Send {
+    let shards = 0..router.shards();
+    // A node without peers commits all that it has logged.
+    let logged = |shard| feed.logged_position(shard);
+    let ends: Option<Vec<u64>> =
+        (!router.has_peers()).then(|| shards.clone().map(logged).collect());
+    views.hold_back(ends.as_deref());
+    async move {
+        loop {
+            let ends = shards.clone().map(|shard| end_of(&router, &*feed, shard));
+            let ends = join_all(ends).await;
+            tokio::select! {
+                () = views.catch_up_with(&ends) => {}
+                () = return_from_absence(&router) => views.mark_stale(),
+            }
+        }
+    }
+}
+
+/// The last position of a shard. A shard without a leader must not keep all views down, so its replicas answer in
+/// the end, unless this node is in a minority and may have missed anything.
+async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
+    let logged = feed.logged_position(shard);
+    let (mut applied, mut since) = (0, Instant::now());
+    let mut backoff = BACKOFF;
+    loop {
+        if router.has_peers() {
+            if let Ok(head) = Box::pin(router.head(shard, HEAD_TIMEOUT)).await {
+                return head;
+            }
+        } else if feed.committed_position(shard) >= logged {
+            return logged;
+        }
+        // After a crash, a shard has no leader while its log is applied again.
+        let applied_now = feed.committed_position(shard).min(logged);
+        if applied_now > applied {
+            (applied, since) = (applied_now, Instant::now());
+        } else if since.elapsed() > LEADER_TIMEOUT {
+            if !router.is_cut_off() && !feed.unreadable_shards().contains(&shard) {
+                feed.look_around().await;
+                return feed.committed_position(shard);
+            }
+            since = Instant::now();
+        }
+        tokio::time::sleep(backoff.next()).await;
+    }
+}
+
+/// Returns when this node has been cut off, or has stood still, and is back.
+async fn return_from_absence(router: &Router) {
+    if !router.has_peers() {
+        return std::future::pending().await;
+    }
+    let mut rounds = AlignedInterval::every(GRANULARITY);
+    let mut was_away = false;
+    loop {
+        let before = Instant::now();
+        rounds.next().await;
+        let is_cut_off = router.is_cut_off();
+        was_away |= is_cut_off || before.elapsed() > MAX_STANDSTILL;
+        if was_away && !is_cut_off {
+            return;
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Holds each view back until it has caught up with the ends of all shards.
+//!
+//! The rule does not ask why rows are missing. A build that this node finds at its start, or that replaces one
+//! with higher offsets, is whole once it has reached what was committed then. From there on it only lags.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use crate::projection::query::views::Views;
+use crate::projection::state::build::Build;
+use crate::projection::state::coverage::Coverage;
+use crate::projection::state::entry::Entry;
+
+/// A build that takes in its backlog within this time has only the usual lag left.
+const SHORT_ROUND: Duration = Duration::from_secs(1);
+
+impl Views {
+    /// Holds back the views until [`Self::catch_up_with`] releases them. Those that have reached `ends`, if these
+    /// are known already, answer at once.
+    pub(crate) fn hold_back(&self, ends: Option<&[u64]>) {
+        for entry in self.0.entries.values() {
+            entry.track_coverage();
+            let live = entry.live();
+            let has_reached = |ends: &[u64]| {
+                let mut shards = live.shards.iter().zip(ends);
+                shards.all(|(progress, end)| progress.reached() >= *end)
+            };
+            if ends.is_some_and(has_reached) {
+                entry.mark_whole(&live);
+            }
+        }
+    }
+
+    /// Notes that this node may have missed any number of events. Others have kept a shared store up to date.
+    pub(crate) fn mark_stale(&self) {
+        if !self.is_shared() {
+            self.0.entries.values().for_each(|entry| entry.mark_stale());
+        }
+    }
+
+    /// Releases each build that reaches `ends`, given by shard, until the future is dropped.
+    pub(crate) async fn catch_up_with(&self, ends: &[u64]) {
+        let entries = self.0.entries.values();
+        join_all(entries.map(|entry| self.release_builds(entry, ends))).await;
+        std::future::pending().await
+    }
+
+    async fn release_builds(&self, entry: &Entry, ends: &[u64]) {
+        let mut swaps = entry.swaps();
+        loop {
+            let build = Arc::clone(&swaps.borrow_and_update());
+            let released = async move {
+                if entry.coverage() != Coverage::Whole {
+                    self.release(entry, build, ends).await;
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                // The sender lives as long as `entry`.
+                _swapped = swaps.changed() => {}
+                () = released => {}
+            }
+        }
+    }
+
+    async fn release(&self, entry: &Entry, build: Arc<Build>, ends: &[u64]) {
+        let began = Instant::now();
+        for (progress, end) in build.shards.iter().zip(ends) {
+            progress.wait(*end).await;
+        }
+        // Hours of catching up leave a backlog of their own. A round that is no shorter than the one before means
+        // that the projection cannot keep up, and would then never answer.
+        let mut before = Duration::MAX;
+        loop {
+            let round = Instant::now();
+            build.catch_up(&*self.0.feed).await;
+            let took = round.elapsed();
+            if took < SHORT_ROUND || took >= before {
+                break;
+            }
+            before = took;
+        }
+        if entry.mark_whole(&build) && began.elapsed() > SHORT_ROUND {
+            tracing::info!(
+                projection = build.name,
+                took_s = began.elapsed().as_secs(),
+                "the view has caught up"
+            );
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! What queries make of a view that is not whole: they wait for it briefly, and are then refused with the cause.
+
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+
+use super::views::Views;
+use crate::projection::state::build::{Build, Progress};
+use crate::projection::state::coverage::Coverage;
+use crate::projection::state::entry::Entry;
+use crate::projection::state::error::ViewError;
+use crate::projection::state::lag::Reached;
+use crate::projection::state::reader_activity::CATCH_UP_TIMEOUT;
+use crate::projection::state::store_status::StoreRole;
+
+impl Views {
+    /// `None` if there is no such view.
+    pub(crate) fn coverage(&self, view: &str) -> Option<Coverage> {
+        self.0.entries.get(view).map(|entry| entry.coverage())
+    }
+
+    /// Whether a view is whole and goes on taking events in, so that it can answer in place of another member's.
+    pub(crate) fn is_current(&self, view: &str) -> bool {
+        let is_current =
+            |entry: &Entry| entry.coverage() == Coverage::Whole && !*entry.paused.borrow();
+        self.entry(view).is_ok_and(|entry| is_current(entry))
+    }
+
+    /// Waits while a view is partial. Even a query without a wait gives it a moment, which is all that a view with
+    /// few events needs after a start.
+    pub(crate) async fn await_coverage(&self, view: &str, until: Instant) {
+        let Ok(entry) = self.entry(view) else {
+            return;
+        };
+        if entry.coverage() != Coverage::Partial
+            || self.0.standing.is(StoreRole::Away)
+            || self.0.missing.load(Ordering::Relaxed) > 0
+        {
+            return;
+        }
+        let _hurry = self.0.writer.hurry();
+        let until = until.max(Instant::now() + CATCH_UP_TIMEOUT);
+        // The query checks the coverage next.
+        let _covered = tokio::time::timeout_at(until, entry.covered()).await;
+    }
+
+    /// Refuses a partial view, and says what holds it up.
+    pub(super) fn require_coverage(&self, entry: &Entry, build: &Build) -> Result<(), ViewError> {
+        if entry.coverage() != Coverage::Partial {
+            return Ok(());
+        }
+        let events = self.lag(build, &Reached::now(build)).events;
+        let cause = if *entry.paused.borrow() {
+            format!("it lacks {events} events, and its projection is paused")
+        } else if let Some(failure) = build.shards.iter().find_map(Progress::failure) {
+            format!("it lacks {events} events, and its projection fails: {failure}")
+        } else if events > 0 {
+            format!("it lacks {events} events")
+        } else {
+            "the node is waiting for the shards' leaders to confirm their last positions".to_owned()
+        };
+        let view = &build.name;
+        Err(ViewError::Away {
+            reason: format!("the view `{view}` has not caught up on this node: {cause}"),
+        })
+    }
+}
+
+impl ViewError {
+    /// In place of [`Self::NoRow`], when the rows are stale.
+    pub(crate) fn stale(view: &str) -> Self {
+        Self::Away {
+            reason: format!(
+                "the view `{view}` has not caught up, so it cannot tell whether this row exists: it is paused, \
+                 its new version is being built, or its node was cut off"
+            ),
+        }
+    }
+}
