@@ -25,6 +25,7 @@ use crate::journal::{
 use crate::replication::storage::seed::LogSeed;
 use crate::settings::Settings;
 use crate::timeline;
+use crate::util::files::is_ignored_entry;
 
 const STAGING: &str = "unfinished";
 const LOCK: &str = "lock";
@@ -247,10 +248,7 @@ impl Staging {
         let path = data_dir.to_owned();
         for entry in fs::read_dir(data_dir).map_err(io_error(data_dir))? {
             let name = entry.map_err(io_error(data_dir))?.file_name();
-            if ![LOCK, STAGING, "lost+found"]
-                .iter()
-                .any(|ours| name == *ours)
-            {
+            if !is_ignored_entry(&name) && name != LOCK && name != STAGING {
                 let found = name.to_string_lossy().into_owned();
                 return Err(DirectoryError::NotEmpty { path, found });
             }

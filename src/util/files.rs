@@ -6,6 +6,7 @@
 //! Invariant: the backup is written second, so it is never newer. A crash, or a release without
 //! backups, may leave it stale until the next start.
 
+use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -19,6 +20,12 @@ pub(crate) fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&draft, path)?;
     File::open(path.with_file_name("."))?.sync_all()
+}
+
+/// Whether an entry leaves a directory as good as empty. A data directory may be a mount point, or the home of the
+/// node's user with its `.pgpass`; a node writes no hidden files.
+pub(crate) fn is_ignored_entry(name: &OsStr) -> bool {
+    name == "lost+found" || name.as_encoded_bytes().starts_with(b".")
 }
 
 /// The free space of the file system that holds a path.

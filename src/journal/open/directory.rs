@@ -27,7 +27,7 @@ use uuid::Uuid;
 use super::quarantine::Quarantine;
 use crate::journal::format::mark::{self, Marks};
 use crate::journal::format::types::{Identity, OpenError};
-use crate::util::files::{read_or_backup, replace_with_backup, restore};
+use crate::util::files::{is_ignored_entry, read_or_backup, replace_with_backup, restore};
 
 /// The newest format that this release reads.
 pub(super) const FORMAT_VERSION: u32 = 3;
@@ -313,10 +313,10 @@ fn format(dir: &Path, identity: &Identity) -> Result<Format, OpenError> {
 
 /// Only what an interrupted formatting leaves may be there.
 fn refuse_foreign(dir: &Path) -> Result<(), OpenError> {
-    let ours = [LOCK, mark::FILE_NAME, FORMAT_DRAFT, "lost+found"];
+    let ours = [LOCK, mark::FILE_NAME, FORMAT_DRAFT];
     for entry in fs::read_dir(dir).map_err(|error| io(dir, error))? {
         let name = entry.map_err(|error| io(dir, error))?.file_name();
-        if !ours.iter().any(|ours| name == *ours) {
+        if !is_ignored_entry(&name) && !ours.iter().any(|ours| name == *ours) {
             return Err(OpenError::Foreign {
                 data_dir: dir.to_owned(),
                 found: format!("`{}`", name.display()),
