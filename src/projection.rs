@@ -68,14 +68,17 @@ use self::state::metrics;
 use self::state::reader_activity::ReaderActivity;
 use self::state::store_status::StoreStatusCell;
 use self::store::database::Readers;
+use self::store::postgres;
+use self::store::postgres::readers::ReaderPool;
 use self::store::postgres::server::{Owner, Server};
+use self::store::postgres::session::Connector;
 use self::store::postgres::tls_relay::TlsRelay;
-use self::store::postgres::{self, session};
 use self::store::sqlite::alarm::CorruptionAlarm;
 use self::store::sqlite::disk_quota::DiskQuota;
 use self::store::sqlite::file::{self, connect_options, is_damage};
 use self::store::sqlite::list_slots::ListSlots;
 use self::store::{Place, Store};
+use crate::settings::values::store_address::password_file::PasswordFile;
 use crate::timeline::Timeline;
 
 /// How often the gauges are set.
@@ -161,7 +164,7 @@ impl Projections {
         // Views wait for the whole check.
         let check_wait = Duration::MAX;
         Box::pin(Self::start_on(
-            &timeline, check_wait, registry, options, deps,
+            &timeline, check_wait, None, registry, options, deps,
         ))
         .await
     }
@@ -171,6 +174,7 @@ impl Projections {
     pub(crate) async fn start_on(
         timeline: &Timeline,
         check_wait: Duration,
+        password_file: Option<PasswordFile>,
         registry: &ProjectionRegistry,
         options: ProjectionOptions,
         deps: ProjectionDeps,
@@ -189,7 +193,9 @@ impl Projections {
             alarm,
         } = match &options.address {
             StoreAddress::Sqlite => Box::pin(open_file(registry, &options)).await?,
-            StoreAddress::Postgres(server) => open_server(registry, &options, server, &owner)?,
+            StoreAddress::Postgres(server) => {
+                open_server(registry, &options, server, password_file, &owner)?
+            }
         };
         let wanted = server.as_ref().map(|_| Arc::<Wanted>::default());
         let reader_activity = ReaderActivity::new(server.is_some());
@@ -300,7 +306,7 @@ struct Opened {
     /// What is to be filled at once.
     planned: Vec<Planned>,
     /// How to reach a database that nodes share.
-    server: Option<PgConnectOptions>,
+    server: Option<Connector>,
     relay: Option<TlsRelay>,
     /// Where damage of a file is reported.
     alarm: Option<CorruptionAlarm>,
@@ -375,6 +381,7 @@ fn open_server(
     registry: &ProjectionRegistry,
     options: &ProjectionOptions,
     server: &PgConnectOptions,
+    password_file: Option<PasswordFile>,
     owner: &Owner,
 ) -> Result<Opened, StartError> {
     let open_error = |error: sqlx::Error| StartError::Open {
@@ -386,6 +393,7 @@ fn open_server(
         checked.map_err(|error| open_error(sqlx::Error::Configuration(error.into())))?;
     }
     let (server, relay) = TlsRelay::start(server).map_err(|error| open_error(error.into()))?;
+    let server = Connector::new(server, password_file);
     let standing = StoreStatusCell::new(StoreRole::Starting);
     let shards = options.shards;
     let entry = |definition: &Arc<_>| {
@@ -393,12 +401,12 @@ fn open_server(
         let entry = Entry::new(Arc::clone(definition), unknown, false);
         (definition.name, Arc::new(entry))
     };
-    let readers = session::readers(&server, options.read_connections, ACQUIRE_TIMEOUT);
+    let readers = ReaderPool::new(server.clone(), options.read_connections, ACQUIRE_TIMEOUT);
     let node = options.node.clone();
     let shared = Server::new(server.clone(), owner.clone(), node, standing.clone());
     Ok(Opened {
         store: Store::on_server(shared, shards),
-        readers: Readers::Postgres(readers),
+        readers: Readers::Postgres(Box::new(readers)),
         list_slots: None,
         standing,
         entries: registry.iter().map(entry).collect(),
@@ -412,7 +420,7 @@ fn open_server(
 /// Who looks after a database that nodes share.
 fn writer_election(
     shared: &Arc<Shared>,
-    server: PgConnectOptions,
+    server: Connector,
     options: &ProjectionOptions,
     owner: Owner,
 ) -> WriterElection {

@@ -104,6 +104,7 @@ pub(crate) async fn start(
         check_interval: Duration::from_secs(settings.projections.check_interval_s),
     };
     let check_wait = Duration::from_millis(settings.projections.check_wait_ms);
-    let starting = Projections::start_on(timeline, check_wait, registry, options, deps);
+    let passwords = StoreAddress::password_file(&settings.projections.store.0);
+    let starting = Projections::start_on(timeline, check_wait, passwords, registry, options, deps);
     Ok(Some(Box::pin(starting).await?))
 }

@@ -3,6 +3,7 @@
 mod catch_up;
 pub(super) mod corruption_recovery;
 pub(super) mod gauges;
+mod history_check;
 pub(super) mod operate;
 pub(super) mod scrubber;
 mod standby;

@@ -4,5 +4,6 @@ mod coverage;
 mod json;
 pub(super) mod lookup_batcher;
 pub(super) mod selection;
+mod snapshot;
 pub(super) mod subscription;
 pub(super) mod views;

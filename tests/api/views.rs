@@ -2,6 +2,9 @@
 
 mod filters;
 mod pgbouncer;
+mod postgres_failover;
+mod postgres_history;
+mod postgres_login;
 mod postgres_urls;
 mod slow_lists;
 

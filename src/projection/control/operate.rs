@@ -85,12 +85,25 @@ impl Views {
         self.0.entries.get(name).ok_or(OperationError::Unknown)
     }
 
+    /// The same for an operation that changes the store, which may be another cluster's while it is refused.
+    fn changed(&self, name: &str) -> Result<&Arc<Entry>, OperationError> {
+        let entry = self.operated(name)?;
+        match self.standing() {
+            StoreStatus {
+                state: StoreRole::Starting | StoreRole::Away,
+                reason: Some(reason),
+                ..
+            } => Err(OperationError::Away { reason }),
+            _ => Ok(entry),
+        }
+    }
+
     /// Stops or goes on taking events in. It stays so over restarts.
     ///
     /// # Errors
     /// See [`OperationError`].
     pub async fn set_paused(&self, name: &str, paused: bool) -> Result<(), OperationError> {
-        let entry = self.operated(name)?;
+        let entry = self.changed(name)?;
         let name = entry.definition.name;
         let stored = self.0.writer.ask(|reply| Control::Pause {
             name,
@@ -109,7 +122,7 @@ impl Views {
     /// # Errors
     /// See [`OperationError`].
     pub async fn rebuild(&self, name: &str) -> Result<(), OperationError> {
-        let entry = self.operated(name)?;
+        let entry = self.changed(name)?;
         if entry.rebuild.lock().is_some() {
             return Err(OperationError::Rebuilding);
         }
@@ -145,14 +158,14 @@ impl Views {
     ) -> Result<Vec<DeadLetter>, OperationError> {
         let entry = self.operated(name)?;
         let build = entry.live();
-        // No reader connects before the server is known to be usable: see `session::connect`.
+        // No reader connects before the server is known to be usable: see `Connector::connect`.
         let StoreStatus { state, reason, .. } = self.standing();
         if matches!(state, StoreRole::Starting | StoreRole::Away) {
             let reason = reason.unwrap_or_else(|| "this node has not connected yet".to_owned());
             return Err(OperationError::Away { reason });
         }
         let letters = async {
-            let mut reader = self.0.readers.acquire().await?;
+            let mut reader = self.0.readers.acquire(&build).await?;
             dead_letters::list(reader.connection(), build.id, after, limit).await
         };
         let letters = letters.await.map_err(|error| self.operation_error(error))?;

@@ -18,10 +18,12 @@ use crate::projection::query::views::Shared;
 use crate::projection::state::build::{Build, BuildId};
 use crate::projection::state::entry::Entry;
 use crate::projection::state::error::StoreError;
+use crate::projection::state::lag::Reached;
 use crate::projection::state::stored::{BuildState, StoredBuild};
 use crate::projection::store::database::Connection;
 use crate::projection::store::fields::Fields;
 use crate::projection::store::list;
+use crate::projection::store::postgres::history::{self, Sources};
 use crate::projection::store::postgres::server::{ShardEnd, another_history, first_of, foreign};
 
 /// What was seen at one moment.
@@ -36,8 +38,10 @@ pub(crate) struct Seen {
     pub(crate) writer: Option<String>,
     pub(crate) wish: Option<String>,
     owner: Option<String>,
-    /// How the history of each shard begins.
-    firsts: BTreeMap<String, String>,
+    /// The other notes, among them how the history of each shard begins and ends.
+    notes: BTreeMap<String, String>,
+    /// Whether the server replicates another one.
+    pub(crate) is_in_recovery: bool,
 }
 
 /// Looks at the database.
@@ -55,11 +59,13 @@ pub(crate) async fn look(connection: &mut PgConnection) -> Result<Seen, StoreErr
         writer: None,
         wish: None,
         owner: None,
-        firsts: BTreeMap::new(),
+        notes: BTreeMap::new(),
+        is_in_recovery: false,
     };
     let text = "SELECT 'offset', build, position, shard::text FROM phalanx_offsets \
          UNION ALL SELECT 'letters', build, count(*), '' FROM phalanx_dead_letters GROUP BY build \
          UNION ALL SELECT 'paused', 0, 0, projection FROM phalanx_paused \
+         UNION ALL SELECT 'recovery', 0, 0, '' WHERE pg_is_in_recovery() \
          UNION ALL SELECT key, 0, 0, value FROM phalanx_store";
     let types = [
         ColumnType::Text,
@@ -80,11 +86,12 @@ pub(crate) async fn look(connection: &mut PgConnection) -> Result<Seen, StoreErr
             }
             "letters" => seen.letters.push((build, number)),
             "paused" => seen.paused.push(text),
+            "recovery" => seen.is_in_recovery = true,
             "writer" => seen.writer = Some(text),
             "wish" => seen.wish = Some(text),
             "owner" => seen.owner = Some(text),
             _ => {
-                seen.firsts.insert(what, text);
+                seen.notes.insert(what, text);
             }
         }
     }
@@ -98,7 +105,7 @@ impl Seen {
             return Err(foreign(found, owner));
         }
         for end in ends {
-            let noted = self.firsts.get(&first_of(end.shard));
+            let noted = self.notes.get(&first_of(end.shard));
             if let (Some(noted), Some(first)) = (noted, &end.first)
                 && noted != first
             {
@@ -106,6 +113,16 @@ impl Seen {
             }
         }
         Ok(())
+    }
+
+    /// What the rows were made from.
+    pub(crate) fn sources(&self) -> Sources {
+        let offsets = self.offsets.iter().map(|((_, shard), at)| (*shard, *at));
+        history::sources(offsets, &self.notes)
+    }
+
+    pub(crate) fn reached(&self, build: BuildId) -> Reached {
+        Reached::at(self.offsets_of(build))
     }
 
     fn find(

@@ -21,9 +21,10 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
-use sqlx::postgres::{PgConnectOptions, PgConnection};
+use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
 
+use super::history_check::HistoryCheck;
 use super::standby::{Seen, look};
 use crate::projection::pipeline::plan::Planned;
 use crate::projection::pipeline::supervisor::SupervisorMessage;
@@ -32,9 +33,10 @@ use crate::projection::query::views::Shared;
 use crate::projection::state::demand::Wanting;
 use crate::projection::state::entry::Rebuild;
 use crate::projection::state::error::{OperationError, StoreError};
+use crate::projection::state::lag::Reached;
 use crate::projection::state::store_status::StoreRole;
 use crate::projection::store::postgres::server::{Owner, ShardEnd, WriterLock, is_unmade};
-use crate::projection::store::postgres::session::connect;
+use crate::projection::store::postgres::session::{Connector, narrow_encoding};
 use crate::util::Backoff;
 
 /// How often a node that writes looks what others have asked for.
@@ -64,7 +66,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Competes for the writer lock and switches this node between writer and standby.
 pub(crate) struct WriterElection {
     shared: Arc<Shared>,
-    options: PgConnectOptions,
+    connector: Connector,
     /// How often to look while a query waits.
     interval: Duration,
     /// What this node is called in the database.
@@ -73,7 +75,10 @@ pub(crate) struct WriterElection {
     owner: Owner,
     /// How the history of each shard begins, which never changes.
     firsts: Vec<Option<String>>,
+    history: HistoryCheck,
     connection: Option<PgConnection>,
+    /// The database's encoding, if it cannot store every text.
+    narrow_encoding: Option<String>,
     trouble: Trouble,
     /// Until when the writer lock is left to others.
     rest_until: Instant,
@@ -133,7 +138,7 @@ impl Trouble {
 impl WriterElection {
     pub(crate) fn new(
         shared: Arc<Shared>,
-        options: PgConnectOptions,
+        connector: Connector,
         interval: Duration,
         node: String,
         owner: Owner,
@@ -144,10 +149,12 @@ impl WriterElection {
             owner,
             firsts: (0..shards).map(|_| None).collect(),
             shared,
-            options,
+            connector,
             interval,
             node,
+            history: HistoryCheck::default(),
             connection: None,
+            narrow_encoding: None,
             trouble: Trouble::default(),
             rest_until: now,
             next_reach: now,
@@ -174,7 +181,10 @@ impl WriterElection {
                 Err(error) => {
                     self.connection = None;
                     self.step_down().await;
-                    let state = self.shared.standing.now().state;
+                    let state = match error {
+                        StoreError::Foreign(_) => StoreRole::Away,
+                        _ => self.shared.standing.now().state,
+                    };
                     self.shared.standing.hindered(state, error.to_string());
                     let pause = self.trouble.failed(&error.to_string());
                     tokio::time::sleep(pause).await;
@@ -183,17 +193,53 @@ impl WriterElection {
         }
     }
 
+    async fn connect(&mut self) -> Result<PgConnection, StoreError> {
+        let mut connection = Box::pin(self.connector.connect()).await?;
+        let encoding = narrow_encoding(&mut connection).await?;
+        if let Some(encoding) = encoding.as_ref().filter(|_| self.narrow_encoding.is_none()) {
+            tracing::warn!(
+                "the database of read models has the encoding {encoding}, and a text that it cannot \
+                 store stops all views; use a database with the encoding UTF8"
+            );
+        }
+        self.narrow_encoding = encoding;
+        Ok(connection)
+    }
+
     async fn look(&mut self) -> Result<Seen, StoreError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => connect(&self.options).await?,
+            None => self.connect().await?,
         };
         let seen = look(&mut connection).await;
-        // One that failed is not used again.
-        if seen.as_ref().err().is_none_or(is_unmade) {
-            self.connection = Some(connection);
+        // One that failed is not used again, and after one to a standby the next may find the primary.
+        let is_reusable = match &seen {
+            Ok(seen) => !seen.is_in_recovery,
+            Err(error) => is_unmade(error),
+        };
+        self.connection = is_reusable.then_some(connection);
+        match (seen, &self.narrow_encoding) {
+            // Tables that exist go on working for as long as their texts fit.
+            (Err(error), Some(encoding)) if is_unmade(&error) => Err(StoreError::Away(format!(
+                "it has the encoding {encoding}; create one with the encoding UTF8"
+            ))),
+            (seen, _) => seen,
         }
-        seen
+    }
+
+    /// Looks at the database, and gives a shard whose rows are not yet known to be from this node's history.
+    async fn look_and_compare(&mut self) -> Result<(Seen, Option<ShardId>), StoreError> {
+        let ends = self.ends().await;
+        // What comes after an error may be another database.
+        let mut history = std::mem::take(&mut self.history);
+        if self.shared.standing.is(StoreRole::Away) {
+            history.distrust();
+        }
+        let seen = self.look().await?;
+        seen.check(&self.owner.to_string(), &ends)?;
+        let unconfirmed = history.check(&*self.shared.feed, &seen.sources()).await;
+        self.history = history;
+        Ok((seen, unconfirmed?))
     }
 
     /// One round of a node that writes.
@@ -215,7 +261,15 @@ impl WriterElection {
             .writer
             .ask(|reply| Control::Ping { ends, reply });
         good.await.unwrap_or(Err(StoreError::Stopping))?;
+        let builds = self.shared.entries.values().map(|entry| entry.live());
+        let written: Vec<_> = builds.map(|live| (live.id, Reached::now(&live))).collect();
         let seen = self.look().await?;
+        // Otherwise only the next commit would notice.
+        if !written.iter().all(|(id, at)| seen.reached(*id).covers(at)) {
+            let reason = "it has lost rows that this node has written";
+            return Err(StoreError::Away(reason.to_owned()));
+        }
+        self.history.trust(&seen.sources());
         self.obey(&seen);
         let wished = seen.wish.as_ref().is_some_and(|wish| *wish != self.node);
         let incomplete = self.shared.missing.load(Ordering::Relaxed) > 0;
@@ -248,13 +302,16 @@ impl WriterElection {
 
     /// One round of a node that reads.
     async fn follow(&mut self) -> Result<(), StoreError> {
-        let ends = self.ends().await;
-        let seen = self.look().await.and_then(|seen| {
-            seen.check(&self.owner.to_string(), &ends)?;
-            Ok(seen)
-        });
-        match seen {
-            Ok(seen) => {
+        match self.look_and_compare().await {
+            Ok((_, Some(shard))) => {
+                let state = self.shared.standing.now().state;
+                let reason =
+                    format!("this node has not found the events of shard {shard} in its history");
+                // The comparison has waited already.
+                self.shared.standing.hindered(state, reason);
+                return Ok(());
+            }
+            Ok((seen, None)) => {
                 seen.show(&self.shared).await;
                 self.shared.standing.set_writer(seen.writer.clone());
                 if !self.shared.standing.is(StoreRole::Following) {
@@ -316,7 +373,9 @@ impl WriterElection {
         let patient = self
             .free_since
             .is_some_and(|since| since.elapsed() > OLDER_VERSION_DELAY);
+        let feed = Arc::clone(&self.shared.feed);
         let taken = self.shared.writer.ask(|reply| Control::AcquireLock {
+            feed,
             ends,
             definitions,
             patient,
@@ -406,7 +465,6 @@ impl WriterElection {
             }
             ends.push(ShardEnd {
                 shard,
-                committed: feed.committed_position(shard),
                 first: first.clone(),
             });
         }

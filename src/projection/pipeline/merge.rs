@@ -10,6 +10,8 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::FeedCursor;
 
+use crate::projection::state::stored::RecordMark;
+
 /// One shard's part in a merge.
 #[derive(Debug)]
 pub(super) struct Input {
@@ -18,6 +20,8 @@ pub(super) struct Input {
     pub(super) records: VecDeque<Record>,
     /// The merge ends at this position. Later records may have causes that other shards do not show yet.
     pub(super) goal: u64,
+    /// The newest record that was read, wanted or not.
+    pub(super) last: Option<RecordMark>,
 }
 
 impl Input {
@@ -26,6 +30,7 @@ impl Input {
             cursor: FeedCursor::after(shard, position),
             records: VecDeque::new(),
             goal: position,
+            last: None,
         }
     }
 

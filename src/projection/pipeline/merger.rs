@@ -22,7 +22,7 @@ use super::merge::{self, Input};
 use super::projector::{ProjectorContext, ProjectorMessage, QUOTA_POLL_INTERVAL};
 use crate::projection::state::build::Build;
 use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::OffsetMove;
+use crate::projection::state::stored::{OffsetMove, RecordMark};
 
 /// A transaction ends once this many times `batch_bytes` are read.
 const BATCHES_PER_COMMIT: usize = 4;
@@ -222,6 +222,7 @@ impl MergerState {
                 }
                 Ok(records) => {
                     *outage = Outage::default();
+                    input.last = records.last().map(RecordMark::of);
                     for record in records {
                         bytes += record.bytes.len();
                         if progress.oldest_us().is_none() {
@@ -310,6 +311,7 @@ impl MergerState {
             shard: input.cursor.shard(),
             from: *stored,
             to: input.taken(),
+            last: input.last,
         };
         let moves = self.inputs.iter().zip(offsets.iter()).map(moved);
         let moves: Vec<OffsetMove> = moves.filter(|moved| moved.to > moved.from).collect();

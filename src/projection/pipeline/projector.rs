@@ -26,7 +26,7 @@ use crate::projection::state::build::{Build, Progress};
 use crate::projection::state::error::StoreError;
 use crate::projection::state::reader_activity::ReaderActivity;
 use crate::projection::state::store_status::StoreStatusCell;
-use crate::projection::state::stored::OffsetMove;
+use crate::projection::state::stored::{OffsetMove, RecordMark};
 use crate::projection::store::sqlite::disk_quota::DiskQuota;
 
 /// Events that are not wanted may go by until the offset is stored. They are read again after a crash;
@@ -213,12 +213,13 @@ impl ProjectorState {
             }
         }
         let bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
+        let last = records.last().map(RecordMark::of);
         drop(records);
         let to = self.cursor.position();
         if events.is_empty() && !context.must_store(to - self.stored) {
             self.progress()?.advance(to);
         } else {
-            self.store(to, events).await?;
+            self.store(to, last, events).await?;
         }
         let progress = self.progress()?;
         progress.set_failure(None);
@@ -236,13 +237,19 @@ impl ProjectorState {
         })
     }
 
-    async fn store(&mut self, to: u64, events: Vec<DecodedEvent>) -> Result<(), ProjectorError> {
+    async fn store(
+        &mut self,
+        to: u64,
+        last: Option<RecordMark>,
+        events: Vec<DecodedEvent>,
+    ) -> Result<(), ProjectorError> {
         let ProjectorStart { context, build, .. } = &self.start;
         let moved = OffsetMove {
             build: build.id,
             shard: self.start.shard,
             from: self.stored,
             to,
+            last,
         };
         context.writer.store(build, vec![moved], events).await?;
         self.stored = to;

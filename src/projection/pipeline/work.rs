@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
+use phalanx_actors::replay::ports::Feed;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::plan::Planned;
@@ -65,6 +66,7 @@ pub(crate) enum Control {
     },
     /// Tries to take the writer lock of a database that nodes share; with it comes what is to be filled.
     AcquireLock {
+        feed: Arc<dyn Feed>,
         ends: Vec<ShardEnd>,
         definitions: Vec<Arc<ProjectionDefinition>>,
         patient: bool,

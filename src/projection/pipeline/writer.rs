@@ -192,6 +192,7 @@ impl Writer {
                         shard,
                         from,
                         to,
+                        last: None,
                     }],
                     events: Vec::new(),
                     reply,
@@ -290,6 +291,7 @@ impl Writer {
         for moves in moves.chunks(32) {
             self.store.move_offsets(moves).await?;
         }
+        self.store.note_marks(&moves).await?;
         self.seal(touched.iter().map(|build| build.id)).await?;
         crash_point!("projection::before_commit");
         self.store.commit().await?;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use phalanx_actors::names::Position;
 use tokio::sync::oneshot;
 
 use super::views::{FoundRow, Views};
@@ -23,8 +24,10 @@ pub(crate) type Answer = Result<FoundRow, ViewError>;
 
 /// A row that somebody waits for.
 #[derive(Debug)]
-struct Asked {
-    key: String,
+pub(crate) struct Asked {
+    pub(super) key: String,
+    /// The events that must be in it.
+    pub(super) after: Vec<Position>,
     reply: oneshot::Sender<Answer>,
 }
 
@@ -48,10 +51,17 @@ pub(crate) type Known = Option<(BuildId, TableSql)>;
 
 impl LookupBatcher {
     /// The row of a key, read from now on.
-    pub(crate) async fn row(&self, views: &Views, entry: &Arc<Entry>, key: &str) -> Answer {
+    pub(crate) async fn row(
+        &self,
+        views: &Views,
+        entry: &Arc<Entry>,
+        key: &str,
+        after: &[Position],
+    ) -> Answer {
         let (reply, answer) = oneshot::channel();
         let asked = Asked {
             key: key.to_owned(),
+            after: after.to_vec(),
             reply,
         };
         let was_served = {
@@ -105,10 +115,9 @@ async fn serve(views: Views, entry: Arc<Entry>) {
             serving.is_over = true;
             return;
         }
-        let keys: Vec<&str> = asked.iter().map(|asked| &*asked.key).collect();
-        let answers = views.rows(&entry, &mut known, &keys).await;
+        let answers = views.rows(&entry, &mut known, &asked).await;
         let answers =
-            answers.unwrap_or_else(|error| keys.iter().map(|_| Err(error.clone())).collect());
+            answers.unwrap_or_else(|error| asked.iter().map(|_| Err(error.clone())).collect());
         for (asked, answer) in asked.into_iter().zip(answers) {
             // Whoever is gone does not want it any more.
             let _gone = asked.reply.send(answer);
@@ -126,8 +135,9 @@ mod tests {
         let answers: Vec<_> = (0..300)
             .map(|key| {
                 let (reply, answer) = oneshot::channel();
-                let key = key.to_string();
-                gatherer.queue.lock().waiting.push(Asked { key, reply });
+                let (key, after) = (key.to_string(), Vec::new());
+                let asked = Asked { key, after, reply };
+                gatherer.queue.lock().waiting.push(asked);
                 answer
             })
             .collect();

@@ -17,7 +17,7 @@ use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
 use super::json::{append_members, append_row};
-use super::lookup_batcher::{Answer, Known};
+use super::lookup_batcher::{Answer, Asked, Known};
 use super::selection::{Selection, parse_key};
 use crate::projection::pipeline::work::WriterHandle;
 use crate::projection::state::build::Build;
@@ -138,9 +138,8 @@ impl Views {
             Some(slots) => Some(slots.take(view).await?),
             None => None,
         };
-        // Perhaps another build answers by now. What is seen here is in what the reader reads.
-        let reader = self.reader().await?;
-        let (build, reached) = self.shown(entry)?;
+        let (reader, build, reached) = self.snapshot(entry).await?;
+        self.require(&fresh.after, &build, &reached)?;
         let table = view_table(&build)?;
         let selection = Selection::parse(table, build.version, pairs)?;
         let (rows, next_cursor) = Box::pin(self.select(reader, &build, table, &selection)).await?;
@@ -181,7 +180,7 @@ impl Views {
         self.bide(entry, &patience).await;
         self.shown(entry)?;
         self.reach(entry, fresh, &patience).await?;
-        entry.rows.row(self, entry, key).await
+        entry.rows.row(self, entry, key, &fresh.after).await
     }
 
     /// The rows of these keys, in their order. What was seen of the view before is in them.
@@ -189,18 +188,17 @@ impl Views {
         &self,
         entry: &Entry,
         known: &mut Known,
-        keys: &[&str],
+        asked: &[Asked],
     ) -> Result<Vec<Answer>, ViewError> {
-        let mut reader = self.reader().await?;
-        let (build, reached) = self.shown(entry)?;
+        let (mut reader, build, reached) = self.snapshot(entry).await?;
         let table = view_table(&build)?;
         let dialect = self.dialect();
         if known.as_ref().is_none_or(|(id, _)| *id != build.id) {
             let sql = TableSql::new(table, dialect, &build.stored_as(&table.name));
             *known = Some((build.id, sql));
         }
-        let parse = |key: &&str| parse_key(table, key).map(|key| self.as_stored(key));
-        let parsed: Vec<Option<Key>> = keys.iter().map(parse).collect();
+        let parse = |asked: &Asked| parse_key(table, &asked.key).map(|key| self.as_stored(key));
+        let parsed: Vec<Option<Key>> = asked.iter().map(parse).collect();
         let mut wanted: Vec<Key> = parsed.iter().flatten().cloned().collect();
         wanted.sort_unstable();
         wanted.dedup();
@@ -215,14 +213,15 @@ impl Views {
         let found: HashMap<Key, Vec<Value>> = loaded
             .filter_map(|row| Some((row.key, row.values?)))
             .collect();
-        let answer = |key: Option<Key>| {
+        let answer = |(key, asked): (Option<Key>, &Asked)| {
+            self.require(&asked.after, &build, &reached)?;
             let values = key.and_then(|key| found.get(&key));
             let values = values.ok_or(ViewError::NoRow { lag })?;
             let mut members = Vec::with_capacity(256);
             append_members(&mut members, table, values);
             Ok(FoundRow { members, lag })
         };
-        Ok(parsed.into_iter().map(answer).collect())
+        Ok(parsed.into_iter().zip(asked).map(answer).collect())
     }
 
     pub(crate) fn entry(&self, view: &str) -> Result<&Arc<Entry>, ViewError> {
@@ -472,7 +471,7 @@ impl Views {
             return Ok(true);
         };
         let stream = event?.stream;
-        let mut reader = self.reader().await?;
+        let (mut reader, build, _) = self.snapshot(entry).await?;
         let since =
             dead_letters::since(reader.connection(), build.id, &stream, self.is_shared()).await;
         let since = since.map_err(|error| self.failed(error))?;
@@ -559,11 +558,6 @@ impl Views {
         }
         rows.push(b']');
         Ok((rows, next_cursor))
-    }
-
-    async fn reader(&self) -> Result<Reader, ViewError> {
-        let acquired = self.0.readers.acquire().await;
-        acquired.map_err(|error| self.store_error(error))
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use phalanx_actors::names::Position;
 use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor};
 
 use super::build::Build;
@@ -32,6 +33,21 @@ impl Reached {
                 .map(super::build::Progress::reached)
                 .collect(),
         )
+    }
+
+    /// Stored offsets, by shard.
+    pub(crate) fn at(offsets: Vec<u64>) -> Self {
+        Self(offsets)
+    }
+
+    pub(crate) fn has(&self, position: Position) -> bool {
+        let offset = self.0.get(position.shard as usize);
+        offset.is_some_and(|offset| *offset >= position.number)
+    }
+
+    /// Whether it is at least as far as another in every shard.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.0.len() == other.0.len() && self.0.iter().zip(&other.0).all(|(own, at)| own >= at)
     }
 
     /// The lag of rows that were read after this was noted. What was committed meanwhile counts, so

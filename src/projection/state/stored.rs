@@ -1,5 +1,6 @@
 //! What the store records about builds and their offsets.
 
+use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::Table;
 
@@ -52,4 +53,24 @@ pub(crate) struct OffsetMove {
     pub(crate) shard: ShardId,
     pub(crate) from: u64,
     pub(crate) to: u64,
+    /// The newest record that was read for it.
+    pub(crate) last: Option<RecordMark>,
+}
+
+/// Tells a record from the one that another history has in its place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RecordMark {
+    /// The position of its first event.
+    pub(crate) position: u64,
+    /// When it was decided.
+    pub(crate) time_us: i64,
+}
+
+impl RecordMark {
+    pub(crate) fn of(record: &Record) -> Self {
+        Self {
+            position: record.first_position,
+            time_us: record.time_us,
+        }
+    }
 }

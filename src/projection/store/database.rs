@@ -15,10 +15,14 @@ use phalanx_actors::projection::{ColumnType, Value, moment};
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::PgConnection;
 use sqlx::sqlite::{SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteRow};
-use sqlx::{AssertSqlSafe, PgPool, Postgres, Row as _, Sqlite, SqlitePool};
+use sqlx::{AssertSqlSafe, Row as _, Sqlite, SqlitePool};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::postgres;
+use super::postgres::readers::{ReaderPool, Snapshot};
+use crate::projection::state::build::Build;
+use crate::projection::state::error::StoreError;
+use crate::projection::state::lag::Reached;
 
 /// After this long a server that does not answer counts as gone; the system would wait a quarter of
 /// an hour.
@@ -59,7 +63,7 @@ impl Database {
 pub(crate) enum Readers {
     /// Behind a lock, so that the file can be replaced while nobody reads it.
     Sqlite(Arc<RwLock<SqlitePool>>),
-    Postgres(PgPool),
+    Postgres(Box<ReaderPool>),
 }
 
 /// Keeps everybody from reading, until it is dropped.
@@ -74,15 +78,15 @@ impl Readers {
         Self::Sqlite(Arc::new(RwLock::new(pool)))
     }
 
-    /// A connection. What a query says of the file holds as long as it has one.
-    pub(crate) async fn acquire(&self) -> Result<Reader, sqlx::Error> {
+    /// A connection to read a build with. What a query says of the file holds as long as it has one.
+    pub(crate) async fn acquire(&self, build: &Build) -> Result<Reader, StoreError> {
         Ok(match self {
             Self::Sqlite(pool) => {
                 let pool = Arc::clone(pool).read_owned().await;
                 let connection = pool.acquire().await?;
                 Reader::Sqlite(connection, pool)
             }
-            Self::Postgres(pool) => Reader::Postgres(Box::pin(pool.acquire()).await?),
+            Self::Postgres(pool) => Reader::Postgres(Box::pin(pool.snapshot(build)).await?),
         })
     }
 
@@ -124,14 +128,22 @@ pub(crate) enum Reader {
         PoolConnection<Sqlite>,
         #[expect(dead_code, reason = "it is held")] OwnedRwLockReadGuard<SqlitePool>,
     ),
-    Postgres(PoolConnection<Postgres>),
+    Postgres(Snapshot),
 }
 
 impl Reader {
     pub(crate) fn connection(&mut self) -> Connection<'_> {
         match self {
             Self::Sqlite(connection, _) => Connection::Sqlite(connection),
-            Self::Postgres(connection) => Connection::Postgres(connection),
+            Self::Postgres(snapshot) => Connection::Postgres(snapshot.connection()),
+        }
+    }
+
+    /// The offsets of the rows that it reads from a shared database.
+    pub(crate) fn reached(&self) -> Option<&Reached> {
+        match self {
+            Self::Sqlite(..) => None,
+            Self::Postgres(snapshot) => Some(&snapshot.reached),
         }
     }
 
@@ -178,17 +190,6 @@ impl Drop for Interruptible {
             abandoned.store(true, Ordering::Relaxed);
             // The handler stays with the connection and would interrupt its next user as well.
             connection.close_on_drop();
-        }
-    }
-}
-
-impl Drop for Reader {
-    /// The pool asks a connection that comes back whether it still works. By itself it waits for that until
-    /// TCP gives up, a quarter of an hour perhaps, and nobody gets another one in its place.
-    fn drop(&mut self) {
-        if let Self::Postgres(connection) = self {
-            let returned = connection.return_to_pool();
-            tokio::spawn(tokio::time::timeout(PING_TIMEOUT, returned));
         }
     }
 }

@@ -6,7 +6,9 @@
 //! transaction on every retry.
 
 mod deferred_ddl;
+pub(crate) mod history;
 pub(crate) mod indexes;
+pub(crate) mod readers;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod tls_relay;

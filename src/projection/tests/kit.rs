@@ -122,7 +122,8 @@ impl World {
                     SHARDS,
                     crate::timeline::Timeline::default(),
                 );
-                let server = Server::new((**server).clone(), owner, node, standing);
+                let connector = Connector::new((**server).clone(), None);
+                let server = Server::new(connector, owner, node, standing);
                 let mut store = Store::on_server(server, SHARDS);
                 store.ensure().await.unwrap();
                 store

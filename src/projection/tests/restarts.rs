@@ -178,7 +178,7 @@ async fn of_two_writers_that_begin_at_the_same_offset_one_wins(world: World) {
     let definition = registry.get("accounts").unwrap();
     if one.is_shared() {
         let lock = one
-            .try_acquire_writer_lock(&[], [&**definition], false)
+            .try_acquire_writer_lock(&world.journal, &[], [&**definition], false)
             .await;
         assert!(matches!(lock, Ok(WriterLock::Held)), "{lock:?}");
     }
@@ -186,7 +186,7 @@ async fn of_two_writers_that_begin_at_the_same_offset_one_wins(world: World) {
     let mut other = world.store().await;
     if other.is_shared() {
         let lock = other
-            .try_acquire_writer_lock(&[], [&**definition], false)
+            .try_acquire_writer_lock(&world.journal, &[], [&**definition], false)
             .await;
         assert!(matches!(lock, Ok(WriterLock::Elsewhere)), "{lock:?}");
     }
@@ -195,6 +195,7 @@ async fn of_two_writers_that_begin_at_the_same_offset_one_wins(world: World) {
         shard: 1,
         from,
         to,
+        last: None,
     };
     one.begin().await.unwrap();
     one.move_offsets(&[moved(0, 5)]).await.unwrap();

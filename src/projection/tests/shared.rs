@@ -325,9 +325,7 @@ async fn reader_of(world: &World, view: &str) -> sqlx::PgConnection {
     let StoreAddress::Postgres(server) = world.options().address else {
         panic!("it is on PostgreSQL");
     };
-    let mut session = crate::projection::store::postgres::session::connect(&server)
-        .await
-        .unwrap();
+    let mut session = Connector::new(*server, None).connect().await.unwrap();
     let text = format!("BEGIN; SELECT * FROM phalanx.{view}");
     let read = sqlx::raw_sql(sqlx::AssertSqlSafe(text));
     read.execute(&mut session).await.unwrap();
@@ -439,10 +437,10 @@ async fn views_of_others_that_new_columns_do_not_fit_hold_up_the_view_for_sql_al
     node.stop().await;
 }
 
-/// The sessions that answer queries of the accounts, and do nothing just now.
+/// The sessions that answer queries, and do nothing just now.
 fn reading_sessions(world: &World) -> Vec<i32> {
     let text = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() \
-                AND state = 'idle' AND query LIKE 'SELECT%\\_accounts%'";
+                AND state = 'idle' AND query = 'ROLLBACK'";
     let found = world.sql(text);
     found.lines().map(|pid| pid.parse().unwrap()).collect()
 }
@@ -478,7 +476,7 @@ async fn connections_that_have_died_without_a_word_are_replaced_within_seconds()
     drop(in_use);
     // Some find them later.
     let idle = all_connections().await;
-    tokio::time::sleep(2 * session::PING_AFTER_IDLE).await;
+    tokio::time::sleep(2 * postgres::readers::PING_AFTER_IDLE).await;
     // The second attempt is for a busy machine; each would find a dead one.
     assert!(list().await || list().await);
     drop(idle);

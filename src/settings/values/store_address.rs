@@ -6,12 +6,15 @@
 //! password.
 
 mod parameters;
+pub(crate) mod password_file;
+mod uri;
 
 use std::fmt;
 
 use sqlx::postgres::PgConnectOptions;
 
 use self::parameters::PostgresUrl;
+use self::password_file::PasswordFile;
 
 /// The store that holds the read models: SQLite or a PostgreSQL database.
 #[derive(Clone)]
@@ -44,7 +47,19 @@ impl StoreAddress {
             return Err("it is neither \"sqlite\" nor begins with postgres:// or postgresql://");
         }
         let url = PostgresUrl::parse(text)?;
-        Ok(Self::Postgres(Box::new(url.options)))
+        let options = match url.password_file.map(|file| file.read()) {
+            Some(Ok(password)) => url.options.password(&password.text),
+            _ => url.options,
+        };
+        Ok(Self::Postgres(Box::new(options)))
+    }
+
+    /// Where to look up the password for each connection, unless the setting or `PGPASSWORD` has one.
+    pub(crate) fn password_file(text: &str) -> Option<PasswordFile> {
+        if text == "sqlite" {
+            return None;
+        }
+        PostgresUrl::parse(text).ok()?.password_file
     }
 
     /// What the setting, or a `PG*` environment variable, asks for and does not get.
@@ -61,7 +76,7 @@ impl StoreAddress {
         if Self::parse(text).is_err() {
             return "(not shown)".to_owned();
         }
-        let (head, parameters) = text.split_once('?').unwrap_or((text, ""));
+        let (head, parameters) = uri::split_query(text);
         let head = match head.split_once("://") {
             Some((scheme, rest)) => match rest.rsplit_once('@') {
                 Some((user, host)) => {
@@ -108,6 +123,17 @@ mod tests {
                 "postgresql://h/d?user=u&password=s3cret&sslmode=require",
                 "postgresql://h/d?user=u&password=***&sslmode=require",
             ),
+            ("postgres://u:s3?cr#et@h/d", "postgres://u:***@h/d"),
+            (
+                "postgresql://u:s3cret@/d?host=/run/dir",
+                "postgresql://u:***@/d?host=/run/dir",
+            ),
+            (
+                "postgres://h:1?password=s3@cret",
+                "postgres://h:1?password=***",
+            ),
+            ("postgres://h?pasword=s3@cret", "(not shown)"),
+            ("postgres://u:s3/cret@h/d", "(not shown)"),
             ("postgres://u:s3cret@h:x/d", "(not shown)"),
             ("postgres://u:s3cret@h/d?pasword=s3cret", "(not shown)"),
             ("s3cret", "(not shown)"),

@@ -1,9 +1,12 @@
 //! Real nodes with their read models in one PostgreSQL database, which goes away and comes back.
 
+use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use harness::client;
+use harness::cluster::Cluster;
 use harness::http::{Client, Request};
 use harness::node::{Node, NodeSetup};
 use harness::postgres::{PASSWORD, Postgres};
@@ -11,6 +14,9 @@ use harness::views::{check_accounts, histories};
 use harness::{ports, skipped, temp_dir, wait};
 
 const SOON: Duration = Duration::from_secs(60);
+const ACCOUNTS: usize = 12;
+const PAGE: &str = "/v1/views/accounts";
+const DROP: &str = "DROP SCHEMA phalanx CASCADE";
 
 #[test]
 fn while_postgres_is_away_commands_go_on_views_say_503_and_nothing_shows_the_password() {
@@ -128,4 +134,79 @@ fn nodes_of_a_cluster_share_a_database_and_take_over_from_one_that_dies() {
             deposited
         );
     }
+}
+
+/// Three members on one database, each of which shows `ACCOUNTS` accounts.
+fn filled_cluster(directory: &Path, url: &str) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(|setup| {
+        // Where the build has failpoints, tables stay half filled for a while.
+        let slow = setup.variable("FAILPOINTS", "projection::before_commit=sleep(300)");
+        slow.set("PROJECTIONS__STORE", url)
+    });
+    cluster.start_ready();
+    let mut http = Client::anywhere(&cluster.addresses());
+    let open = |n| client::store(&mut http, &client::open(&format!("a-{n}")));
+    let positions: Vec<String> = (0..ACCOUNTS).map(open).collect();
+    for address in cluster.addresses() {
+        for at in &positions {
+            let target = format!("{PAGE}?after={at}&wait=5s");
+            wait::until("the member shows the account", SOON, || {
+                (Client::new(address).get(&target).status == 200).then_some(())
+            });
+        }
+    }
+    cluster
+}
+
+/// Polls all members until each has answered. Only refusals may come before a page of this length.
+#[track_caller]
+fn assert_pages_or_refusals(cluster: &Cluster, rows: usize) {
+    let mut members: Vec<Client> = cluster.addresses().into_iter().map(Client::new).collect();
+    wait::until("all members answer", SOON, || {
+        let pages: Vec<_> = members.iter_mut().map(|http| http.get(PAGE)).collect();
+        for page in pages.iter().filter(|page| page.status != 503) {
+            let found = page.json()["rows"].as_array().map(Vec::len);
+            assert_eq!(found, Some(rows), "{}", page.text());
+        }
+        pages.iter().all(|page| page.status == 200).then_some(())
+    });
+}
+
+#[test]
+fn no_member_shows_a_part_of_the_rows_after_the_schema_was_dropped() {
+    let server = match Postgres::shared() {
+        Ok(server) => server,
+        Err(why) => return skipped("a schema that is dropped under a cluster", &why),
+    };
+    let (database, directory) = (server.database(), temp_dir());
+    let cluster = filled_cluster(directory.path(), &server.url(&database));
+    server.sql(&database, DROP);
+    assert_pages_or_refusals(&cluster, ACCOUNTS);
+}
+
+#[test]
+fn no_member_of_an_emptied_cluster_shows_the_old_rows() {
+    let server = match Postgres::shared() {
+        Ok(server) => server,
+        Err(why) => return skipped("an emptied cluster", &why),
+    };
+    let (database, directory) = (server.database(), temp_dir());
+    let mut cluster = filled_cluster(directory.path(), &server.url(&database));
+    for node in 1..=3 {
+        cluster.kill(node);
+    }
+    for setup in &cluster.setups {
+        fs::remove_dir_all(&setup.data_dir).expect("it is removed");
+    }
+    cluster.start_ready();
+    for address in cluster.addresses() {
+        wait::until("the member names the way out", SOON, || {
+            let page = Client::new(address).get(PAGE);
+            assert_eq!(page.status, 503, "{}", page.text());
+            page.text().contains(DROP).then_some(())
+        });
+    }
+    server.sql(&database, DROP);
+    assert_pages_or_refusals(&cluster, 0);
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::ports;
+use crate::{ports, wait};
 
 /// Where Debian keeps the programs, one directory for each version.
 const PROGRAMS: &str = "/usr/lib/postgresql";
@@ -109,6 +109,60 @@ impl Postgres {
         server.initialize()?;
         server.up();
         Ok(server)
+    }
+
+    /// Starts a streaming standby of this server, from a base backup.
+    pub fn standby(&self) -> Self {
+        let home = home().expect("it was made for the primary");
+        let standby = Self {
+            data: home.join("data"),
+            home,
+            address: None,
+            bin: self.bin.clone(),
+            port: ports::free_address().port(),
+            child: Mutex::new(None),
+            databases: AtomicU64::new(self.databases.load(Ordering::Relaxed)),
+        };
+        let mut copy = self.program("pg_basebackup");
+        copy.args(["--checkpoint=fast", "--no-sync", "-d"])
+            .arg(self.url("postgres"))
+            .arg("-D")
+            .arg(&standby.data);
+        let done = copy.output().expect("pg_basebackup runs");
+        assert!(done.status.success(), "{done:?}");
+        standby.up_as_standby_of(self);
+        standby
+    }
+
+    /// Starts a server that is down as a standby, and waits until it streams from the primary.
+    pub fn up_as_standby_of(&self, primary: &Self) {
+        let line = format!("primary_conninfo = '{}'\n", primary.url("postgres"));
+        let settings = self.data.join("postgresql.auto.conf");
+        fs::write(settings, line).expect("it can be written");
+        // The server opens it for writing.
+        let signal = self.data.join("standby.signal");
+        fs::write(&signal, "").expect("it can be written");
+        fs::set_permissions(signal, fs::Permissions::from_mode(0o666)).expect("it is ours");
+        self.up();
+        self.wait_for("SELECT status = 'streaming' FROM pg_stat_wal_receiver");
+    }
+
+    /// Waits until this standby has replayed what the primary has written so far.
+    pub fn catch_up_with(&self, primary: &Self) {
+        let end = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
+        self.wait_for(&format!("SELECT pg_last_wal_replay_lsn() >= '{end}'"));
+    }
+
+    /// Makes this standby a primary.
+    pub fn promote(&self) {
+        assert_eq!(self.sql("postgres", "SELECT pg_promote()"), "t");
+    }
+
+    /// Waits until a statement gives true.
+    pub fn wait_for(&self, condition: &str) {
+        wait::until(condition, Duration::from_secs(60), || {
+            (self.sql("postgres", condition) == "t").then_some(())
+        });
     }
 
     fn initialize(&self) -> Result<(), String> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::replay::ports::Feed;
 
 use super::Writer;
 use crate::projection::pipeline::plan::{Planned, plan};
@@ -95,13 +96,15 @@ impl Writer {
     pub(super) async fn handle_lock(&mut self, work: Control) {
         match work {
             Control::AcquireLock {
+                feed,
                 ends,
                 definitions,
                 patient,
                 reply,
             } => {
                 self.spaces.clear();
-                let taken = acquire_writer_lock(&mut self.store, &ends, &definitions, patient);
+                let store = &mut self.store;
+                let taken = acquire_writer_lock(store, &*feed, &ends, &definitions, patient);
                 let taken = Box::pin(taken).await;
                 if taken.is_err() {
                     self.store.let_go();
@@ -161,12 +164,14 @@ impl Writer {
 
 async fn acquire_writer_lock(
     store: &mut Store,
+    feed: &dyn Feed,
     ends: &[ShardEnd],
     definitions: &[Arc<ProjectionDefinition>],
     patient: bool,
 ) -> Result<(WriterLock, Vec<Planned>), StoreError> {
     let wanted = definitions.iter().map(|definition| &**definition);
-    let lock = store.try_acquire_writer_lock(ends, wanted, patient).await?;
+    let lock = store.try_acquire_writer_lock(feed, ends, wanted, patient);
+    let lock = lock.await?;
     let planned = match lock {
         WriterLock::Held => Box::pin(plan(store, definitions)).await?,
         WriterLock::Elsewhere | WriterLock::NotYet(_) => Vec::new(),

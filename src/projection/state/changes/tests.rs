@@ -22,6 +22,7 @@ fn note(changes: &Changes, moves: &[(ShardId, u64, u64)], rows: &[(Position, Key
             shard: *shard,
             from: *from,
             to: *to,
+            last: None,
         })
         .collect();
     let values = [Value::Null];

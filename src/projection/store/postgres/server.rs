@@ -14,16 +14,16 @@ use std::fmt;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{ColumnType, ProjectionDefinition, Value, quoted};
-use sqlx::postgres::PgConnectOptions;
+use phalanx_actors::replay::ports::Feed;
 
 use super::deferred_ddl::DeferredDdl;
-use super::session::connect;
+use super::history::unconfirmed;
+use super::session::Connector;
 use crate::projection::state::build::stored_as;
 use crate::projection::state::error::StoreError;
 use crate::projection::state::store_status::StoreStatusCell;
 use crate::projection::state::stored::{BuildState, StoredBuild};
 use crate::projection::store::database::Database;
-use crate::projection::store::fields::Fields;
 use crate::projection::store::{FORMAT, Place, Store};
 use crate::settings::values::store_address::SCHEMA;
 use crate::timeline::Timeline;
@@ -31,9 +31,14 @@ use crate::timeline::Timeline;
 /// Names the writer lock among the advisory locks of the database.
 const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
 
+/// What an operator can do about the rows of another cluster or history.
+const REMEDY: &str = "Name another database or, if no other cluster uses this one, run \
+                      `DROP SCHEMA phalanx CASCADE` in it to rebuild the views";
+
 /// A database, and what this node is to it.
+#[derive(Debug)]
 pub(crate) struct Server {
-    options: PgConnectOptions,
+    connector: Connector,
     /// Whose read models they are.
     owner: Owner,
     /// What this node is called in the database.
@@ -44,22 +49,10 @@ pub(crate) struct Server {
     pub(crate) deferred: Vec<DeferredDdl>,
 }
 
-impl fmt::Debug for Server {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without the options: they hold the password.
-        f.debug_struct("Server")
-            .field("node", &self.node)
-            .field("holds_lock", &self.holds_lock)
-            .finish_non_exhaustive()
-    }
-}
-
 /// What a node knows of a shard's history.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardEnd {
     pub(crate) shard: ShardId,
-    /// Position number of the last committed event.
-    pub(crate) committed: u64,
     /// Tells the first record from those of other histories; nothing while there is none.
     pub(crate) first: Option<String>,
 }
@@ -77,13 +70,13 @@ pub(crate) enum WriterLock {
 
 impl Server {
     pub(crate) fn new(
-        options: PgConnectOptions,
+        connector: Connector,
         owner: Owner,
         node: String,
         standing: StoreStatusCell,
     ) -> Self {
         Self {
-            options,
+            connector,
             owner,
             node,
             standing,
@@ -130,13 +123,20 @@ pub(crate) fn first_of(shard: ShardId) -> String {
 
 pub(crate) fn foreign(found: &str, owner: &str) -> StoreError {
     StoreError::Foreign(format!(
-        "they belong to `{found}`, and this node to `{owner}` (format, cluster, shards)"
+        "they belong to `{found}`, and this node to `{owner}` (format, cluster, shards). {REMEDY}"
     ))
 }
 
 pub(crate) fn another_history(shard: ShardId) -> StoreError {
     StoreError::Foreign(format!(
-        "shard {shard} has another history in them than on this node"
+        "shard {shard} has another history in them than on this node. {REMEDY}"
+    ))
+}
+
+pub(crate) fn ahead(shard: ShardId, own: u64, stored: u64) -> StoreError {
+    StoreError::Foreign(format!(
+        "they hold shard {shard} up to position {stored}, and it ends at {own} here, as after a data \
+         directory was emptied or copied back. {REMEDY}"
     ))
 }
 
@@ -165,7 +165,7 @@ impl Store {
     /// Connects, if it is a server and there is no connection.
     pub(crate) async fn ensure(&mut self) -> Result<(), StoreError> {
         if let (None, Place::Server(server)) = (&self.database, &self.place) {
-            let connection = connect(&server.options).await?;
+            let connection = Box::pin(server.connector.connect()).await?;
             self.database = Some(Database::Postgres(connection));
         }
         Ok(())
@@ -204,16 +204,24 @@ impl Store {
     /// nobody with newer ones seems to be left.
     pub(crate) async fn try_acquire_writer_lock<'d>(
         &mut self,
+        feed: &dyn Feed,
         ends: &[ShardEnd],
         definitions: impl IntoIterator<Item = &'d ProjectionDefinition>,
         patient: bool,
     ) -> Result<WriterLock, StoreError> {
         self.ensure().await?;
+        // A standby has advisory locks of its own.
+        if self.truth("SELECT pg_is_in_recovery()", &[]).await? {
+            return Err(StoreError::Away(
+                "the server is a read-only standby; `projections.store` must lead to the primary"
+                    .to_owned(),
+            ));
+        }
         let taken = "SELECT pg_try_advisory_lock(?)";
         if !self.truth(taken, &[WRITER_LOCK_KEY.into()]).await? {
             return Ok(WriterLock::Elsewhere);
         }
-        if let Some(reason) = self.hindrance(ends, definitions, patient).await? {
+        if let Some(reason) = self.hindrance(feed, ends, definitions, patient).await? {
             self.run("SELECT pg_advisory_unlock(?)", &[WRITER_LOCK_KEY.into()])
                 .await?;
             return Ok(WriterLock::NotYet(reason));
@@ -247,6 +255,7 @@ impl Store {
     /// Makes what is missing; gives the reason why this node must not write now.
     async fn hindrance<'d>(
         &mut self,
+        feed: &dyn Feed,
         ends: &[ShardEnd],
         definitions: impl IntoIterator<Item = &'d ProjectionDefinition>,
         patient: bool,
@@ -264,7 +273,7 @@ impl Store {
         if found != owner {
             return Err(foreign(&found, &owner));
         }
-        if let Some(reason) = self.compare(ends).await? {
+        if let Some(reason) = self.compare(feed, ends).await? {
             return Ok(Some(reason));
         }
         let stored = self.builds().await?;
@@ -285,21 +294,24 @@ impl Store {
     }
 
     /// Holds this node's history against the one that the rows are from; gives a reason to wait.
-    async fn compare(&mut self, ends: &[ShardEnd]) -> Result<Option<String>, StoreError> {
-        let text = "SELECT shard, max(position) FROM phalanx_offsets GROUP BY shard";
-        let types = [ColumnType::Integer, ColumnType::Integer];
-        for row in self.rows(text, &[], &types).await? {
-            let mut fields = Fields::of(row);
-            let (shard, stored) = (fields.small()?, fields.number()?);
-            let end = ends.iter().find(|end| end.shard == shard);
-            let committed = end.map_or(0, |end| end.committed);
+    async fn compare(
+        &mut self,
+        feed: &dyn Feed,
+        ends: &[ShardEnd],
+    ) -> Result<Option<String>, StoreError> {
+        let sources = self.sources().await?;
+        // Without waiting: another node may be able to write.
+        for (shard, source) in &sources {
+            let (committed, stored) = (feed.committed_position(*shard), source.end);
             if committed < stored {
                 return Ok(Some(format!(
                     "shard {shard} ends at {committed} here, and the read models are at {stored}"
                 )));
             }
         }
-        self.note_firsts(ends).await?;
+        if let Some(shard) = unconfirmed(feed, sources).await?.keys().next() {
+            return Ok(Some(format!("shard {shard} cannot be read here yet")));
+        }
         for end in ends {
             let Some(first) = &end.first else {
                 continue;
@@ -309,6 +321,8 @@ impl Store {
                 return Err(another_history(end.shard));
             }
         }
+        // Only now: in another cluster's database, these notes would lock that cluster out.
+        self.note_firsts(ends).await?;
         Ok(None)
     }
 

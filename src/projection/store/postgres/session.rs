@@ -3,23 +3,21 @@
 //! Settings are made with `SET` after connecting: PgBouncer refuses them as startup parameters, or drops
 //! them.
 
+use std::fmt;
 use std::time::Duration;
 
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgPoolOptions};
-use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, PgPool, Row as _};
+use sqlx::postgres::{PgConnectOptions, PgConnection};
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Row as _};
 
 use crate::projection::state::error::StoreError;
-use crate::projection::store::database::PING_TIMEOUT;
 use crate::settings::values::store_address::SCHEMA;
+use crate::settings::values::store_address::password_file::PasswordFile;
 
 /// How long opening a connection may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the check for a pooler waits for its second connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A connection that was used so recently is taken as it is.
-pub(crate) const PING_AFTER_IDLE: Duration = Duration::from_millis(500);
 
 /// The settings of every session. The server ends one whose node is cut off or stands still, so that the
 /// writer lock is free for others, and a statement for whose answer nobody waits any more (`SILENCE_TIMEOUT`). Behind
@@ -42,59 +40,103 @@ const READER_SETTINGS: [(&str, &str); 2] = [
     ("statement_timeout", "30000"),
 ];
 
-/// Opens a session.
-pub(crate) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, StoreError> {
-    let options = driver_options(options);
-    let mut connection = in_time(Box::pin(options.connect())).await?;
-    // Before anything is set: it would stay on a session that other clients of the pooler get.
-    if is_multiplexed(&mut connection, &options).await? {
-        return Err(StoreError::Away(
-            "the connection pooler shares sessions between clients (transaction or statement mode); \
-             use its session mode, or connect to PostgreSQL directly"
-                .to_owned(),
-        ));
+/// How to reach the server and log in.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    options: PgConnectOptions,
+    /// Read for each connection, so that the password can change while the node runs.
+    password_file: Option<PasswordFile>,
+}
+
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The options hold the password.
+        f.debug_struct("Connector").finish_non_exhaustive()
     }
-    in_time(set(&mut connection, &SETTINGS)).await?;
-    Ok(connection)
 }
 
-/// The pool of sessions that answer queries.
-pub(crate) fn readers(options: &PgConnectOptions, size: u32, acquire_timeout: Duration) -> PgPool {
-    PgPoolOptions::new()
-        .max_connections(size)
-        .acquire_timeout(acquire_timeout)
-        .test_before_acquire(false)
-        .after_connect(|connection, _| {
-            Box::pin(async move {
-                set(connection, &[&SETTINGS[..], &READER_SETTINGS].concat()).await?;
-                // Ends a query whose connection was given up. Servers before 14 do not know it.
-                let _unknown =
-                    set(connection, &[("client_connection_check_interval", "1000")]).await;
-                Ok(())
-            })
-        })
-        .before_acquire(|connection, meta| {
-            Box::pin(async move {
-                if meta.idle_for < PING_AFTER_IDLE {
-                    return Ok(true);
-                }
-                // It may have been cut off meanwhile. Then there must be time left for another one.
-                let works = tokio::time::timeout(PING_TIMEOUT, connection.ping());
-                Ok(matches!(works.await, Ok(Ok(()))))
-            })
-        })
-        .idle_timeout(None)
-        .max_lifetime(None)
-        .connect_lazy_with(driver_options(options))
+impl Connector {
+    pub(crate) fn new(options: PgConnectOptions, password_file: Option<PasswordFile>) -> Self {
+        let options = options
+            // PgBouncer refuses this startup parameter, and read models have no floats.
+            .extra_float_digits(None)
+            .statement_cache_capacity(256)
+            .disable_statement_logging();
+        Self {
+            options,
+            password_file,
+        }
+    }
+
+    /// The options with the password that the node started with.
+    pub(super) fn initial_options(&self) -> PgConnectOptions {
+        self.options.clone()
+    }
+
+    /// The options with the password that the file has now, and what to say if the server refuses them.
+    pub(super) async fn current_options(&self) -> (PgConnectOptions, Option<String>) {
+        let options = self.options.clone();
+        let Some(file) = self.password_file.clone() else {
+            return (options, None);
+        };
+        match tokio::task::spawn_blocking(move || file.read()).await {
+            Ok(Ok(password)) => {
+                let hint = format!("the password is from {}", password.origin);
+                (options.password(&password.text), Some(hint))
+            }
+            Ok(Err(why)) => {
+                let hint = format!("neither the URL nor PGPASSWORD has a password, and {why}");
+                (options, Some(hint))
+            }
+            // The node is stopping.
+            Err(_) => (options, None),
+        }
+    }
+
+    /// Opens a session.
+    pub(crate) async fn connect(&self) -> Result<PgConnection, StoreError> {
+        let (options, hint) = self.current_options().await;
+        let mut connection = match (in_time(Box::pin(options.connect())).await, hint) {
+            (Err(StoreError::Sql(error)), Some(hint)) if is_wrong_password(&error) => {
+                return Err(StoreError::Away(format!("{error}; {hint}")));
+            }
+            (connected, _) => connected?,
+        };
+        // Before anything is set: it would stay on a session that other clients of the pooler get.
+        if is_multiplexed(&mut connection, &options).await? {
+            return Err(StoreError::Away(
+                "the connection pooler shares sessions between clients (transaction or statement \
+                 mode); use its session mode, or connect to PostgreSQL directly"
+                    .to_owned(),
+            ));
+        }
+        in_time(set(&mut connection, &SETTINGS)).await?;
+        Ok(connection)
+    }
 }
 
-fn driver_options(options: &PgConnectOptions) -> PgConnectOptions {
-    options
-        .clone()
-        // PgBouncer refuses this startup parameter, and read models have no floats.
-        .extra_float_digits(None)
-        .statement_cache_capacity(256)
-        .disable_statement_logging()
+/// Whether a new connection may have been refused for its password. PgBouncer reports that as a protocol
+/// violation.
+pub(super) fn is_wrong_password(error: &sqlx::Error) -> bool {
+    let code = error.as_database_error().and_then(|error| error.code());
+    matches!(code.as_deref(), Some("28P01" | "28000" | "08P01"))
+}
+
+/// Makes the settings of a session that answers queries.
+pub(super) async fn set_up_reader(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
+    set(connection, &[&SETTINGS[..], &READER_SETTINGS].concat()).await?;
+    // Ends a query whose connection was given up. Servers before 14 do not know it.
+    let _unknown = set(connection, &[("client_connection_check_interval", "1000")]).await;
+    Ok(())
+}
+
+/// The database's encoding, if it cannot store every text. `SQL_ASCII` stores the bytes as they come.
+pub(crate) async fn narrow_encoding(
+    connection: &mut PgConnection,
+) -> Result<Option<String>, StoreError> {
+    let row = in_time(sqlx::raw_sql("SHOW server_encoding").fetch_one(connection)).await?;
+    let encoding: String = row.try_get(0)?;
+    Ok((!["UTF8", "SQL_ASCII"].contains(&&*encoding)).then_some(encoding))
 }
 
 async fn set(connection: &mut PgConnection, settings: &[(&str, &str)]) -> Result<(), sqlx::Error> {

@@ -3,39 +3,51 @@
 //! sqlx knows few of the parameters that providers put into URLs, and reads `sslmode` more weakly than
 //! libpq. Invariant: no error or warning contains a value from the URL.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr as _;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
+use super::password_file::PasswordFile;
+use super::uri::{self, SEVERAL_HOSTS};
+
 /// Parameters that sqlx applies as they are.
-const PASSED_ON: [&str; 11] = [
+const PASSED_ON: [&str; 6] = [
     "application_name",
     "dbname",
-    "host",
-    "hostaddr",
     "options",
-    "password",
-    "port",
     "sslcert",
     "sslkey",
-    "sslrootcert",
     "user",
+];
+
+/// Parameters that are applied here.
+const APPLIED: [&str; 6] = [
+    "host",
+    "hostaddr",
+    "passfile",
+    "password",
+    "port",
+    "sslrootcert",
 ];
 
 /// Parameters that only go into the choice of the TLS mode.
 const TLS_MODE: [&str; 4] = ["requiressl", "ssl", "sslaccept", "sslmode"];
 
 /// Parameters that tune or label another client, and promise nothing about the connection.
-const IGNORED: [&str; 17] = [
+const IGNORED: [&str; 20] = [
     "client_encoding",
     "connection_limit",
     "fallback_application_name",
+    "gssdelegation",
+    "gsslib",
     "keepalives",
     "keepalives_count",
     "keepalives_idle",
     "keepalives_interval",
+    "krbsrvname",
     "load_balance_hosts",
     "pool_timeout",
     "socket_timeout",
@@ -58,7 +70,7 @@ struct Unenforced {
     instead: &'static str,
 }
 
-const UNENFORCED: [Unenforced; 9] = [
+const UNENFORCED: [Unenforced; 11] = [
     Unenforced {
         name: "channel_binding",
         variable: Some("PGCHANNELBINDING"),
@@ -97,6 +109,12 @@ const UNENFORCED: [Unenforced; 9] = [
         instead: "read models are always in the schema `phalanx`",
     },
     Unenforced {
+        name: "service",
+        variable: Some("PGSERVICE"),
+        satisfied: &[],
+        instead: "service files are not read",
+    },
+    Unenforced {
         name: "ssl_min_protocol_version",
         variable: Some("PGSSLMINPROTOCOLVERSION"),
         satisfied: &["TLSv1", "TLSv1.1", "TLSv1.2"],
@@ -109,6 +127,12 @@ const UNENFORCED: [Unenforced; 9] = [
         instead: "certificates are not checked for revocation",
     },
     Unenforced {
+        name: "sslsni",
+        variable: Some("PGSSLSNI"),
+        satisfied: &["1"],
+        instead: "the host's name is always sent",
+    },
+    Unenforced {
         name: "target_session_attrs",
         variable: Some("PGTARGETSESSIONATTRS"),
         satisfied: &["any"],
@@ -116,49 +140,89 @@ const UNENFORCED: [Unenforced; 9] = [
     },
 ];
 
+/// Parameters of libpq that cannot be ignored, and the refusal of each.
+const REFUSED: [(&str, &str); 8] = [
+    (
+        "replication",
+        "`replication` is not supported; read models need an ordinary session",
+    ),
+    (
+        "requirepeer",
+        "`requirepeer` is not supported; protect the socket's directory instead",
+    ),
+    (
+        "service",
+        "`service` is not supported; write the service's parameters into the URL",
+    ),
+    (
+        "ssl_max_protocol_version",
+        "`ssl_max_protocol_version` is not supported; TLS 1.2 and 1.3 are offered",
+    ),
+    (
+        "sslcertmode",
+        "`sslcertmode` is not supported; a certificate is sent if sslcert names one",
+    ),
+    (
+        "sslcrl",
+        "certificates cannot be checked for revocation; remove sslcrl",
+    ),
+    (
+        "sslcrldir",
+        "certificates cannot be checked for revocation; remove sslcrldir",
+    ),
+    (
+        "sslpassword",
+        "`sslpassword` is not supported; name an unencrypted key in sslkey",
+    ),
+];
+
 const UNKNOWN_PARAMETER: &str = "it has a parameter that is misspelt or not supported; the usual ones are \
-    application_name, dbname, host, hostaddr, options, password, port, sslcert, sslkey, sslmode, \
-    sslrootcert and user";
+    application_name, dbname, host, hostaddr, options, passfile, password, port, sslcert, sslkey, \
+    sslmode, sslrootcert and user";
+
+pub(super) fn is_known(name: &str) -> bool {
+    PASSED_ON.contains(&name)
+        || APPLIED.contains(&name)
+        || TLS_MODE.contains(&name)
+        || IGNORED.contains(&name)
+        || UNENFORCED.iter().any(|parameter| parameter.name == name)
+        || REFUSED.iter().any(|(refused, _)| *refused == name)
+}
 
 /// How to connect, and what was asked for in vain.
 pub(crate) struct PostgresUrl {
     pub(super) options: PgConnectOptions,
+    /// Where the password is, if the options have none.
+    pub(super) password_file: Option<PasswordFile>,
     pub(super) warnings: Vec<String>,
 }
 
 impl PostgresUrl {
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let (head, query) = text.split_once('?').unwrap_or((text, ""));
-        let parameters = Parameters::parse(query)?;
-        if parameters.get("sslcrl", None).is_some() {
-            return Err("certificates cannot be checked for revocation; remove sslcrl");
+        // A secret that was made from a file often ends in a line break.
+        let text = text.trim_end().replace(['\t', '\r', '\n'], "");
+        let mut warnings = Vec::new();
+        let parameters = Parameters::parse(&text, &mut warnings)?;
+        let mut options = parameters.with_server(parameters.passed_on()?, &mut warnings)?;
+        let mut password_file = None;
+        if let Some(password) = parameters.get_nonempty("password", "PGPASSWORD") {
+            options = options.password(&password);
+        } else {
+            let named = parameters.get_nonempty("passfile", "PGPASSFILE");
+            password_file = Some(PasswordFile::new(named.map(PathBuf::from), &options));
         }
-        let hosts = head.rsplit('@').next().unwrap_or_default();
-        let hosts = hosts.split_once("://").map_or(hosts, |(_, rest)| rest);
-        let hosts = hosts.split('/').next().unwrap_or_default();
-        let named_host = parameters.get("host", None);
-        if named_host.as_deref().unwrap_or(hosts).contains(',') {
-            return Err("it lists several hosts; write one name that resolves to the primary");
+        let mut mode = parameters.ssl_mode()?;
+        // PostgreSQL has no TLS on a Unix socket, and libpq ignores the mode there.
+        if options.get_socket().is_some() || options.get_host().starts_with('/') {
+            mode = PgSslMode::Disable;
         }
-        let known = parameters.0.iter();
-        let known = known.filter(|(name, _)| PASSED_ON.contains(name));
-        let mut known: Vec<String> = known.map(|(n, value)| format!("{n}={value}")).collect();
-        // Without a host, sqlx would prefer a local socket to `hostaddr`.
-        let host = parameters.get("host", Some("PGHOST"));
-        if hosts.is_empty()
-            && host.is_none_or(|host| host.starts_with('/'))
-            && let Some(address) = parameters.get("hostaddr", Some("PGHOSTADDR"))
-        {
-            known.push(format!("host={address}"));
-        }
-        let options = PgConnectOptions::from_str(&format!("{head}?{}", known.join("&"))).map_err(
-            |_| "it is not a URL of the form postgres://user:password@host:port/database",
-        )?;
+        warnings.extend(parameters.unenforced());
         let url = Self {
             options,
-            warnings: parameters.unenforced(),
+            password_file,
+            warnings,
         };
-        Ok(url.with_tls(parameters.ssl_mode()?, parameters.roots()))
+        Ok(url.with_tls(mode, parameters.roots()))
     }
 
     /// Settles the mode and the roots. Afterwards a mode that verifies has either roots of its own, which
@@ -199,31 +263,95 @@ enum Roots {
     Pem(String),
 }
 
-/// Known names, with their values still percent-encoded.
-struct Parameters<'a>(Vec<(&'a str, &'a str)>);
+/// Known names with their decoded values. Those of the query follow the URL's other parts, and override them.
+struct Parameters<'a>(Vec<(&'a str, String)>);
 
 impl<'a> Parameters<'a> {
-    fn parse(query: &'a str) -> Result<Self, &'static str> {
-        let pair = |pair: &'a str| {
+    fn parse(text: &'a str, warnings: &mut Vec<String>) -> Result<Self, &'static str> {
+        let (head, query) = uri::split_query(text);
+        let mut parameters: Vec<(&'a str, String)> = uri::parse_head(head)?;
+        parameters.retain(|(_, value)| !value.is_empty());
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let known = PASSED_ON.contains(&name)
-                || TLS_MODE.contains(&name)
-                || IGNORED.contains(&name)
-                || UNENFORCED.iter().any(|parameter| parameter.name == name);
-            known.then_some((name, value)).ok_or(UNKNOWN_PARAMETER)
-        };
-        let pairs = query.split('&').filter(|pair| !pair.is_empty());
-        pairs.map(pair).collect::<Result<_, _>>().map(Self)
+            if let Some((_, refusal)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
+                return Err(refusal);
+            }
+            if !is_known(name) {
+                return Err(UNKNOWN_PARAMETER);
+            }
+            // Released builds read it so, and so do the clients that write such URLs.
+            if value.contains('+') && !["application_name", "options"].contains(&name) {
+                warnings.push(format!(
+                    "a `+` in `{name}` is read as a space, unlike in psql; write %2B for a plus"
+                ));
+            }
+            parameters.push((name, uri::decode(&value.replace('+', " "))?));
+        }
+        Ok(Self(parameters))
     }
 
-    /// The last value of a parameter, decoded as sqlx does it, or else that of the environment variable.
+    /// The last value of a parameter, or else that of the environment variable.
     fn get(&self, name: &str, variable: Option<&str>) -> Option<String> {
-        let Some((_, value)) = self.0.iter().rfind(|(found, _)| *found == name) else {
-            return std::env::var(variable?).ok().filter(|v| !v.is_empty());
-        };
-        let value = value.replace('+', " ");
-        let value = percent_decode_str(&value).decode_utf8_lossy();
-        Some(value.into_owned())
+        match self.0.iter().rfind(|(found, _)| *found == name) {
+            Some((_, value)) => Some(value.clone()),
+            None => std::env::var(variable?).ok().filter(|v| !v.is_empty()),
+        }
+    }
+
+    /// The same, where an empty value asks for the default.
+    fn get_nonempty(&self, name: &str, variable: &str) -> Option<String> {
+        self.get(name, Some(variable)).filter(|v| !v.is_empty())
+    }
+
+    /// sqlx takes `options` only from a URL. The empty password keeps it from reading a password file.
+    fn passed_on(&self) -> Result<PgConnectOptions, &'static str> {
+        let mut url = "postgres:///?password=".to_owned();
+        for (name, value) in &self.0 {
+            if PASSED_ON.contains(name) && !value.is_empty() {
+                url += &format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
+            }
+        }
+        PgConnectOptions::from_str(&url)
+            .map_err(|_| "it is not a URL of the form postgres://user:password@host:port/database")
+    }
+
+    /// Sets the host or socket, and the port.
+    fn with_server(
+        &self,
+        mut options: PgConnectOptions,
+        warnings: &mut Vec<String>,
+    ) -> Result<PgConnectOptions, &'static str> {
+        if self.get("host", None).is_some_and(|h| h.contains(',')) {
+            return Err(SEVERAL_HOSTS);
+        }
+        if let Some(port) = self.get("port", None).filter(|port| !port.is_empty()) {
+            options = options.port(port.parse().map_err(|_| {
+                "its port is not a number up to 65535; if the password has a `/`, write %2F for it"
+            })?);
+        }
+        if let Some(address) = self.get("hostaddr", None).filter(|a| !a.is_empty()) {
+            let address = IpAddr::from_str(&address);
+            options = options.hostaddr(address.map_err(|_| "its hostaddr is not an IP address")?);
+        }
+        let host = self.get_nonempty("host", "PGHOST");
+        Ok(match (host, self.get_nonempty("hostaddr", "PGHOSTADDR")) {
+            (Some(host), _) if !host.starts_with(['/', '@']) => options.host(&host),
+            // Without a host, sqlx would prefer a local socket to `hostaddr`.
+            (_, Some(address)) => options.host(&address),
+            (Some(directory), None) => match directory.strip_prefix('@') {
+                Some(name) => options.socket(format!("\0{name}")),
+                None => options.socket(directory),
+            },
+            (None, None) if options.get_host().starts_with('/') => options,
+            (None, None) => {
+                warnings.push(
+                    "it names no host and no default socket exists, so localhost is used over TCP; \
+                     `host=/directory` selects a socket"
+                        .to_owned(),
+                );
+                options.host("localhost")
+            }
+        })
     }
 
     fn unenforced(&self) -> Vec<String> {

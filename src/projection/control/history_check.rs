@@ -1,0 +1,108 @@
+//! Decides whether a node that does not write may serve the rows of a shared database.
+//!
+//! The writer is usually a moment ahead of this node's replicas, and a node that is cut off keeps answering. So
+//! each shard's rows are found in this node's history once before they are served, and again every few seconds.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::Feed;
+use tokio::time::Instant;
+
+use crate::projection::state::error::StoreError;
+use crate::projection::store::postgres::history::{Sources, unconfirmed};
+use crate::projection::store::postgres::server::ahead;
+
+/// By then a node has heard of an event that its own cluster has committed, or knows that it is cut off.
+const RECHECK_DELAY: Duration = Duration::from_secs(3);
+
+/// What this node has found of the rows' sources in its own history.
+#[derive(Debug, Default)]
+pub(super) struct HistoryCheck {
+    /// The shards whose rows may be served.
+    confirmed: BTreeSet<ShardId>,
+    /// What is to be looked up again, and when.
+    pending: Option<(Sources, Instant)>,
+    /// What was last found in full, so that an idle node reads nothing.
+    rechecked: Sources,
+}
+
+impl HistoryCheck {
+    /// Gives a shard that is not confirmed yet, if there is one.
+    ///
+    /// # Errors
+    /// [`StoreError::Foreign`] if the rows are from another history.
+    pub(super) async fn check(
+        &mut self,
+        feed: &dyn Feed,
+        sources: &Sources,
+    ) -> Result<Option<ShardId>, StoreError> {
+        let checked = Box::pin(self.try_check(feed, sources)).await;
+        if checked.is_err() {
+            // Due at once, so that the next round gives the same error if nothing has changed.
+            *self = Self {
+                pending: Some((sources.clone(), Instant::now())),
+                ..Self::default()
+            };
+        }
+        checked
+    }
+
+    /// Accepts rows that this node writes itself.
+    pub(super) fn trust(&mut self, sources: &Sources) {
+        self.confirmed.extend(sources.keys());
+        self.pending = None;
+    }
+
+    /// Has every shard confirmed again before it is served.
+    pub(super) fn distrust(&mut self) {
+        self.confirmed.clear();
+    }
+
+    async fn try_check(
+        &mut self,
+        feed: &dyn Feed,
+        sources: &Sources,
+    ) -> Result<Option<ShardId>, StoreError> {
+        if let Some((earlier, _)) = self.pending.take_if(|(_, due)| *due <= Instant::now()) {
+            self.recheck(feed, earlier, sources).await?;
+        }
+        if self.pending.is_none() && self.rechecked != *sources {
+            self.pending = Some((sources.clone(), Instant::now() + RECHECK_DELAY));
+        }
+        let mut new = sources.clone();
+        new.retain(|shard, _| !self.confirmed.contains(shard));
+        let left = unconfirmed(feed, new).await?;
+        self.confirmed = sources.keys().copied().collect();
+        self.confirmed.retain(|shard| !left.contains_key(shard));
+        Ok(left.keys().next().copied())
+    }
+
+    async fn recheck(
+        &mut self,
+        feed: &dyn Feed,
+        mut earlier: Sources,
+        current: &Sources,
+    ) -> Result<(), StoreError> {
+        // Rows that were dropped meanwhile do not matter any more.
+        earlier.retain(|shard, then| current.get(shard).is_some_and(|now| now.end >= then.end));
+        let left = unconfirmed(feed, earlier.clone()).await?;
+        if left.is_empty() {
+            self.rechecked = earlier;
+            return Ok(());
+        }
+        feed.look_around().await;
+        if !feed.isolated_for().is_zero() {
+            return Ok(());
+        }
+        let unreadable = feed.unreadable_shards();
+        for (shard, source) in left {
+            let own = feed.logged_position(shard);
+            if own < source.end && !unreadable.contains(&shard) {
+                return Err(ahead(shard, own, source.end));
+            }
+        }
+        Ok(())
+    }
+}

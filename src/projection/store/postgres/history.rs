@@ -1,0 +1,146 @@
+//! Records which history the rows in a shared database come from, and compares it with this node's.
+//!
+//! Positions alone cannot tell: a data directory that was emptied or copied back uses them again for other
+//! events. So each commit also notes the newest record of each shard that it has read. Histories that share a
+//! record share all before it. Earlier releases note only a shard's first record and ignore the other note,
+//! which stays true while they write.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use phalanx_actors::names::ShardId;
+use phalanx_actors::projection::ColumnType;
+use phalanx_actors::replay::ports::Feed;
+use tokio::time::Instant;
+
+use super::server::{another_history, first_of};
+use crate::projection::state::error::StoreError;
+use crate::projection::state::stored::{OffsetMove, RecordMark};
+use crate::projection::store::Store;
+use crate::projection::store::database::{Connection, answered};
+use crate::projection::store::fields::Fields;
+use crate::timeline::record_at;
+
+/// How long a comparison waits for records that are on their way from other members.
+const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A note only moves forwards: a rebuild reads older records.
+const NOTE_MARKS: &str = "INSERT INTO phalanx_store SELECT * FROM UNNEST($1::TEXT[], $2::TEXT[]) \
+     ON CONFLICT (key) DO UPDATE SET value = excluded.value \
+     WHERE split_part(phalanx_store.value, ' ', 1)::BIGINT < split_part(excluded.value, ' ', 1)::BIGINT";
+
+/// What the rows were made from in one shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Source {
+    /// The highest position that any build has read.
+    pub(crate) end: u64,
+    /// The newest record that is noted.
+    mark: Option<RecordMark>,
+}
+
+/// The shards of which the rows hold anything.
+pub(crate) type Sources = BTreeMap<ShardId, Source>;
+
+fn last_of(shard: ShardId) -> String {
+    format!("last {shard}")
+}
+
+/// Combines the offsets of all builds with the notes of `phalanx_store`.
+pub(crate) fn sources(
+    offsets: impl IntoIterator<Item = (ShardId, u64)>,
+    notes: &BTreeMap<String, String>,
+) -> Sources {
+    let mark = |shard| {
+        let (position, time_us) = match notes.get(&last_of(shard)) {
+            Some(last) => last.split_once(' ')?,
+            None => ("1", notes.get(&first_of(shard))?.split(' ').next()?),
+        };
+        Some(RecordMark {
+            position: position.parse().ok()?,
+            time_us: time_us.parse().ok()?,
+        })
+    };
+    let mut sources = Sources::new();
+    for (shard, offset) in offsets.into_iter().filter(|(_, offset)| *offset > 0) {
+        let source = sources.entry(shard).or_insert_with(|| {
+            let mark = mark(shard);
+            let end = mark.map_or(0, |mark| mark.position);
+            Source { end, mark }
+        });
+        source.end = source.end.max(offset);
+    }
+    sources
+}
+
+/// Looks the sources up in this node's history, and gives those that it does not have so far.
+///
+/// # Errors
+/// [`StoreError::Foreign`] if it has another record in the place of a noted one.
+pub(crate) async fn unconfirmed(feed: &dyn Feed, mut left: Sources) -> Result<Sources, StoreError> {
+    let deadline = Instant::now() + RECORD_TIMEOUT;
+    loop {
+        for (shard, source) in std::mem::take(&mut left) {
+            if !is_confirmed(feed, shard, source).await? {
+                left.insert(shard, source);
+            }
+        }
+        if left.is_empty() || Instant::now() >= deadline {
+            return Ok(left);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn is_confirmed(feed: &dyn Feed, shard: ShardId, source: Source) -> Result<bool, StoreError> {
+    let committed = feed.committed_position(shard);
+    if let Some(mark) = source.mark.filter(|mark| mark.position <= committed) {
+        match record_at(feed, shard, mark.position).await? {
+            None => return Ok(false),
+            Some(record) if RecordMark::of(&record) != mark => return Err(another_history(shard)),
+            Some(_) => {}
+        }
+    }
+    Ok(committed >= source.end)
+}
+
+impl Store {
+    /// What the stored rows were made from.
+    pub(super) async fn sources(&mut self) -> Result<Sources, StoreError> {
+        let text = "SELECT key, value FROM phalanx_store";
+        let mut notes = BTreeMap::new();
+        for row in self.rows(text, &[], &[ColumnType::Text; 2]).await? {
+            let mut fields = Fields::of(row);
+            notes.insert(fields.text()?, fields.text()?);
+        }
+        let text = "SELECT shard, position FROM phalanx_offsets";
+        let mut offsets = Vec::new();
+        for row in self.rows(text, &[], &[ColumnType::Integer; 2]).await? {
+            let mut fields = Fields::of(row);
+            offsets.push((fields.small()?, fields.number()?));
+        }
+        Ok(sources(offsets, &notes))
+    }
+
+    /// Notes the newest record of each shard, in the transaction that moves the offsets. Nothing for a file.
+    pub(crate) async fn note_marks(&mut self, moves: &[OffsetMove]) -> Result<(), StoreError> {
+        let Connection::Postgres(connection) = self.connection()? else {
+            return Ok(());
+        };
+        let mut newest: BTreeMap<ShardId, RecordMark> = BTreeMap::new();
+        for moved in moves {
+            if let Some(mark) = moved.last {
+                let known = newest.entry(moved.shard).or_insert(mark);
+                *known = mark.max(*known);
+            }
+        }
+        let note = |(shard, mark): (ShardId, RecordMark)| {
+            let value = format!("{} {}", mark.position, mark.time_us);
+            (last_of(shard), value)
+        };
+        let (keys, values): (Vec<String>, Vec<String>) = newest.into_iter().map(note).unzip();
+        let query = sqlx::query(NOTE_MARKS).bind(keys).bind(values);
+        Box::pin(answered(query.execute(connection))).await?;
+        Ok(())
+    }
+}

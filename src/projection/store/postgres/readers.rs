@@ -1,0 +1,144 @@
+//! The pool of PostgreSQL sessions that answer queries.
+//!
+//! A session may outlive a failover on the former primary, so what the node has seen through other sessions says
+//! nothing about its rows. Invariant: a session is handed out inside a transaction, with the offsets of that
+//! transaction's snapshot.
+
+use std::time::Duration;
+
+use sqlx::pool::PoolConnection;
+use sqlx::postgres::{PgConnection, PgPoolOptions};
+use sqlx::{AssertSqlSafe, Connection as _, PgPool, Postgres, Row as _};
+
+use super::session::{Connector, is_wrong_password, set_up_reader};
+use crate::projection::state::build::{Build, BuildId};
+use crate::projection::state::error::StoreError;
+use crate::projection::state::lag::Reached;
+use crate::projection::store::database::{PING_TIMEOUT, answered};
+
+/// A connection that was used so recently is taken as it is.
+pub(crate) const PING_AFTER_IDLE: Duration = Duration::from_millis(500);
+
+/// The sessions that answer queries.
+#[derive(Debug)]
+pub(crate) struct ReaderPool {
+    pool: PgPool,
+    connector: Connector,
+}
+
+impl ReaderPool {
+    pub(crate) fn new(connector: Connector, size: u32, acquire_timeout: Duration) -> Self {
+        let pool = PgPoolOptions::new()
+            .max_connections(size)
+            .acquire_timeout(acquire_timeout)
+            .test_before_acquire(false)
+            .after_connect(|connection, _| Box::pin(set_up_reader(connection)))
+            .before_acquire(|connection, meta| {
+                Box::pin(async move {
+                    if meta.idle_for < PING_AFTER_IDLE {
+                        return Ok(true);
+                    }
+                    // It may have been cut off meanwhile. Then there must be time left for another one.
+                    let works = tokio::time::timeout(PING_TIMEOUT, connection.ping());
+                    Ok(matches!(works.await, Ok(Ok(()))))
+                })
+            })
+            .after_release(|connection, _| Box::pin(end_snapshot(connection)))
+            .idle_timeout(None)
+            .max_lifetime(None)
+            .connect_lazy_with(connector.initial_options());
+        Self { pool, connector }
+    }
+
+    /// A snapshot that holds at least what this node has seen of the build. Sessions with less are closed.
+    pub(crate) async fn snapshot(&self, build: &Build) -> Result<Snapshot, StoreError> {
+        let seen = Reached::now(build);
+        // Every open session may be stale, and then a new one decides.
+        for _ in 0..=self.pool.size() {
+            let mut session = self.session().await?;
+            let reached = session.begin_snapshot(build.id).await?;
+            if reached.covers(&seen) {
+                return Ok(Snapshot { session, reached });
+            }
+            session.is_reusable = false;
+        }
+        Err(StoreError::Away(
+            "the server has older rows than this node has seen, as after a failover".to_owned(),
+        ))
+    }
+
+    async fn session(&self) -> Result<Session, sqlx::Error> {
+        let connection = match self.pool.acquire().await {
+            Err(error) if is_wrong_password(&error) => {
+                let (options, _) = self.connector.current_options().await;
+                self.pool.set_connect_options(options);
+                self.pool.acquire().await?
+            }
+            acquired => acquired?,
+        };
+        Ok(Session {
+            connection,
+            is_reusable: true,
+        })
+    }
+
+    pub(crate) async fn close(&self) {
+        self.pool.close().await;
+    }
+}
+
+/// A session whose statements all see the database at one moment.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    session: Session,
+    /// The build's offsets at that moment.
+    pub(crate) reached: Reached,
+}
+
+impl Snapshot {
+    pub(crate) fn connection(&mut self) -> &mut PgConnection {
+        &mut self.session.connection
+    }
+}
+
+#[derive(Debug)]
+struct Session {
+    connection: PoolConnection<Postgres>,
+    is_reusable: bool,
+}
+
+impl Session {
+    async fn begin_snapshot(&mut self, build: BuildId) -> Result<Reached, sqlx::Error> {
+        // Without bound values, both statements share a round trip.
+        let text = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_is_in_recovery(), \
+             ARRAY(SELECT position FROM phalanx_offsets WHERE build = {build} ORDER BY shard)"
+        );
+        let found = sqlx::raw_sql(AssertSqlSafe(text)).fetch_one(&mut *self.connection);
+        let row = answered(found).await;
+        let row = row.inspect_err(|_| self.is_reusable = false)?;
+        // A standby may answer, but the next query looks for the primary again.
+        self.is_reusable = !row.try_get::<bool, _>(0)?;
+        let offsets: Vec<i64> = row.try_get(1)?;
+        let offsets = offsets.into_iter().map(|at| u64::try_from(at).unwrap_or(0));
+        Ok(Reached::at(offsets.collect()))
+    }
+}
+
+impl Drop for Session {
+    /// The pool asks a connection that comes back whether it still works. By itself it waits for that until
+    /// TCP gives up, a quarter of an hour perhaps, and nobody gets another one in its place.
+    fn drop(&mut self) {
+        if self.is_reusable {
+            let returned = self.connection.return_to_pool();
+            tokio::spawn(tokio::time::timeout(PING_TIMEOUT, returned));
+        } else {
+            self.connection.close_on_drop();
+        }
+    }
+}
+
+async fn end_snapshot(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
+    sqlx::raw_sql("ROLLBACK").execute(connection).await?;
+    Ok(true)
+}
