@@ -1,5 +1,6 @@
 //! Folding stored streams into states, and the ports through which streams are read and written.
 
+pub mod builds;
 pub(crate) mod compare;
 pub mod fold;
 pub mod history;

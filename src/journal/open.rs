@@ -7,6 +7,7 @@
 //!
 //! Invariant: a refused shard keeps its mark, so it stays refused after a restart.
 
+mod builds;
 pub(super) mod directory;
 pub(super) mod format_version;
 pub(super) mod maintenance;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::{Clock, JournalError};
 use uuid::Uuid;
 
@@ -49,6 +51,7 @@ pub(crate) struct Opened {
     pub(crate) disk: Box<dyn Disk>,
     pub(crate) marks: Marks,
     pub(crate) incarnation: Uuid,
+    pub(crate) builds: Builds,
     /// Dropped last: it holds the lock.
     pub(crate) directory: Option<Directory>,
 }
@@ -64,6 +67,7 @@ pub(crate) fn open_rocks(
         disk: Box::new(disk),
         marks: directory.marks.clone(),
         incarnation: directory.format.incarnation(),
+        builds: builds::record(&options.data_dir),
         directory: Some(directory),
     })
 }
@@ -134,6 +138,7 @@ pub(crate) fn open_memory(
         disk: Box::new(handle),
         marks,
         incarnation: format.incarnation(),
+        builds: Builds::ONE,
         directory: None,
     })
 }
@@ -159,6 +164,7 @@ pub(crate) fn build(
         disk,
         clock,
         shards,
+        builds: opened.builds,
         queue: Queue::default(),
         due_snapshots: DueSnapshots::default(),
         fullness: Fullness::default(),

@@ -317,6 +317,14 @@ pub fn open(expected: ValueType, bytes: &[u8]) -> Result<(u16, &[u8]), CodecErro
     Ok((u16::from_le_bytes([v0, v1]), payload))
 }
 
+/// Whether an envelope is as long as its header says.
+pub(crate) fn has_stated_length(bytes: &[u8]) -> bool {
+    let parts = bytes.split_first_chunk::<HEADER_LEN>();
+    parts.is_some_and(|(&[_, _, _, _, _, l0, l1, l2, l3, ..], payload)| {
+        usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])) == Ok(payload.len())
+    })
+}
+
 /// Opens an envelope and deserializes its payload, whatever its schema version.
 ///
 /// # Errors

@@ -70,6 +70,11 @@ pub(crate) struct Hasher {
 }
 
 impl Hasher {
+    /// Makes the next record carry a hash, whatever it costs.
+    pub(crate) fn make_due(&mut self) {
+        self.saved = self.last;
+    }
+
     /// The hash of a state that a record led to; `None` when it is not due, or cannot be taken.
     pub(crate) fn next<A: Aggregate>(&mut self, state: &A::State) -> Option<StateHash> {
         self.saved = self.saved.saturating_add(BYTES_PER_RECORD);

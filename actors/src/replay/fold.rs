@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::metrics::REPLAYED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
-use super::snapshots;
+use super::{builds, snapshots};
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::{self, Upcast};
 use crate::api::names::{ShardId, StreamName};
@@ -124,7 +124,8 @@ impl<A: Aggregate> Folded<A> {
     /// on it.
     #[must_use]
     pub fn from_snapshot(bytes: &[u8]) -> Option<Self> {
-        let (version, content) = codec::open(ValueType::Snapshot, bytes).ok()?;
+        let (envelope, _) = builds::split(bytes);
+        let (version, content) = codec::open(ValueType::Snapshot, envelope).ok()?;
         if version != evolution::state_version::<A>() {
             return None;
         }

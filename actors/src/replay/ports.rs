@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use super::builds::Builds;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 
@@ -159,6 +160,12 @@ pub trait Journal: Debug + Send + Sync + 'static {
     /// Whether every member can read format 3; see [`crate::format::version`].
     fn accepts_format_3(&self) -> bool {
         true
+    }
+
+    /// The builds that have run on this journal. They decide which of its snapshots are used.
+    fn builds(&self) -> &Builds {
+        static ONE: Builds = Builds::ONE;
+        &ONE
     }
 
     /// Saves a snapshot some time soon. It is a cache: losing it costs a replay.

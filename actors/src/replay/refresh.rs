@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use super::fold::{CHUNK, Folded, LoadError, guarded};
 use super::metrics::REFRESHED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
-use super::snapshots::ends_in;
+use super::snapshots::{ends_in, is_trusted};
 use super::verify::{has_hash, recorded_hash};
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::state_version;
@@ -79,6 +79,13 @@ impl Target {
         let by_size = bytes as u64 / PAST_BYTES_PER_EVENT;
         by_size.max(self.interval.saturating_mul(PAST_INTERVALS))
     }
+
+    /// Where the past snapshot after this one is due: at a multiple of the interval, whose record has a hash.
+    fn next_past(&self, sequence: u64, bytes: usize) -> u64 {
+        let interval = self.interval.max(1);
+        let intervals = sequence / interval + self.spacing(bytes).div_ceil(interval);
+        intervals.saturating_mul(interval)
+    }
 }
 
 #[derive(Debug)]
@@ -104,7 +111,7 @@ impl<A: Aggregate> SnapshotRefresh for Refresh<A> {
             return Ok(true);
         }
         if self.folded.sequence > self.newest {
-            self.save_newest(journal, self.encode()?);
+            self.save_newest(journal, self.encode(journal)?);
         }
         Ok(false)
     }
@@ -122,8 +129,8 @@ impl<A: Aggregate> Refresh<A> {
         }
     }
 
-    /// Looks at one past snapshot. One that is damaged or of another state version is removed, and the
-    /// search goes on before it.
+    /// Looks at one past snapshot. One that this build cannot use is removed, and the search goes on
+    /// before it.
     fn search_past(&mut self, journal: &dyn Journal, until: u64) -> Result<(), RefreshError> {
         let Target { shard, stream, .. } = &self.target;
         if let Some((sequence, bytes)) = journal.read_past_snapshot(*shard, stream, until)? {
@@ -132,9 +139,7 @@ impl<A: Aggregate> Refresh<A> {
                 self.search = sequence.checked_sub(1);
                 return Ok(());
             };
-            self.next_past = past
-                .sequence
-                .saturating_add(self.target.spacing(bytes.len()));
+            self.next_past = self.target.next_past(past.sequence, bytes.len());
             self.folded = past;
         }
         self.skip_to_newest(journal)
@@ -171,7 +176,9 @@ impl<A: Aggregate> Refresh<A> {
         };
         let Target { shard, stream, .. } = &self.target;
         let covering = journal.peek_stream(*shard, stream, folded.sequence, 1)?;
-        let fits = covering.first().is_some_and(|last| ends_in(&folded, last));
+        let maker = journal.builds().maker_of(snapshot);
+        let fits = |last| ends_in(&folded, last) && is_trusted(&folded, maker, last);
+        let fits = covering.first().is_some_and(fits);
         Ok(fits.then_some(folded))
     }
 
@@ -194,7 +201,7 @@ impl<A: Aggregate> Refresh<A> {
         Ok(self.folded.sequence < self.target.sequence && !ports::reached_end(&records, limit))
     }
 
-    /// Keeps a faulty build on a follower from leaving wrong snapshots behind for its successor.
+    /// Notices a build that folds differently from the leader, where the record allows it.
     fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
         let is_comparable = |version| self.compares_hashes && version == state_version::<A>();
         let recorded = recorded_hash(record).filter(|hash| is_comparable(hash.state_version));
@@ -216,8 +223,8 @@ impl<A: Aggregate> Refresh<A> {
         if sequence < self.next_past {
             return Ok(());
         }
-        let bytes = self.encode()?;
-        self.next_past = sequence.saturating_add(self.target.spacing(bytes.len()));
+        let bytes = self.encode(journal)?;
+        self.next_past = self.target.next_past(sequence, bytes.len());
         if sequence > self.newest {
             // A failover in the middle of a long fold then finds what is done so far.
             self.save_newest(journal, bytes.clone());
@@ -231,9 +238,10 @@ impl<A: Aggregate> Refresh<A> {
         journal.save_snapshot(self.target.shard, &self.target.stream, bytes);
     }
 
-    fn encode(&self) -> Result<Vec<u8>, RefreshError> {
+    fn encode(&self, journal: &dyn Journal) -> Result<Vec<u8>, RefreshError> {
         let sequence = self.folded.sequence;
         guarded(|| self.folded.to_snapshot().map_err(|error| error.to_string()))
+            .map(|snapshot| journal.builds().sign(snapshot))
             .map_err(|reason| RefreshError::Unstorable { sequence, reason })
     }
 }

@@ -3,13 +3,16 @@
 //! A stream has its *newest* snapshot, which is overwritten, and *past* ones that stay (see `refresh`).
 //! Invariant: past snapshots are looked for only if there is a newest one, so short streams pay nothing.
 
-use super::fold::{Bound, Folded};
+use super::builds::Maker;
+use super::fold::{Bound, Folded, guarded};
 use super::ports::{Journal, JournalError};
+use super::verify::recorded_hash;
 use crate::api::aggregate::Aggregate;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
+use crate::format::state_hash::StateHash;
 
-/// The last readable snapshot within a bound. It has yet to be [matched](ends_in) with its stream.
+/// The last usable snapshot within a bound. It has yet to be [matched](ends_in) with its stream.
 pub(super) async fn nearest<A: Aggregate>(
     journal: &dyn Journal,
     shard: ShardId,
@@ -19,15 +22,14 @@ pub(super) async fn nearest<A: Aggregate>(
     let Some(newest) = journal.fetch_snapshot(shard, stream).await? else {
         return Ok(None);
     };
-    if let Some(newest) = read_within(&newest, bound) {
+    // Boxed, so that the future of every actor stays small.
+    if let Some(newest) = Box::pin(usable(journal, shard, stream, newest, bound)).await? {
         return Ok(Some(newest));
     }
-    drop(newest);
-    // Boxed, so that the future of every actor stays small.
     Box::pin(nearest_past(journal, shard, stream, bound)).await
 }
 
-/// Bisects by sequence number, which also orders the times. An unreadable snapshot counts as too late.
+/// Bisects by sequence number, which also orders the times. An unusable snapshot counts as too late.
 async fn nearest_past<A: Aggregate>(
     journal: &dyn Journal,
     shard: ShardId,
@@ -41,7 +43,7 @@ async fn nearest_past<A: Aggregate>(
     while after < until {
         let found = journal.fetch_past_snapshot(shard, stream, probe).await?;
         match found.filter(|(sequence, _)| *sequence > after) {
-            Some((sequence, bytes)) => match read_within(&bytes, bound) {
+            Some((sequence, bytes)) => match usable(journal, shard, stream, bytes, bound).await? {
                 Some(folded) => (best, after) = (Some(folded), probe),
                 None => until = sequence - 1,
             },
@@ -52,9 +54,38 @@ async fn nearest_past<A: Aggregate>(
     Ok(best)
 }
 
-fn read_within<A: Aggregate>(bytes: &[u8], bound: Bound) -> Option<Folded<A>> {
-    Folded::from_snapshot(bytes)
-        .filter(|start| start.sequence <= bound.sequence && start.last_time_us <= bound.time_us)
+/// Reads a snapshot, if it lies within the bound and this build may use it.
+async fn usable<A: Aggregate>(
+    journal: &dyn Journal,
+    shard: ShardId,
+    stream: &StreamName,
+    bytes: Vec<u8>,
+    bound: Bound,
+) -> Result<Option<Folded<A>>, JournalError> {
+    let maker = journal.builds().maker_of(&bytes);
+    let start = Folded::<A>::from_snapshot(&bytes)
+        .filter(|start| start.sequence <= bound.sequence && start.last_time_us <= bound.time_us);
+    drop(bytes);
+    let Some(start) = start else {
+        return Ok(None);
+    };
+    if maker == Maker::Running {
+        return Ok(Some(start));
+    }
+    let covering = journal.fetch_stream(shard, stream, start.sequence, 1);
+    let covering = covering.await?;
+    let is_trusted = (covering.first()).is_some_and(|last| is_trusted(&start, maker, last));
+    Ok(is_trusted.then_some(start))
+}
+
+/// Whether this build may use a snapshot that ends in this record; see [`super::builds`].
+pub(super) fn is_trusted<A: Aggregate>(snapshot: &Folded<A>, maker: Maker, last: &Record) -> bool {
+    let hash = || guarded(|| Ok(StateHash::of::<A>(&snapshot.state).ok())).ok()?;
+    match maker {
+        Maker::Running => true,
+        Maker::Earlier => recorded_hash(last).is_some_and(|recorded| hash() == Some(recorded)),
+        Maker::RolledBack => false,
+    }
 }
 
 /// Whether a snapshot was taken at the end of this record. If not, it belongs to another history.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::builds::Maker;
 use super::fold::{Folded, LoadError, guarded};
 use super::ports::{self, Journal, JournalError};
 use crate::api::aggregate::Aggregate;
@@ -114,6 +115,7 @@ pub(crate) fn check<A: Aggregate>(
     stream: &StreamName,
 ) -> Result<StreamCheck, JournalError> {
     let snapshot = journal.read_snapshot(shard, stream)?;
+    let snapshot = snapshot.filter(|bytes| journal.builds().maker_of(bytes) != Maker::RolledBack);
     let mut checker = Checker::<A>::new(snapshot.as_deref());
     loop {
         let records = journal.read_stream(shard, stream, checker.folded.sequence + 1, CHUNK)?;

@@ -7,6 +7,7 @@
 )]
 
 mod booking;
+mod builds;
 mod compare;
 mod damage;
 mod effects;

@@ -52,6 +52,7 @@ impl Journal {
             disk: Box::new(Overlay::new(disk)),
             marks: directory.marks.clone(),
             incarnation: directory.format.incarnation(),
+            builds: super::builds::read(data_dir),
             directory: None,
         };
         let incarnation = opened.incarnation;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::{self, BoxFuture, DiskSpace, JournalError};
 
 use crate::journal::Journal;
@@ -118,6 +119,10 @@ impl ports::Journal for Journal {
 
     fn accepts_format_3(&self) -> bool {
         self.0.format.accepts(3)
+    }
+
+    fn builds(&self) -> &Builds {
+        &self.0.shared.builds
     }
 
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::JournalError;
 
 use super::disk_monitor::Fullness;
@@ -26,6 +27,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<ExpiryClock>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) queue: Queue,
+    pub(crate) builds: Builds,
     pub(crate) due_snapshots: DueSnapshots,
     pub(crate) fullness: Fullness,
     /// What commands leave free on the disk.

@@ -273,7 +273,7 @@ impl<A: Aggregate> Live<A> {
             event_count: u32::try_from(events.len()).map_err(|_| "too many events")?,
             time_us: now_us,
             events: &encoded,
-            state: self.hasher.next::<A>(&self.folded.state),
+            state: self.state_hash(shard_term, accepted.sequence_number),
             section: has_section.then_some(&section),
         });
         let record = record.map_err(|error| error.to_string())?;

@@ -11,12 +11,13 @@ use phalanx_actors::ports::{
     Batch, BoxFuture, Clock, Journal, JournalError, Proposed, ProposedCallback, Replicator,
 };
 use phalanx_actors::record::Record;
+use phalanx_actors::replay::builds::Builds;
 use tokio::sync::watch;
 
 /// How long a key is known, in microseconds.
 pub const KEY_LIFETIME_US: i64 = 1_000_000;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Rows {
     log: Vec<Record>,
     indexed: usize,
@@ -39,6 +40,7 @@ pub struct MemoryJournal {
     pub past_snapshot_reads: AtomicUsize,
     pub snapshots_saved: AtomicUsize,
     meanwhile: Meanwhile,
+    builds: Builds,
 }
 
 /// What happens in the midst of a decision.
@@ -66,6 +68,7 @@ impl Default for MemoryJournal {
             past_snapshot_reads: AtomicUsize::new(0),
             snapshots_saved: AtomicUsize::new(0),
             meanwhile: Meanwhile::default(),
+            builds: Builds::ONE,
         }
     }
 }
@@ -87,6 +90,17 @@ impl MemoryJournal {
         if !self.hold_index.load(Ordering::Acquire) {
             self.index_all();
         }
+    }
+
+    /// The same records and snapshots, as the build with this id finds them at its start.
+    pub fn opened_by(&self, build: u64) -> Arc<Self> {
+        let journal = Self {
+            rows: Mutex::new(self.rows.lock().clone()),
+            builds: Builds::after(&self.builds.history(), build),
+            ..Self::default()
+        };
+        journal.index_all();
+        Arc::new(journal)
     }
 
     /// Makes everything committed visible.
@@ -208,6 +222,10 @@ impl Journal for MemoryJournal {
                 .find(|r| r.stream == *stream && r.key_hash == key_hash && r.time_us > alive)
                 .cloned()
         }))
+    }
+
+    fn builds(&self) -> &Builds {
+        &self.builds
     }
 
     fn save_snapshot(&self, _shard: ShardId, stream: &StreamName, snapshot: Vec<u8>) {

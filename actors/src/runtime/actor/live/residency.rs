@@ -5,7 +5,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::evolution;
 use crate::api::names::StreamName;
 use crate::api::request::Failure;
-use crate::format::state_hash::Hasher;
+use crate::format::state_hash::{Hasher, StateHash};
 use crate::replay::fold::{self, Bound, Folded, LoadError};
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::size::StateSize;
@@ -78,6 +78,17 @@ impl<A: Aggregate> Live<A> {
         self.size.large_bytes()
     }
 
+    /// The hash for the record that takes the state to `sequence`. It is never left out where this node or a
+    /// follower takes a snapshot, since a later build needs it to trust that.
+    pub(super) fn state_hash(&mut self, term: &ShardTerm, sequence: u64) -> Option<StateHash> {
+        let every = term.services().limits.snapshot_every_events;
+        let passes_multiple = sequence.checked_div(every) > self.folded.sequence.checked_div(every);
+        if passes_multiple || sequence - self.snapshot_sequence >= every {
+            self.hasher.make_due();
+        }
+        self.hasher.next::<A>(&self.folded.state)
+    }
+
     pub(super) fn snapshot_if_due(&mut self, stream: &StreamName, term: &ShardTerm) {
         let every = term.services().limits.snapshot_every_events;
         if self.folded.sequence - self.snapshot_sequence >= every {
@@ -95,7 +106,10 @@ impl<A: Aggregate> Live<A> {
     fn snapshot(&mut self, stream: &StreamName, term: &ShardTerm, bytes: Result<Vec<u8>, String>) {
         self.snapshot_sequence = self.folded.sequence;
         match bytes {
-            Ok(bytes) => (term.sequencer()).snapshot_after(self.ticket, stream.clone(), bytes),
+            Ok(bytes) => {
+                let bytes = term.services().journal.builds().sign(bytes);
+                (term.sequencer()).snapshot_after(self.ticket, stream.clone(), bytes);
+            }
             Err(error) => tracing::warn!(%stream, %error, "failed to write a snapshot"),
         }
     }

@@ -1,0 +1,90 @@
+//! Identifies the running build, and keeps the list of builds that have opened a data directory.
+//!
+//! The file `builds` has one id to a line, oldest first. Without it, snapshots of other builds are not used, so
+//! no failure here prevents a start.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::sync::LazyLock;
+
+use phalanx_actors::replay::builds::Builds;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::util::files::replace_synced;
+
+const FILE: &str = "builds";
+/// The type and the owner of the ELF note in which a linker leaves its hash of the whole program.
+const BUILD_ID_NOTE: &[u8] = b"\x03\0\0\0GNU\0";
+/// That note follows the program headers.
+const HEAD_BYTES: u64 = 4096;
+const PIECE_BYTES: u64 = 1 << 20;
+
+static RUNNING: LazyLock<u64> = LazyLock::new(|| {
+    // The file at the program's path may have been replaced since the start.
+    let program = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?));
+    program.and_then(identify).unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to read the running program; each start counts as a new build");
+        rand::random()
+    })
+});
+
+/// Hashes a program, or only its head if that holds the linker's hash.
+fn identify(mut program: impl io::Read) -> io::Result<u64> {
+    let (mut hash, mut piece) = (Xxh3::new(), Vec::new());
+    program.by_ref().take(HEAD_BYTES).read_to_end(&mut piece)?;
+    hash.update(&piece);
+    let mut places = piece.windows(BUILD_ID_NOTE.len());
+    let has_build_id = places.any(|bytes| bytes == BUILD_ID_NOTE);
+    while !has_build_id && !piece.is_empty() {
+        piece.clear();
+        program.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)?;
+        hash.update(&piece);
+    }
+    Ok(hash.digest())
+}
+
+fn history(data_dir: &Path) -> Vec<u64> {
+    let text = fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
+    let ids = text.lines().map(|line| u64::from_str_radix(line, 16));
+    ids.filter_map(Result::ok).collect()
+}
+
+/// The builds of a directory, if this one were to run on it. Changes nothing.
+pub(super) fn read(data_dir: &Path) -> Builds {
+    Builds::after(&history(data_dir), *RUNNING)
+}
+
+/// Notes that this build runs on a directory.
+pub(super) fn record(data_dir: &Path) -> Builds {
+    let before = history(data_dir);
+    let builds = Builds::after(&before, *RUNNING);
+    let now = builds.history();
+    if now.len() < before.len() {
+        tracing::info!("this is a rollback; snapshots of the later builds are not used");
+    }
+    if now != before {
+        let lines: Vec<String> = now.iter().map(|id| format!("{id:016x}\n")).collect();
+        if let Err(error) = replace_synced(&data_dir.join(FILE), lines.concat().as_bytes()) {
+            tracing::warn!(%error, "failed to record this build in the data directory");
+        }
+    }
+    builds
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_without_a_build_id_is_told_by_its_last_byte_too() {
+        let id = |head: &[u8], last: u8| {
+            let program = [head, &vec![0; 3 << 20], &[last]].concat();
+            identify(&program[..]).unwrap()
+        };
+        assert_ne!(id(b"", 1), id(b"", 2));
+        let noted = |hash: &[u8]| [BUILD_ID_NOTE, hash].concat();
+        assert_eq!(id(&noted(b"a"), 1), id(&noted(b"a"), 2));
+        assert_ne!(id(&noted(b"a"), 1), id(&noted(b"b"), 1));
+    }
+}
