@@ -33,14 +33,14 @@ use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::shard::ShardHandle;
 pub use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::tasks::Tasks;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub use self::builder::NodeBuilder;
 pub use self::error::NodeError;
 pub(crate) use self::error::NodeFailure;
-use self::shapes::{Held, ShapeCheck, ShapeFailure};
+use self::shapes::{Held, ShapeCheck};
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::Router;
 use crate::journal::Journal;
@@ -76,8 +76,8 @@ pub struct Node {
     linger: Duration,
     /// Keeps the translations of events in force.
     _shapes: Arc<ShapeCheck>,
-    /// Closed once the cluster's catalog has admitted this build.
-    shape_failure: oneshot::Receiver<ShapeFailure>,
+    /// What the checks that go on after the start have against this node.
+    refusals: mpsc::UnboundedReceiver<NodeFailure>,
 }
 
 impl Node {

@@ -13,6 +13,7 @@ pub(super) mod format_version;
 pub(super) mod maintenance;
 pub(super) mod quarantine;
 mod read_only;
+mod start_over;
 
 use std::sync::Arc;
 

@@ -75,6 +75,12 @@ pub(crate) const FORMAT_PROTOCOLS: [(u32, u32); 2] =
 /// neither send nor read it.
 pub(crate) const FOUNDERS: &str = "phalanx-founders";
 
+/// The `kind` of a refusal whose sender has a cluster without the caller. Older releases leave it at 0.
+pub(crate) const FROM_OTHER_CLUSTER: u8 = 1;
+
+/// The lane of a caller that only asks for that refusal. It makes no call, so its incarnation is not pinned.
+pub(crate) const PROBE_LANE: u8 = u8::MAX;
+
 /// The oldest and the newest version that this process speaks. Tests make it an older or a newer
 /// release: `FAILPOINTS='cluster::protocol=return(5-5)'`.
 pub(crate) fn spoken() -> (u32, u32) {
@@ -173,6 +179,8 @@ pub(crate) struct Identity {
     strange_to: RwLock<BTreeSet<NodeId>>,
     /// This node has heard of a cluster that was founded and has members.
     founded: AtomicBool,
+    /// This node had a log when it started.
+    has_history: AtomicBool,
     /// See [`FOUNDERS`].
     founders: AtomicUsize,
     /// What is spoken with each node, since the newest handshake with it. One version serves both
@@ -234,6 +242,7 @@ impl Identity {
             strange_to: RwLock::default(),
             founders: AtomicUsize::new(0),
             founded: AtomicBool::new(false),
+            has_history: AtomicBool::new(false),
         }
     }
 
@@ -294,8 +303,11 @@ impl Identity {
         })
     }
 
-    /// Takes note of what a refusal by another node means.
+    /// Takes note of what a refusal by a member means.
     pub(crate) fn refused(&self, by: NodeId, code: u64) {
+        if !self.members.read().contains_key(&by) {
+            return;
+        }
         match code {
             UNKNOWN_NODE => {
                 self.strange_to.write().insert(by);
@@ -321,6 +333,25 @@ impl Identity {
     /// Takes note that the cluster has been founded.
     pub(crate) fn note_founded(&self) {
         self.founded.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn note_history(&self) {
+        self.has_history.store(true, Ordering::Release);
+    }
+
+    /// The frame that tells a caller of its refusal.
+    pub(crate) fn refusal_frame(&self, refusal: &Refusal, text: String) -> Frame {
+        let has_cluster =
+            self.has_history.load(Ordering::Acquire) || self.founded.load(Ordering::Acquire);
+        let is_outsider = matches!(
+            refusal,
+            Refusal::Stranger { .. } | Refusal::Origin { .. } | Refusal::Incarnation { .. }
+        );
+        let mut frame = Frame::plain(Tag::Refusal, refusal.code(), text);
+        if has_cluster && is_outsider {
+            frame.kind = FROM_OTHER_CLUSTER;
+        }
+        frame
     }
 
     pub(crate) fn founders(&self) -> usize {
@@ -365,8 +396,15 @@ impl Identity {
                 me: self.me.node,
             });
         }
-        let attendance = self.pin(&hello.from, process)?;
-        self.spoken.write().insert(hello.from.node, protocol);
+        let (node, me) = (hello.from.node, self.me.node);
+        let attendance = if hello.lane == PROBE_LANE && self.pins.of(node).is_none() {
+            self.admits(node)?;
+            let attendance = self.duplicates.attend(node, process);
+            attendance.ok_or(Refusal::Twin { node, me })?
+        } else {
+            self.pin(&hello.from, process)?
+        };
+        self.spoken.write().insert(node, protocol);
         let welcome = Welcome {
             from: self.introduce(),
             protocol,

@@ -16,12 +16,13 @@ use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistr
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::access::Access;
 use super::care::scrub::Scrubber;
 use super::care::{ballast, reclaim, restart};
 use super::core::{Core, CoreDeps};
+use super::members::other_clusters::{self, Outsiders};
 use super::shapes::ShapeCheck;
 use super::shutdown::Signals;
 use super::{Node, NodeError, NodeFailure, hidden_types, members, open_files, outbox, read_side};
@@ -246,9 +247,9 @@ impl NodeBuilder {
         };
         let mut refused = None;
         if let Some(node) = &mut started {
-            let shape_failure = std::mem::replace(&mut node.shape_failure, oneshot::channel().1);
+            let mut refusals = std::mem::replace(&mut node.refusals, mpsc::unbounded_channel().1);
             tokio::select! {
-                Ok(failure) = shape_failure => refused = Some(failure),
+                Some(failure) = refusals.recv() => refused = Some(failure),
                 signal = signals.next() => tracing::info!(signal, "asked to stop"),
                 displaced = node.displaced() => return Err(displaced.into()),
                 _ = node.panicked() => {}
@@ -261,7 +262,7 @@ impl NodeBuilder {
                 None => starting.await?,
             };
             let stopped = node.stop().await;
-            refused.map_or(stopped, |failure| Err(failure.into()))
+            refused.map_or(stopped, Err)
         };
         tokio::select! {
             stopped = stopping => match stopped {
@@ -335,6 +336,8 @@ impl NodeBuilder {
         let shapes = ShapeCheck::begin(&settings, types.shapes(), &journal, is_alone)?;
         let timeline = members::timeline(&settings, &journal)?;
         let members = members::connect(&settings, &journal, &member_cache, &timeline)?;
+        let outsiders = Outsiders::ask(&settings, &journal, &member_cache, members.transport());
+        let outsiders = outsiders.await?;
         let deps = CoreDeps {
             types,
             journal: journal.clone(),
@@ -369,13 +372,22 @@ impl NodeBuilder {
         let (backup, shippers) = Backup::start(&settings, backup_store, router, local, timeline);
         background.extend(shippers);
         background.extend(members.listen(services));
-        let (refused, shape_failure) = oneshot::channel();
+        let (refused, refusals) = mpsc::unbounded_channel();
+        if core.router.has_peers() {
+            let (refused, model) = (refused.clone(), core.model.clone());
+            background.push(tasks.spawn("other-clusters", async move {
+                let other = outsiders.watch().await;
+                tracing::error!(%other, "this node serves no aggregate");
+                model.stop_admitting();
+                let _unheard = refused.send(other.into());
+            }));
+        }
         let check =
             Arc::clone(&shapes).run(core.router.clone(), journal.clone(), Arc::clone(&peers));
         background.push(tasks.spawn("event-shapes", async move {
             if let Err(failure) = check.await {
                 tracing::error!(%failure, "this node serves no aggregate");
-                let _unheard = refused.send(failure);
+                let _unheard = refused.send(failure.into());
             }
         }));
         background.push(tasks.spawn("metrics", metrics::upkeep(prometheus.clone())));
@@ -443,7 +455,7 @@ impl NodeBuilder {
             grace: Duration::from_millis(settings.node.shutdown_grace_ms),
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
             _shapes: shapes,
-            shape_failure,
+            refusals,
         })
     }
 }
@@ -514,7 +526,16 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
 async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Journal, NodeError> {
     ballast::release_if_needed(&settings.node.data_dir);
     let options = journal_options(settings);
-    let open = move || Journal::open(&options, Storage::RocksDb, clock);
+    let settings = settings.clone();
+    let open = move || {
+        let journal = Journal::open(&options, Storage::RocksDb, Arc::clone(&clock))?;
+        if !other_clusters::may_start_over(&settings, &journal) {
+            return Ok(journal);
+        }
+        tracing::info!("this node has stored nothing while alone, and starts over with its peers");
+        journal.start_over(&options)?;
+        Journal::open(&options, Storage::RocksDb, clock)
+    };
     let tasks = Tasks::current();
     let open = move || tasks.run("journal-open", || Journal::on_blocking_thread(open));
     let opened = tokio::task::spawn_blocking(open).await;

@@ -8,6 +8,7 @@ use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::types::{RegistrationError, SchemaError};
 
+use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
 use crate::auth::AuthError;
 use crate::backup::BackupError;
@@ -142,6 +143,8 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Shapes(#[from] ShapeFailure),
     #[error(transparent)]
+    OtherCluster(#[from] OtherCluster),
+    #[error(transparent)]
     Panic(#[from] TaskPanic),
 }
 
@@ -161,6 +164,7 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Backup(error) => io::Error::other(error),
             NodeFailure::Shapes(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::OtherCluster(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Panic(panic) => io::Error::other(panic),
         })
     }

@@ -3,6 +3,8 @@
 //!
 //! A single-node cluster opens no socket here, so nothing can connect to it by mistake.
 
+pub(super) mod other_clusters;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +41,10 @@ impl Members {
         } else {
             Arc::new(self.transport.clone())
         }
+    }
+
+    pub(super) fn transport(&self) -> Transport {
+        self.transport.clone()
     }
 
     /// Begins to take the connections of other members; none in a cluster of one.

@@ -137,6 +137,13 @@ impl MembershipCache {
         Some(Stored::read(&bytes).ok()?.heard?.members)
     }
 
+    /// Whether a data directory was founded by this node alone, and has heard of no membership.
+    pub(crate) fn has_only_run_alone(dir: &Path, me: NodeId) -> bool {
+        let bytes = read_or_backup(&dir.join(FILE), Stored::read).unwrap_or_default();
+        let is_alone = |stored: Stored| stored.heard.is_none() && stored.founders == [me].into();
+        Stored::read(&bytes).is_ok_and(is_alone) && !dir.join(LOST_FILE).exists()
+    }
+
     /// Makes a data directory that of a cluster of one, which never again admits the `lost` members. The cached
     /// membership goes, because it may be newer than the log that survived.
     pub(crate) fn isolate(dir: &Path, me: NodeId, lost: &BTreeSet<NodeId>) -> io::Result<()> {
@@ -315,10 +322,13 @@ impl MembershipCache {
             })
             .collect();
         let removed = heard.as_ref().map(|heard| heard.members.removed.clone());
+        // Several founders may yet fail to agree, but one has asked nobody.
+        let founders = self.founders().len();
+        let is_founded = heard.is_some() || founders == 1;
         PeerAddresses {
             peers,
             removed: &removed.unwrap_or_default() | &self.lost,
-            founders: heard.map_or(0, |_| self.founders().len()),
+            founders: if is_founded { founders } else { 0 },
         }
     }
 
@@ -489,6 +499,16 @@ mod tests {
         let joined = MembershipCache::in_memory(5, configured(&[1, 2, 5]), false);
         assert!(joined.hear(heard(1, &[1, 5], &[])).unwrap());
         assert!(joined.left_out().is_empty());
+    }
+
+    #[test]
+    fn only_a_cluster_of_one_counts_its_founders_before_it_has_a_membership() {
+        let cache = |ids| MembershipCache::in_memory(1, configured(ids), true);
+        assert_eq!(cache(&[1]).contacts().founders, 1);
+        let three = cache(&[1, 2, 3]);
+        assert_eq!(three.contacts().founders, 0);
+        assert!(three.hear(heard(1, &[1, 2, 3], &[])).unwrap());
+        assert_eq!(three.contacts().founders, 3);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{Method, Request, StatusCode};
@@ -26,7 +27,9 @@ use super::transport::{Lane, PATH, TransportOptions};
 use crate::net::NodeId;
 use crate::net::handshake::duplicate_nodes::{Attendance, Telling};
 use crate::net::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use crate::net::handshake::{DUPLICATE_NODE, FOUNDERS, Identity, Ways};
+use crate::net::handshake::{
+    DUPLICATE_NODE, FOUNDERS, FROM_OTHER_CLUSTER, Identity, PROBE_LANE, Ways,
+};
 use crate::net::tls::{Proof, SecurityError};
 use crate::util::Backoff;
 
@@ -105,6 +108,10 @@ pub(crate) struct LaneLink {
     /// What the peer's address meant when somebody last knew.
     meant: Mutex<Option<(String, Vec<SocketAddr>)>>,
     segments: MtuProbe,
+    /// The lane that the handshake names.
+    announced: u8,
+    /// A refusal has said that the peer has a cluster without this node.
+    met_other_cluster: AtomicBool,
 }
 
 impl LaneLink {
@@ -120,6 +127,8 @@ impl LaneLink {
             told,
             meant: Mutex::default(),
             segments: MtuProbe::default(),
+            announced: lane as u8,
+            met_other_cluster: AtomicBool::new(false),
         }
     }
 
@@ -157,6 +166,19 @@ impl LaneLink {
             let pause = backoff.next_jittered();
             tokio::time::sleep(if refused { REFUSED_BACKOFF } else { pause }).await;
         }
+    }
+
+    /// Shakes hands once with a node that is no member, to hear whether it has a cluster without this one.
+    pub(crate) async fn probe(
+        mut self,
+        identity: &Identity,
+        address: &str,
+        options: &TransportOptions,
+    ) -> bool {
+        self.announced = PROBE_LANE;
+        let attempt = Box::pin(self.connect(identity, address, options));
+        let _ended = tokio::time::timeout(2 * options.connect_timeout, attempt).await;
+        self.met_other_cluster.into_inner()
     }
 
     /// Publishes how an attempt ended, and logs what is new about it.
@@ -301,7 +323,7 @@ impl LaneLink {
         outgoing: Outgoing,
         options: &TransportOptions,
     ) -> LaneError {
-        let hello = match identity.hello(self.to, self.lane as u8) {
+        let hello = match identity.hello(self.to, self.announced) {
             Ok(hello) => hello,
             Err(error) => return broken("failed to send the handshake")(&error),
         };
@@ -390,6 +412,8 @@ impl LaneLink {
             }
             Some(frame) if frame.tag == Tag::Refusal => {
                 identity.refused(self.to, frame.id);
+                let is_other = frame.kind == FROM_OTHER_CLUSTER;
+                self.met_other_cluster.store(is_other, Ordering::Relaxed);
                 Err(LaneError::refused(&frame))
             }
             Some(_) => Err(LaneError::Refused(

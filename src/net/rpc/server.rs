@@ -286,7 +286,7 @@ impl Server {
                 if self.told.is_news(&text) {
                     tracing::error!(refusal = %text, "refused the connection of a peer");
                 }
-                let frame = Frame::plain(Tag::Refusal, refusal.code(), text);
+                let frame = self.identity.refusal_frame(&refusal, text);
                 let _gone = out.send(frame).await;
                 return;
             }

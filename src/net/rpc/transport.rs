@@ -390,6 +390,18 @@ impl Transport {
         self.0.identity.is_strange_to(peer)
     }
 
+    /// Whether a node that is no member answers that it has a cluster without this one.
+    pub(crate) async fn has_other_cluster(&self, node: NodeId, address: &str) -> bool {
+        let identity = &self.0.identity;
+        let link = LaneLink::new(node, Lane::Bulk, identity.duplicates.lane());
+        link.probe(identity, address, &self.0.options).await
+    }
+
+    /// From now on, answers [`Self::has_other_cluster`] of strangers with yes.
+    pub(crate) fn note_history(&self) {
+        self.0.identity.note_history();
+    }
+
     /// Whether a peer has come with an emptied data directory, or this node was told that it has.
     #[must_use]
     pub fn is_emptied(&self, node: NodeId) -> bool {

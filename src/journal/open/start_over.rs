@@ -1,0 +1,66 @@
+//! Forgets the Raft logs of a journal that holds no record, so that it can found another cluster.
+//!
+//! Invariant: the marks are lowered before the database goes, so a crash in between leaves a directory that opens.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use phalanx_actors::names::ShardId;
+
+use super::directory::{self, DATABASE, lock};
+use super::maintenance::forget_fingerprint;
+use crate::journal::Journal;
+use crate::journal::format::mark;
+use crate::journal::format::types::{JournalOptions, LogPayload, OpenError};
+use crate::util::files::replace_synced;
+
+/// Log that is read at once.
+const READ_BYTES: usize = 64 << 10;
+/// Where the database lies while it is deleted.
+const DISCARDED: &str = "db.discarded";
+
+impl Journal {
+    /// Whether a shard's whole log can be read and holds only entries of Raft's own.
+    pub(crate) fn has_no_record(&self, shard: ShardId) -> bool {
+        let mut unread = match self.log_bounds(shard) {
+            Ok(bounds) if !self.is_damaged(shard) => {
+                bounds.map_or(0..0, |log| log.first_index..log.last_index + 1)
+            }
+            _ => return false,
+        };
+        while !unread.is_empty() {
+            let entries = self.read_log(shard, unread.clone(), READ_BYTES);
+            let entries = entries.unwrap_or_default();
+            let mut payloads = entries.iter().map(|entry| &entry.payload);
+            let has_record = payloads.any(|payload| matches!(payload, LogPayload::Records(_)));
+            match entries.last() {
+                Some(last) if !has_record => unread.start = last.index + 1,
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    /// Closes a journal that [has no record](Self::has_no_record), and leaves its directory as if it were new.
+    /// Blocks. No clone of the journal may exist.
+    pub(crate) fn start_over(self, options: &JournalOptions) -> Result<(), OpenError> {
+        drop(self);
+        let dir = &options.data_dir;
+        let _lock = lock(dir)?;
+        forget_logs(dir, options.identity.shards).map_err(|error| directory::io(dir, error))
+    }
+}
+
+fn forget_logs(dir: &Path, shards: u32) -> io::Result<()> {
+    forget_fingerprint(dir)?;
+    let marks = mark::initial_file(shards).map_err(io::Error::other)?;
+    replace_synced(&dir.join(mark::FILE_NAME), &marks)?;
+    let discarded = dir.join(DISCARDED);
+    if discarded.exists() {
+        fs::remove_dir_all(&discarded)?;
+    }
+    fs::rename(dir.join(DATABASE), &discarded)?;
+    File::open(dir)?.sync_all()?;
+    fs::remove_dir_all(discarded)
+}

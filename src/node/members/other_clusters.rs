@@ -1,0 +1,121 @@
+//! Settings that name peers outside the cluster which the data directory holds.
+//!
+//! That is how a cluster grows, but also what happens when machines are started alone before they get their list
+//! of peers. A cluster of one that has stored nothing starts over with its peers. Any other asks them whether they
+//! have a cluster of their own, and a cluster of one does not serve beside such a peer.
+//!
+//! Invariant: a node asks before it listens and again afterwards. So of two that start at once, one finds the
+//! other, and one that has run all along is not ended by a cluster of one that starts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::addresses;
+use crate::cluster::membership::cache::MembershipCache;
+use crate::journal::Journal;
+use crate::net::NodeId;
+use crate::net::rpc::transport::Transport;
+use crate::net::status::MembershipStatus;
+use crate::settings::Settings;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A peer of the settings has another cluster.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "[[cluster.peers]] names node {peer} at {address}, but that node and node {me} each hold a cluster of their \
+     own, and two histories cannot be made one. To keep the data of node {peer}, copy out what you need of node \
+     {me} (phalanx export --data-dir), and let it join from an empty data directory with cluster.bootstrap = false \
+     (phalanx cluster join). To keep the data of node {me}, do that with node {peer}. To run both, correct \
+     [[cluster.peers]]"
+)]
+pub(crate) struct OtherCluster {
+    me: NodeId,
+    peer: NodeId,
+    address: String,
+}
+
+/// Whether the directory holds a cluster of one without any record, and the settings name peers.
+pub(in crate::node) fn may_start_over(settings: &Settings, journal: &Journal) -> bool {
+    addresses(settings).len() > 1
+        && MembershipCache::has_only_run_alone(&settings.node.data_dir, settings.node.id)
+        && (0..settings.cluster.shards).all(|shard| journal.has_no_record(shard))
+}
+
+/// Asks the peers of the settings that are no members.
+#[derive(Debug)]
+pub(in crate::node) struct Outsiders {
+    configured: BTreeMap<NodeId, String>,
+    members: Arc<MembershipCache>,
+    transport: Transport,
+}
+
+impl Outsiders {
+    /// Asks once. From then on this node tells those who ask that it has a cluster.
+    pub(in crate::node) async fn ask(
+        settings: &Settings,
+        journal: &Journal,
+        members: &Arc<MembershipCache>,
+        transport: Transport,
+    ) -> Result<Self, OtherCluster> {
+        let mut outsiders = Self {
+            configured: addresses(settings),
+            members: Arc::clone(members),
+            transport,
+        };
+        outsiders.ask_all().await?;
+        let nodes: Vec<NodeId> = outsiders.list().into_keys().collect();
+        if !nodes.is_empty() {
+            tracing::warn!(
+                ?nodes,
+                "[[cluster.peers]] names nodes that are no members of the cluster in this data directory, which \
+                 runs without them; start them empty with cluster.bootstrap = false, and run phalanx cluster join"
+            );
+        }
+        if !journal.blank_check(settings.cluster.shards)() {
+            outsiders.transport.note_history();
+        }
+        Ok(outsiders)
+    }
+
+    /// Keeps asking, and returns when this node must not serve any more.
+    pub(in crate::node) async fn watch(mut self) -> OtherCluster {
+        loop {
+            if let Err(other) = self.ask_all().await {
+                return other;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn list(&self) -> BTreeMap<NodeId, String> {
+        let members = &self.members;
+        let mut outsiders = self.configured.clone();
+        let is_member = members.standing(members.me()) == Some(MembershipStatus::Member);
+        outsiders.retain(|id, _| {
+            is_member && members.standing(*id).is_none() && !members.lost().contains(id)
+        });
+        outsiders
+    }
+
+    async fn ask_all(&mut self) -> Result<(), OtherCluster> {
+        let (me, transport) = (self.members.me(), &self.transport);
+        let questions = self.list().into_iter().map(|(peer, address)| async move {
+            let is_other = transport.has_other_cluster(peer, &address).await;
+            is_other.then_some(OtherCluster { me, peer, address })
+        });
+        let found = join_all(questions).await;
+        for other in found.into_iter().flatten() {
+            if self.members.members().len() == 1 {
+                return Err(other);
+            }
+            // A stray entry in a list must not end a cluster of several.
+            tracing::error!("{other}");
+            self.configured.remove(&other.peer);
+        }
+        Ok(())
+    }
+}
