@@ -14,5 +14,6 @@ mod logging;
 pub mod metrics;
 mod panics;
 pub(crate) mod trace;
+pub(crate) mod variables;
 
 pub use self::logging::{LoggingError, init};

@@ -18,11 +18,10 @@ use tokio::runtime::Handle;
 use super::http_client::{self, HttpClient, HttpClientError};
 use crate::settings::{Settings, TracingSettings};
 use crate::telemetry::trace::Tracer;
+use crate::telemetry::variables::{Export, OtelVariables};
 use crate::util::log_throttle::LogThrottle;
 
 const TRACES_PATH: &str = "/v1/traces";
-/// Time for one request. The exporter retries a few times, and then drops the batch.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Why `[tracing]` cannot be used.
@@ -34,6 +33,8 @@ pub(crate) enum OtlpError {
     MalformedHeader { file: PathBuf, line: usize },
     #[error("`tracing.ca_file`: {0}")]
     Tls(#[from] HttpClientError),
+    #[error("OTEL_EXPORTER_OTLP_CERTIFICATE: {0}")]
+    TlsOfVariable(#[source] HttpClientError),
     #[error("failed to set up the export of traces: {0}")]
     Exporter(#[from] ExporterBuildError),
 }
@@ -44,39 +45,57 @@ impl OtlpError {
         match self {
             Self::UnreadableHeaders { .. } | Self::MalformedHeader { .. } => "tracing.headers_file",
             Self::Tls(_) => "tracing.ca_file",
-            Self::Exporter(_) => "tracing.enabled",
+            Self::TlsOfVariable(_) | Self::Exporter(_) => "tracing.enabled",
         }
     }
 }
 
 /// Reads the files and variables that [`tracer`] would, and connects to nothing.
 pub(crate) fn check(settings: &TracingSettings) -> Result<(), OtlpError> {
-    exporter(settings).map(drop)
+    let export = OtelVariables::read(settings).export;
+    export.map_or(Ok(()), |export| exporter(settings, &export).map(drop))
 }
 
 /// The node's tracer, if tracing is on. Its requests run on the caller's runtime.
 pub(crate) fn tracer(settings: &Settings) -> Result<Option<Tracer>, OtlpError> {
-    Ok(exporter(&settings.tracing)?.map(|exporter| Tracer::new(settings, exporter)))
+    let OtelVariables { export, warnings } = OtelVariables::read(&settings.tracing);
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    let Some(export) = export else {
+        if settings.tracing.enabled {
+            tracing::info!("OTEL_SDK_DISABLED or OTEL_TRACES_EXPORTER turns tracing off");
+        }
+        return Ok(None);
+    };
+    let exporter = exporter(&settings.tracing, &export)?;
+    Ok(Some(Tracer::new(settings, &export, exporter)))
 }
 
-fn exporter(settings: &TracingSettings) -> Result<Option<SpanExporter>, OtlpError> {
-    if !settings.enabled {
-        return Ok(None);
-    }
+fn exporter(settings: &TracingSettings, export: &Export) -> Result<SpanExporter, OtlpError> {
+    let timeout = export.timeout;
     let ca_file = Some(settings.ca_file.as_path()).filter(|file| !file.as_os_str().is_empty());
+    let client = match export.ca_file.as_deref() {
+        None => http_client::build(ca_file, timeout)?,
+        file => http_client::build(file, timeout).map_err(OtlpError::TlsOfVariable)?,
+    };
+    let mut headers = export.headers.clone();
+    headers.extend(read_headers(&settings.headers_file)?);
     let client = CollectorClient {
-        client: http_client::build(ca_file, REQUEST_TIMEOUT)?,
-        headers: read_headers(&settings.headers_file)?,
+        client,
+        headers,
+        timeout,
         runtime: Handle::try_current().ok(),
         failure_log: LogThrottle::default(),
     };
     let mut builder = SpanExporter::builder().with_http().with_http_client(client);
+    builder = builder.with_timeout(timeout);
     let endpoint = settings.endpoint.trim().trim_end_matches('/');
     if !endpoint.is_empty() {
         let base = endpoint.strip_suffix(TRACES_PATH).unwrap_or(endpoint);
         builder = builder.with_endpoint(format!("{base}{TRACES_PATH}"));
     }
-    Ok(Some(builder.build()?))
+    Ok(builder.build()?)
 }
 
 /// One `Name: value` per line. Blank lines and those that start with `#` are skipped.
@@ -114,6 +133,8 @@ fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
 struct CollectorClient {
     client: HttpClient<Full<Bytes>>,
     headers: HeaderMap,
+    /// Time for one request. Within it the exporter retries a few times, and then drops the batch.
+    timeout: Duration,
     /// The SDK calls from a thread of its own, where hyper cannot run. `None` only in [`check`].
     runtime: Option<Handle>,
     failure_log: LogThrottle,
@@ -129,9 +150,10 @@ impl CollectorClient {
             Ok::<_, HttpError>(Response::from_parts(head, body.to_bytes()))
         };
         let runtime = self.runtime.as_ref().ok_or("there is no runtime")?;
-        let task = runtime.spawn(async { tokio::time::timeout(REQUEST_TIMEOUT, exchange).await });
+        let timeout = self.timeout;
+        let task = runtime.spawn(async move { tokio::time::timeout(timeout, exchange).await });
         task.await?
-            .map_err(|_| format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()))?
+            .map_err(|_| format!("no answer within {timeout:?}"))?
     }
 }
 

@@ -19,8 +19,12 @@ use opentelemetry::trace::{
 use opentelemetry::{Context, KeyValue, Value};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
+use opentelemetry_sdk::resource::TelemetryResourceDetector;
+use opentelemetry_sdk::trace::{
+    BatchConfigBuilder, BatchSpanProcessor, SdkTracer, SdkTracerProvider, SpanData, SpanExporter,
+};
 
+use super::variables::Export;
 use crate::settings::Settings;
 
 const SPANS: &str = "phalanx_trace_spans_total";
@@ -68,22 +72,24 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// Starts the thread that hands batches of spans to `exporter`.
-    pub(crate) fn new(settings: &Settings, exporter: impl SpanExporter + 'static) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        export: &Export,
+        exporter: impl SpanExporter + 'static,
+    ) -> Self {
         describe_counter!(SPANS, "Sampled spans that were started");
         describe_counter!(SPANS_EXPORTED, "Spans that the collector has accepted");
-        let mut provider = SdkTracerProvider::builder()
-            .with_resource(resource(settings))
-            .with_batch_exporter(Counted(exporter, counter!(SPANS_EXPORTED)));
-        let root_sampler = match settings.tracing.sample_one_in {
-            0 => Some(Sampler::AlwaysOff),
-            // The SDK's default, unless `OTEL_TRACES_SAMPLER` names another sampler.
-            1 => None,
-            one_in => Some(Sampler::TraceIdRatioBased(1.0 / f64::from(one_in))),
-        };
-        if let Some(root_sampler) = root_sampler {
-            provider = provider.with_sampler(Sampler::ParentBased(Box::new(root_sampler)));
-        }
-        let provider = provider.build();
+        let batches = BatchConfigBuilder::default()
+            .with_max_queue_size(export.max_queue_size)
+            .with_max_export_batch_size(export.max_batch_size)
+            .with_scheduled_delay(export.schedule_delay);
+        let processor = BatchSpanProcessor::builder(Counted(exporter, counter!(SPANS_EXPORTED)));
+        let provider = SdkTracerProvider::builder()
+            .with_resource(resource(settings, export))
+            .with_span_processor(processor.with_batch_config(batches.build()).build())
+            .with_sampler(export.sampler.clone())
+            .with_max_attributes_per_span(export.max_span_attributes)
+            .build();
         Self {
             tracer: provider.tracer("phalanx"),
             provider,
@@ -155,18 +161,19 @@ impl Span {
 
 /// Describes the node. The settings win over `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`, and
 /// those over our defaults.
-fn resource(settings: &Settings) -> Resource {
+fn resource(settings: &Settings, export: &Export) -> Resource {
     let mut resource = Resource::builder_empty().with_attributes([
         KeyValue::new("service.name", "phalanx"),
         KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
         KeyValue::new("service.instance.id", settings.node.id.to_string()),
         KeyValue::new("phalanx.cluster", settings.cluster.name.clone()),
     ]);
-    for (key, value) in Resource::builder().build().iter() {
-        // The SDK's name for a service that no variable names.
-        if !value.as_str().starts_with("unknown_service") {
-            resource = resource.with_attribute(KeyValue::new(key.clone(), value.clone()));
-        }
+    resource = resource.with_detector(Box::new(TelemetryResourceDetector));
+    for (key, value) in export.resource_attributes.iter().cloned() {
+        resource = resource.with_attribute(KeyValue::new(key, value));
+    }
+    if let Some(name) = export.service_name.clone() {
+        resource = resource.with_service_name(name);
     }
     match settings.tracing.service_name.trim() {
         "" => resource.build(),

@@ -4,6 +4,7 @@ mod across_nodes;
 
 use std::fs;
 
+use harness::authority::{Authority, Wish};
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
@@ -141,6 +142,71 @@ fn the_standard_variables_apply_once_tracing_is_enabled() {
     assert_eq!(spans[0].attributes["team"], "payments");
     let posted = &collector.posted("/v1/traces")[0];
     assert_eq!(posted.headers["authorization"], "Bearer x");
+}
+
+#[test]
+fn a_standard_variable_turns_the_export_off() {
+    let (directory, collector) = (temp_dir(), Recorder::start());
+    let setup = traced(NodeSetup::new(directory.path()), &collector.url());
+    for (name, value) in [
+        ("OTEL_SDK_DISABLED", "True"),
+        ("OTEL_TRACES_EXPORTER", "none"),
+    ] {
+        let mut node = setup.clone().variable(name, value).start();
+        node.send(&client::open(name).header("traceparent", SAMPLED));
+        let stored = events(&node, name);
+        node.stop();
+        assert!(collector.posted("/v1/traces").is_empty(), "{name}");
+        assert_eq!(stored[0]["traceparent"], SAMPLED);
+    }
+}
+
+#[test]
+fn variables_are_read_as_specified_or_named_as_ignored() {
+    let (directory, collector) = (temp_dir(), Recorder::start());
+    let mut node = traced(NodeSetup::new(directory.path()), &collector.url())
+        .variable("OTEL_RESOURCE_ATTRIBUTES", "team=pay%2C%20ship")
+        .variable("OTEL_EXPORTER_OTLP_HEADERS", "x-key=1")
+        .variable("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "")
+        .variable("OTEL_TRACES_SAMPLER", "ALWAYS_ON")
+        .variable("OTEL_BSP_MAX_QUEUE_SIZE", "0")
+        .variable("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
+        .variable("OTEL_EXPORTER_OTLP_TIMEOUT", "1500")
+        .start();
+    node.send(&Request::get("/v1/types").header("traceparent", NOT_SAMPLED));
+    let span = wait::until("a span", SOON, || collector.spans().pop());
+    assert_eq!(span.attributes["team"], "pay, ship");
+    assert_eq!(span.attributes["telemetry.sdk.language"], "rust");
+    assert_eq!(collector.posted("/v1/traces")[0].headers["x-key"], "1");
+
+    collector.answer(None);
+    node.send(&Request::get("/v1/types"));
+    wait::until("the export times out", SOON, || {
+        node.log().contains("no answer within 1.5s").then_some(())
+    });
+    node.kill();
+    for name in ["OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_EXPORTER_OTLP_PROTOCOL"] {
+        assert!(node.log().contains(&format!("{name} is ignored")));
+    }
+}
+
+/// Another node stands for a collector with HTTPS: its 404 comes only after the handshake.
+#[test]
+fn the_variable_for_a_certificate_names_the_collectors_ca() {
+    let (directory, other) = (temp_dir(), temp_dir());
+    let files = Authority::new("private").issue(other.path(), &Wish::name("127.0.0.1"));
+    let collector = NodeSetup::new(other.path())
+        .set("HTTP__TLS__CERTIFICATE_FILE", files.certificate.display())
+        .set("HTTP__TLS__PRIVATE_KEY_FILE", files.private_key.display())
+        .spawn();
+    wait::until("it listens", SOON, || collector.log().find("listening on"));
+    let url = format!("https://{}", collector.address);
+    let node = traced(NodeSetup::new(directory.path()), &url)
+        .variable("OTEL_EXPORTER_OTLP_CERTIFICATE", files.ca.to_str().unwrap())
+        .start();
+    node.send(&Request::get("/v1/types"));
+    wait::until("an export", SOON, || node.log().find("failed to export"));
+    assert!(node.log().contains("answered 404"), "{}", node.log());
 }
 
 #[test]
