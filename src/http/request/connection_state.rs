@@ -29,6 +29,8 @@ pub(crate) struct Refusal {
 pub(crate) struct ConnectionState {
     /// The address of the client.
     pub(crate) peer: OnceLock<SocketAddr>,
+    /// Whether it was accepted over the limit of connections, only to tell a probe from a client.
+    pub(crate) is_surplus: bool,
     /// Set before the request that stands for it is handed on.
     pub(crate) refusal: Mutex<Option<Refusal>>,
     /// The time limits of the request in progress.
@@ -65,6 +67,14 @@ impl Drop for BorrowedTimer<'_> {
 }
 
 impl ConnectionState {
+    pub(crate) fn new(peer: SocketAddr, is_surplus: bool) -> Arc<Self> {
+        Arc::new(Self {
+            peer: peer.into(),
+            is_surplus,
+            ..Self::default()
+        })
+    }
+
     /// Gives the connection's timer to a request. Over HTTP/2 those that come meanwhile get new ones.
     pub(crate) fn borrow_timer(&self) -> BorrowedTimer<'_> {
         BorrowedTimer {

@@ -1,8 +1,9 @@
 //! The accept loop: admits connections up to a limit, and winds them down at shutdown.
 //!
-//! It never waits for a client. A connection over the limit gets an immediate 503 instead of
-//! hanging.
+//! It never waits for a client. A connection over the limit gets 503 instead of hanging, unless it asks
+//! whether the node is alive: a supervisor would restart a node that is only busy.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -15,13 +16,16 @@ use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::JoinHandle;
 
+use super::admission::too_many_connections;
 use super::connection::serve_connection;
 use super::guard::Socket;
 use super::query_handler::SiteQueryHandler;
 use super::service::Site;
 use super::tls::{self, Spoken};
 use crate::http::api::app::{App, HttpApp};
+use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::limits::HttpLimits;
 use crate::http::request::trace::new_trace_id;
 use crate::http::response::code::Code;
@@ -30,8 +34,10 @@ use crate::http::response::render_and_close;
 use crate::net::tls::HttpsCertificate;
 use crate::util::log_throttle::LogThrottle;
 
-/// Refusals that may be in progress at the same time; beyond it connections are just closed.
-const MAX_REFUSALS: usize = 64;
+/// Connections over the limit that may be open at the same time; the oldest is closed for a new one.
+const MAX_SURPLUS: usize = 64;
+/// Time for each step of such a connection: its first byte, its request, and the answer.
+const SURPLUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for a refused client to take its answer.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Wait after `accept` failed for want of file handles or memory: trying again at once would spin.
@@ -58,7 +64,7 @@ pub(crate) async fn serve_app(listener: TcpListener, app: App, shutdown: impl Fu
     let slots = Arc::new(Semaphore::new(
         limits.max_connections.min(Semaphore::MAX_PERMITS),
     ));
-    let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
+    let mut surplus = VecDeque::new();
     let site = Site::new(Arc::new(app));
     let app = &site.app;
     // Other members are answered as long as clients are.
@@ -88,7 +94,8 @@ pub(crate) async fn serve_app(listener: TcpListener, app: App, shutdown: impl Fu
             Ok(slot) => take(socket, peer, slot, &site, wind_down.clone()),
             Err(_) => {
                 app.metrics.connections_refused.increment(1);
-                refuse(socket, &refusals, app);
+                make_room(&mut surplus).await;
+                surplus.push_back(tokio::spawn(serve_surplus(socket, peer, site.clone())));
             }
         }
     }
@@ -131,19 +138,28 @@ fn take(
             // one does not.
             tokio::time::sleep(linger).await;
         };
-        match &site.app.callers.certificate {
-            None => serve_connection(socket, peer, &site, told).await,
-            Some(certificate) => Box::pin(serve_tls(socket, peer, certificate, &site, told)).await,
-        }
+        serve_socket(socket, ConnectionState::new(peer, false), &site, told).await;
         open.decrement(1.0);
         drop(slot);
     });
 }
 
+async fn serve_socket(
+    socket: TcpStream,
+    state: Arc<ConnectionState>,
+    site: &Site,
+    shutdown: impl Future<Output = ()>,
+) {
+    match &site.app.callers.certificate {
+        None => serve_connection(socket, state, site, shutdown).await,
+        Some(certificate) => Box::pin(serve_tls(socket, state, certificate, site, shutdown)).await,
+    }
+}
+
 /// Serves a connection of the HTTPS port. The handshake has as long as a request's head.
 async fn serve_tls(
     socket: TcpStream,
-    peer: SocketAddr,
+    state: Arc<ConnectionState>,
     certificate: &HttpsCertificate,
     site: &Site,
     shutdown: impl Future<Output = ()>,
@@ -156,37 +172,42 @@ async fn serve_tls(
         () = &mut shutdown => return,
     };
     match spoken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(Spoken::Tls(socket)) => serve_connection(socket, peer, site, shutdown).await,
+        Ok(Spoken::Tls(socket)) => serve_connection(socket, state, site, shutdown).await,
         Ok(Spoken::Plaintext(socket)) => {
             let detail = "this port speaks HTTPS; use an https:// URL";
             let problem = Problem::new(Code::MalformedRequest, detail);
             answer_and_close(socket, &site.app, problem).await;
         }
-        Err(error) => tracing::debug!(%peer, %error, "a client's TLS handshake failed"),
+        Err(error) => {
+            let peer = state.peer.get().map(tracing::field::display);
+            tracing::debug!(peer, %error, "a client's TLS handshake failed");
+        }
     }
 }
 
-/// Answers 503 without reading the request, and closes.
-fn refuse(socket: TcpStream, refusals: &Arc<Semaphore>, app: &Arc<App>) {
-    let Ok(slot) = refusals.clone().try_acquire_owned() else {
-        return;
-    };
-    let problem = Problem::new(Code::Overloaded, "the node has too many open connections");
-    let app = Arc::clone(app);
-    tokio::spawn(async move {
-        let _slot = slot;
-        let Some(certificate) = &app.callers.certificate else {
-            return answer_and_close(socket, &app, problem).await;
-        };
-        let handshake = tls::handshake(socket, certificate, REFUSAL_TIMEOUT);
-        let spoken = tokio::time::timeout(REFUSAL_TIMEOUT * 4, handshake).await;
-        // An HTTP/2 client could not read the answer, and sees a closed connection.
-        if let Ok(Ok(Spoken::Tls(socket))) = spoken
-            && !socket.is_http2()
-        {
-            answer_and_close(socket, &app, problem).await;
-        }
-    });
+/// Closes the oldest surplus connection if there are too many, so that silent ones cannot keep a probe out.
+async fn make_room(surplus: &mut VecDeque<JoinHandle<()>>) {
+    surplus.retain(|task| !task.is_finished());
+    if surplus.len() >= MAX_SURPLUS
+        && let Some(oldest) = surplus.pop_front()
+    {
+        oldest.abort();
+        // Its descriptor is free only once the task is gone.
+        oldest.await.ok();
+    }
+}
+
+/// Serves a connection over the limit for a moment. Admission refuses all of its requests but the probes.
+async fn serve_surplus(socket: TcpStream, peer: SocketAddr, site: Site) {
+    let mut first = [0];
+    let spoke = tokio::time::timeout(SURPLUS_TIMEOUT, socket.peek(&mut first)).await;
+    if spoke.is_ok() {
+        let wind_down = tokio::time::sleep(SURPLUS_TIMEOUT);
+        let served = serve_socket(socket, ConnectionState::new(peer, true), &site, wind_down);
+        tokio::time::timeout(SURPLUS_TIMEOUT * 2, served).await.ok();
+    } else if site.app.callers.certificate.is_none() {
+        answer_and_close(socket, &site.app, too_many_connections()).await;
+    }
 }
 
 async fn answer_and_close(mut socket: impl Socket, app: &App, problem: Problem) {

@@ -3,6 +3,7 @@
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, Method, Version, request};
 
+use crate::http::api::admin::health::RESTART_PROBES;
 use crate::http::api::app::App;
 use crate::http::api::{access, roles, timeline};
 use crate::http::request::connection_state::ConnectionState;
@@ -18,6 +19,9 @@ pub(super) async fn admit(
     rules: &Rules,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
+    if connection.is_surplus && !RESTART_PROBES.contains(&parts.uri.path()) {
+        return Err(Box::new(too_many_connections()));
+    }
     check_http2(app, parts)?;
     app.callers.browsers.check(rules.permission, parts)?;
     access::admit(app, connection, rules, parts).await?;
@@ -27,6 +31,10 @@ pub(super) async fn admit(
     }
     roles::check(app, rules.role)?;
     app.callers.check(rules.permission, &parts.headers)
+}
+
+pub(super) fn too_many_connections() -> Problem {
+    Problem::new(Code::Overloaded, "the node has too many open connections")
 }
 
 /// What the guard sees to for HTTP/1.1.

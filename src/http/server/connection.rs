@@ -4,7 +4,6 @@
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -38,7 +37,7 @@ const SEND_BUFFER_BYTES: usize = 16 * 1024;
 /// progress are answered.
 pub(crate) async fn serve_connection(
     mut socket: impl Socket,
-    peer: SocketAddr,
+    state: Arc<ConnectionState>,
     site: &Site,
     shutdown: impl Future<Output = ()>,
 ) {
@@ -55,8 +54,6 @@ pub(crate) async fn serve_connection(
             () = &mut shutdown => return,
         }
     };
-    let state = Arc::new(ConnectionState::default());
-    state.peer.get_or_init(|| peer);
     let service = service(site.clone(), state.clone());
     if is_http2 {
         let guard = FrameGuard::new(socket, received, app.limits.frames(), state.clone());

@@ -218,6 +218,7 @@ impl Route {
         if parts.version < Version::HTTP_2
             && (lost
                 || !body::discard(&parts.headers, body).await
+                || connection.is_surplus
                 || app.closing.load(Ordering::Relaxed))
         {
             reply

@@ -49,12 +49,6 @@ pub(super) struct TlsSocket {
     stall_limit: Duration,
 }
 
-impl TlsSocket {
-    pub(super) fn is_http2(&self) -> bool {
-        self.stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice())
-    }
-}
-
 impl Socket for Box<TlsSocket> {
     fn poll_left(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match ready!(Pin::new(&mut self.stream).poll_fill_buf(cx)) {

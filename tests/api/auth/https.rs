@@ -85,6 +85,32 @@ impl Https {
     }
 }
 
+/// Kubernetes probes HTTPS with either version.
+#[test]
+fn a_node_without_room_for_connections_is_alive_over_both_protocols() {
+    let Some(https) = Https::start("probes over HTTPS", |setup| {
+        setup
+            .set("HTTP__MAX_CONNECTIONS", 4)
+            .set("HTTP__HEADER_TIMEOUT_MS", 600_000)
+    }) else {
+        return;
+    };
+    let mut idle = Vec::new();
+    for (protocol, version) in [("--http2", "2"), ("--http1.1", "1.1")] {
+        let format = "%{http_version} %{http_code}";
+        let options = [protocol, "--output", "/dev/null", "--write-out", format];
+        for (path, status) in [("/v1/types", 503), ("/livez", 200)] {
+            wait::until(path, SOON, || {
+                idle.push(TcpStream::connect(https.node.address).unwrap());
+                idle.truncate(50);
+                https
+                    .curl(path, &options)
+                    .filter(|it| *it == format!("{version} {status}"))
+            });
+        }
+    }
+}
+
 #[test]
 fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
     let Some(https) = Https::start("curl over HTTPS", |setup| {

@@ -237,7 +237,7 @@ fn connections_over_the_limit_hear_so_at_once() {
     assert_eq!(first.get("/livez").status, 200);
     assert_eq!(second.get("/livez").status, 200);
     let mut third = listener.connect();
-    third.write(request("GET", "/livez", "", "").as_bytes());
+    third.write(request("GET", "/v1/types", "", "").as_bytes());
     let reply = third.read();
     reply.problem(503, "overloaded");
     assert_eq!(reply.header("connection"), Some("close"));
@@ -245,7 +245,7 @@ fn connections_over_the_limit_hear_so_at_once() {
     drop(first);
     eventually("there is room again", || {
         let mut next = listener.connect();
-        next.write(request("GET", "/livez", "", "").as_bytes());
+        next.write(request("GET", "/v1/types", "", "").as_bytes());
         next.try_read(false)
             .is_some_and(|reply| reply.status == 200)
     });

@@ -179,6 +179,31 @@ fn idle_connections_leave_the_files_that_the_journal_needs() {
     );
     drop((idle, late));
     wait::until("a free connection", Duration::from_secs(20), || {
-        (Client::new(fixture.node.address).get("/livez").status == 200).then_some(())
+        (fixture.send(&Request::get("/v1/types")).status == 200).then_some(())
     });
+}
+
+/// A supervisor's probe comes on a new connection.
+#[test]
+fn a_node_without_room_for_connections_is_alive_and_not_ready() {
+    let fixture = Fixture::with(|setup| {
+        let setup = setup.wrapped_by(&["prlimit", "--nofile=1024:1024", "--"]);
+        setup.set("HTTP__HEADER_TIMEOUT_MS", 600_000)
+    });
+    // More than the limit, and than the node holds beyond it.
+    let open = |_| Connection::open(fixture.node.address).expect("the node listens");
+    let _idle: Vec<Connection> = (0..500).map(open).collect();
+    for (request, status) in [
+        (Request::get("/livez"), 200),
+        (Request::new("HEAD", "/livez?verbose"), 200),
+        (Request::get("/startupz"), 200),
+        (Request::get("/readyz"), 503),
+        (Request::get("/no/such/path"), 503),
+        (client::open("refused"), 503),
+    ] {
+        let response = fixture.send(&request);
+        assert_eq!(response.status, status, "{request:?}");
+        assert_eq!(response.header("connection"), Some("close"));
+        assert!(status == 200 || response.code() == "overloaded");
+    }
 }

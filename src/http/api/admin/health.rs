@@ -11,8 +11,9 @@ use http::StatusCode;
 use http::Uri;
 use serde_json::{Value, json};
 
+use crate::cluster::manager::ClusterManager;
+use crate::cluster::routing::Router;
 use crate::http::api::Endpoint;
-use crate::http::api::app::App;
 use crate::http::api::extract::AppState;
 use crate::http::metrics::set_ready;
 use crate::http::response::code::Code;
@@ -22,12 +23,17 @@ use crate::http::routes::operation::{Response, Tag, any_object, query};
 use crate::http::routes::{NodeRole, Permission};
 use crate::telemetry::metrics::measure_process;
 
+const LIVEZ: &str = "/livez";
+const STARTUPZ: &str = "/startupz";
+/// The probes whose failure makes a supervisor restart the node.
+pub(crate) const RESTART_PROBES: [&str; 2] = [LIVEZ, STARTUPZ];
+
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let values = json!({"type": "string", "enum": ["", "true", "false"]});
     let mut verbose = query("verbose", "List the checks.", values);
     verbose["allowEmptyValue"] = true.into();
     vec![
-        Endpoint::get("/livez", live)
+        Endpoint::get(LIVEZ, live)
             .access(Permission::Probe, NodeRole::Any)
             .describe("live", Tag::OPERATION, "Liveness probe")
             .parameters([verbose.clone()])
@@ -39,7 +45,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters([verbose.clone()])
             .reply_schema(200, "The node can take requests.", any_object())
             .problems(&[400, 503]),
-        Endpoint::get("/startupz", started)
+        Endpoint::get(STARTUPZ, started)
             .access(Permission::Probe, NodeRole::Any)
             .describe("started", Tag::OPERATION, "Startup probe")
             .parameters([verbose])
@@ -70,7 +76,7 @@ async fn live(State(app): AppState, uri: Uri) -> Answered {
 /// Whether the node can take requests.
 async fn ready(State(app): AppState, uri: Uri) -> Answered {
     let verbose = verbose(&uri);
-    let checks = readiness_checks(&app);
+    let checks = readiness_checks(&app.router, &app.manager);
     if checks.iter().all(|(_, result)| result.is_ok()) {
         app.started.store(true, Ordering::Relaxed);
         return Ok(passed("ready", verbose.then_some(checks)));
@@ -82,7 +88,7 @@ async fn ready(State(app): AppState, uri: Uri) -> Answered {
 /// supervisor that loses patience would only prolong it.
 async fn started(State(app): AppState, uri: Uri) -> Answered {
     let verbose = verbose(&uri);
-    let checks = checks(&app);
+    let checks = checks(&app.router, &app.manager);
     let ready = checks.iter().all(|(_, result)| result.is_ok());
     if ready {
         app.started.store(true, Ordering::Relaxed);
@@ -99,7 +105,7 @@ async fn started(State(app): AppState, uri: Uri) -> Answered {
 
 /// All metrics in Prometheus' text format.
 async fn metrics(State(app): AppState) -> Reply {
-    let checks = readiness_checks(&app);
+    let checks = readiness_checks(&app.router, &app.manager);
     set_ready(checks.iter().all(|(_, result)| result.is_ok()));
     if let Some(outbox) = &app.outbox {
         outbox.measure();
@@ -109,15 +115,16 @@ async fn metrics(State(app): AppState) -> Reply {
     typed(StatusCode::OK, media_type, app.prometheus.render())
 }
 
-fn checks(app: &App) -> Checks {
-    let mut checks = app.router.readiness();
-    checks.push(("membership".to_owned(), app.manager.belongs()));
+fn checks(router: &Router, manager: &ClusterManager) -> Checks {
+    let mut checks = router.readiness();
+    checks.push(("membership".to_owned(), manager.belongs()));
     checks
 }
 
-fn readiness_checks(app: &App) -> Checks {
-    let mut checks = checks(app);
-    checks.push(("copies".to_owned(), app.router.caught_up()));
+/// The checks of `/readyz`.
+pub(crate) fn readiness_checks(router: &Router, manager: &ClusterManager) -> Checks {
+    let mut checks = checks(router, manager);
+    checks.push(("copies".to_owned(), router.caught_up()));
     checks
 }
 
