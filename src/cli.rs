@@ -138,9 +138,10 @@ where
     cli.client.install();
     match cli.command {
         Command::New(arguments) => arguments.run(),
-        Command::Serve(arguments) => {
-            arguments.run(|loaded| serve(node().extra_settings(loaded.extra), loaded.settings))
-        }
+        Command::Serve(arguments) => arguments.run(|file| {
+            let settings = file.loaded.settings.clone();
+            serve(node().settings_file(file), settings)
+        }),
         Command::Demo(arguments) => arguments.run(node()),
         Command::CheckConfig(arguments) => arguments.run(&node()),
         Command::Verify(arguments) => arguments.run(node()),

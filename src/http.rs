@@ -18,6 +18,7 @@ mod response;
 mod routes;
 mod server;
 
+pub(crate) use self::api::admin::health::readiness_checks;
 pub(crate) use self::api::app::App;
 pub use self::api::app::HttpApp;
 pub(crate) use self::api::export::{ExportError, Exporter};

@@ -1,7 +1,7 @@
 //! A node's settings: section types, embedded defaults, loading from TOML and the environment,
 //! validation, and the origin of each value.
 //!
-//! This module starts nothing, and touches neither the data directory nor a socket.
+//! This module starts nothing, and touches neither the data directory nor the network.
 //!
 //! Invariant: a [`Settings`] returned by [`Settings::load`] passes [`Settings::validate`], so no
 //! other code checks ranges again.
@@ -12,6 +12,7 @@ mod error;
 mod extra;
 mod file;
 mod load;
+mod memory;
 mod origin;
 mod paths;
 mod rules;
@@ -28,7 +29,9 @@ pub use self::error::{Problem, ProblemKind, SettingsError};
 pub use self::extra::ExtraSettings;
 pub use self::load::{Entry, LoadedSettings};
 pub use self::origin::Origin;
-pub(crate) use self::rules::{MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url};
+pub(crate) use self::rules::{
+    LoopbackMember, MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url,
+};
 pub(crate) use self::schema::VARIABLE_PREFIX;
 pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};

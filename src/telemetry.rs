@@ -16,4 +16,5 @@ mod panics;
 pub(crate) mod trace;
 pub(crate) mod variables;
 
+pub(crate) use self::logging::set_level;
 pub use self::logging::{LoggingError, init};

@@ -1,10 +1,11 @@
 //! `phalanx check-config FILE`: prints the effective settings and their origins.
 //!
-//! It reads the certificates and the policy, but opens neither the data directory nor a socket.
+//! It reads the certificates and the policy, but does not open the data directory, listen or connect.
 //!
 //! Invariant: the plain output is valid TOML with the same values, so it can be saved, compared and
 //! used as a configuration file.
 
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,7 +17,8 @@ use crate::auth::Authenticator;
 use crate::net::tls::{Tls, TlsFiles};
 use crate::node::NodeBuilder;
 use crate::projection::StoreAddress;
-use crate::settings::{LoadedSettings, Origin, Settings, SettingsError};
+use crate::settings::{LoadedSettings, LoopbackMember, Origin, Settings, SettingsError};
+use crate::telemetry::variables::OtelVariables;
 
 /// Width up to which origins are aligned; one long list must not push them all away.
 const MAX_ALIGNED: usize = 60;
@@ -29,15 +31,24 @@ pub(crate) struct Arguments {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    /// Print only warnings and errors
+    #[arg(long, short, conflicts_with = "json")]
+    quiet: bool,
 }
 
 impl Arguments {
     pub(super) fn run(self, node: &NodeBuilder) -> ExitCode {
         match load(self.file.as_deref(), node) {
+            Ok(_) if self.quiet => ExitCode::SUCCESS,
             Ok(loaded) if self.json => {
                 output::result(format!("{:#}\n", as_json(self.file.as_deref(), &loaded)).as_bytes())
             }
-            Ok(loaded) => output::result(as_lines(&loaded).as_bytes()),
+            Ok(loaded) => {
+                if let Some(note) = loaded.memory_note() {
+                    writeln!(io::stderr().lock(), "phalanx: {note}").ok();
+                }
+                output::result(as_lines(&loaded).as_bytes())
+            }
             Err(error) => output::unusable(&error),
         }
     }
@@ -52,6 +63,9 @@ fn load(file: Option<&Path>, node: &NodeBuilder) -> Result<LoadedSettings, Setti
     for warning in StoreAddress::warnings(&loaded.settings.projections.store.0) {
         settings::warn(&format!("projections.store: {warning}"));
     }
+    for warning in OtelVariables::read(&loaded.settings.tracing).warnings {
+        settings::warn(&warning);
+    }
     if let Ok(Some(authenticator)) = Authenticator::load(&loaded.settings.auth) {
         for warning in authenticator.warnings(&node.catalog()) {
             settings::warn(&warning);
@@ -65,7 +79,13 @@ fn load(file: Option<&Path>, node: &NodeBuilder) -> Result<LoadedSettings, Setti
     } = &loaded.settings;
     let refused = TlsFiles::of(&transport.tls)
         .and_then(|files| Tls::check(node.id, &cluster.name, &files).err());
-    loaded.refuse_for(refused.map(|error| (error.key(), error.to_string())))?;
+    let mut refused = Vec::from_iter(refused.map(|error| (error.key(), error.to_string())));
+    match LoopbackMember::find(cluster) {
+        Some(found) if found.is_certain => refused.push((found.key, found.message)),
+        Some(found) => settings::warn(&found.message),
+        None => {}
+    }
+    loaded.refuse_for(refused)?;
     Ok(loaded)
 }
 

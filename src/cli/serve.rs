@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::{output, settings};
-use crate::settings::LoadedSettings;
+use crate::node::SettingsFile;
+use crate::settings::LoopbackMember;
 use crate::util::failpoints;
 use crate::{journal, telemetry};
 
@@ -25,7 +26,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(self, serve: impl FnOnce(LoadedSettings) -> ExitCode) -> ExitCode {
+    pub(super) fn run(self, serve: impl FnOnce(SettingsFile) -> ExitCode) -> ExitCode {
         let _armed = match failpoints::arm() {
             Ok(armed) => armed,
             Err(error) => return output::unusable(&error),
@@ -37,7 +38,8 @@ impl Arguments {
         if let Err(error) = telemetry::init(&loaded.settings.log) {
             return output::failed(&error);
         }
-        for warning in loaded.warnings() {
+        let loopback = LoopbackMember::find(&loaded.settings.cluster).map(|found| found.message);
+        for warning in loaded.warnings().iter().chain(&loopback) {
             // The log's level may hide warnings, and these must be seen: the node may start empty.
             if tracing::enabled!(tracing::Level::WARN) {
                 tracing::warn!("{warning}");
@@ -45,12 +47,18 @@ impl Arguments {
                 settings::warn(warning);
             }
         }
+        if let Some(note) = loaded.memory_note() {
+            tracing::info!("{note}");
+        }
         let data_dir = &loaded.settings.node.data_dir;
         if let Err(error) = self.mark(data_dir) {
             let data_dir = data_dir.display();
             return output::failed(&format_args!("failed to prepare {data_dir}: {error}"));
         }
-        serve(loaded)
+        serve(SettingsFile {
+            path: self.config,
+            loaded,
+        })
     }
 
     /// Records the flags in the data directory, where they outlast a crash.

@@ -23,8 +23,11 @@ use super::care::scrub::Scrubber;
 use super::care::{ballast, reclaim, restart};
 use super::core::{Core, CoreDeps};
 use super::members::other_clusters::{self, Outsiders};
+use super::process::notify::{Newcomer, Notifier};
+use super::process::prerequisites;
+use super::process::reload::SettingsFile;
+use super::process::signals::Signals;
 use super::shapes::ShapeCheck;
-use super::shutdown::Signals;
 use super::{Node, NodeError, NodeFailure, hidden_types, members, open_files, outbox, read_side};
 use crate::auth::Catalog;
 use crate::backup::{Backup, Store};
@@ -72,6 +75,7 @@ pub struct NodeBuilder {
     refused_publication: Option<PublicationError>,
     validates_commands: bool,
     pub(crate) extra: ExtraSettings,
+    settings_file: Option<Box<SettingsFile>>,
 }
 
 impl NodeBuilder {
@@ -134,6 +138,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Takes the extra settings of a file, which [`Self::run`] reloads on SIGHUP.
+    pub(crate) fn settings_file(mut self, file: SettingsFile) -> Self {
+        self.extra = file.loaded.extra.clone();
+        self.settings_file = Some(Box::new(file));
+        self
+    }
+
     /// Adds the sample aggregates of the stock node, with their views and publications.
     #[must_use]
     pub fn samples(self) -> Self {
@@ -176,6 +187,9 @@ impl NodeBuilder {
 
     /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
     /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
+    ///
+    /// It first waits for a listen address that the machine lacks, and for a volume of `/etc/fstab` that would
+    /// hold the data directory. SIGHUP does not end it. Under systemd it sends what `Type=notify` expects.
     #[must_use]
     pub fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
@@ -232,9 +246,19 @@ impl NodeBuilder {
             .map_or(stopped, |panic| Err(panic.into()))
     }
 
-    async fn run_until_stopped(self, settings: Settings) -> Result<Stopped, NodeFailure> {
+    async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeFailure> {
         // First of all: what has begun to start may be serving before it is there as a whole.
-        let mut signals = Signals::listen().map_err(NodeError::Runtime)?;
+        let mut signals = Signals::listen(self.settings_file.take()).map_err(NodeError::Runtime)?;
+        let notifier = Notifier::from_environment();
+        let stop_limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
+        tokio::select! {
+            () = prerequisites::wait(&settings, &notifier) => notifier.status("starting"),
+            signal = signals.next() => {
+                tracing::info!(signal, "asked to stop");
+                return Ok(Stopped::InOrder);
+            }
+        }
+        let newcomer = Newcomer::of(&settings);
         let data_dir = settings.node.data_dir.clone();
         let mut restarts = false;
         let mut starting = Box::pin(self.launch(settings));
@@ -250,7 +274,11 @@ impl NodeBuilder {
             let mut refusals = std::mem::replace(&mut node.refusals, mpsc::unbounded_channel().1);
             tokio::select! {
                 Some(failure) = refusals.recv() => refused = Some(failure),
-                signal = signals.next() => tracing::info!(signal, "asked to stop"),
+                signal = signals.next() => {
+                    tracing::info!(signal, "asked to stop");
+                    notifier.stopping(stop_limit);
+                }
+                never = notifier.follow(node, newcomer) => match never {},
                 displaced = node.displaced() => return Err(displaced.into()),
                 _ = node.panicked() => {}
                 () = restart::needed(&data_dir) => restarts = true,

@@ -15,7 +15,8 @@ use super::origin::Origin;
 use super::rules::{self, Violation};
 use super::schema::{self, SECRET, Schema};
 use super::values::store_address::StoreAddress;
-use super::{ExtraSettings, Settings, environment, extra, file, paths, tree};
+use super::{ExtraSettings, Settings, environment, extra, file, memory, paths, tree};
+use crate::util::cgroup;
 
 /// Validated settings, with the origin of each value.
 #[derive(Debug, Clone)]
@@ -27,6 +28,7 @@ pub struct LoadedSettings {
     origins: BTreeMap<String, Origin>,
     values: Dict,
     warnings: Vec<String>,
+    memory_note: Option<String>,
 }
 
 /// One key of [`LoadedSettings`], for a report.
@@ -50,7 +52,8 @@ impl Entry {
 
 impl LoadedSettings {
     /// Loads the defaults, then the file if one is given, then this process's environment; later sources
-    /// override earlier ones.
+    /// override earlier ones. The default sizes of caches and buffers are lowered to fit the memory limit of the
+    /// process's cgroup.
     ///
     /// Pass `extra` to [`NodeBuilder::extra_settings`](crate::node::NodeBuilder::extra_settings), and
     /// `settings` to its `run` or `start`.
@@ -59,10 +62,11 @@ impl LoadedSettings {
     /// The file is missing, unreadable or not TOML; or [`SettingsError::Invalid`] with every
     /// unknown key, bad value and broken rule.
     pub fn load(path: Option<&Path>) -> Result<Self, SettingsError> {
-        Self::load_with(path, std::env::vars_os())
+        Self::load_with(path, std::env::vars_os())?.fit_to_cgroup()
     }
 
-    /// The same as [`Self::load`] with the given variables in place of those of the process.
+    /// The same as [`Self::load`] with the given variables in place of those of the process, and without its
+    /// memory limit.
     ///
     /// # Errors
     /// The same as [`Self::load`].
@@ -84,6 +88,23 @@ impl LoadedSettings {
             from_environment,
             home.filter(|home| home.is_absolute()),
         )
+    }
+
+    fn fit_to_cgroup(mut self) -> Result<Self, SettingsError> {
+        let Some(limit) = cgroup::memory_limit() else {
+            return Ok(self);
+        };
+        let is_set = |key: &str| self.origins.contains_key(key);
+        let fitted = memory::fit(&mut self.settings, limit, is_set);
+        self.memory_note = fitted.note;
+        self.warnings.extend(fitted.warning);
+        self.values = shown_values(&self.settings, &self.extra)?;
+        Ok(self)
+    }
+
+    /// One line on the defaults that were lowered to fit the memory limit, if any were.
+    pub(crate) fn memory_note(&self) -> Option<&str> {
+        self.memory_note.as_deref()
     }
 
     /// Where the value of a key came from; [`Origin::Default`] for a key that nothing set.
@@ -147,10 +168,11 @@ impl Settings {
     /// As there, and when a key of [`ExtraSettings`] differs from its default, because the node would
     /// ignore it.
     pub fn load(path: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
-        Self::load_with(path, std::env::vars_os())
+        Self::load_with(path, std::env::vars_os())?.fit_to_cgroup()
     }
 
-    /// Like [`Settings::load`], with these variables instead of the process's environment.
+    /// Like [`Settings::load`], with these variables instead of the process's environment, and without its
+    /// memory limit.
     ///
     /// # Errors
     /// The same as [`Settings::load`].
@@ -266,25 +288,27 @@ fn merge(
         .peers
         .retain(|peer| peer.id != settings.node.id);
 
-    let mut values = schema::to_dict(&settings, &extra)?;
-    hide(&mut values);
+    let values = shown_values(&settings, &extra)?;
     Ok(LoadedSettings {
         settings,
         extra,
         origins,
         values,
         warnings,
+        memory_note: None,
     })
 }
 
 /// What may hold a password is shown without it.
-fn hide(values: &mut Dict) {
+fn shown_values(settings: &Settings, extra: &ExtraSettings) -> Result<Dict, SettingsError> {
+    let mut values = schema::to_dict(settings, extra)?;
     let (section, name) = SECRET.split_once('.').unwrap_or_default();
     if let Some(Value::Dict(_, section)) = values.get_mut(section)
         && let Some(Value::String(_, text)) = section.get_mut(name)
     {
         *text = StoreAddress::shown(text);
     }
+    Ok(values)
 }
 
 /// As they stand in the file, and those of elsewhere behind them.

@@ -12,7 +12,7 @@ mod tls;
 mod tracing;
 
 pub(crate) use self::auth::is_protected_url;
-pub(crate) use self::cluster::is_host_port;
+pub(crate) use self::cluster::{LoopbackMember, is_host_port};
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -5,6 +5,7 @@
 mod printable;
 
 use std::io::{self, IsTerminal};
+use std::sync::OnceLock;
 
 use thiserror::Error;
 use tracing::level_filters::LevelFilter;
@@ -13,7 +14,7 @@ use tracing_subscriber::filter::{EnvFilter, FilterExt, FilterFn, ParseError, fil
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
-use tracing_subscriber::{Layer, Registry, fmt};
+use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use super::panics;
 use crate::settings::{LogFormat, LogSettings};
@@ -32,6 +33,11 @@ const SEES_REQUESTS: [&str; 10] = [
     "serde_json",
     "httparse",
 ];
+
+type FilterHandle = reload::Handle<EnvFilter, Registry>;
+
+/// The filter of the log that [`init`] started.
+static FILTER: OnceLock<FilterHandle> = OnceLock::new();
 
 /// Why the log could not be set up.
 #[derive(Debug, Error)]
@@ -65,8 +71,20 @@ pub fn init(settings: &LogSettings) -> Result<(), LoggingError> {
         },
         colours: terminal && !plain,
     };
-    subscriber(&settings.level, style, io::stderr)?.try_init()?;
+    let (subscriber, filter) = subscriber(&settings.level, style, io::stderr)?;
+    subscriber.try_init()?;
+    FILTER.get_or_init(|| filter);
     panics::log();
+    Ok(())
+}
+
+/// Changes the level of the log that [`init`] started.
+pub(crate) fn set_level(level: &str) -> Result<(), LoggingError> {
+    let filter = filter(level)?;
+    if let Some(handle) = FILTER.get() {
+        // It fails only without a subscriber, and the global one is never dropped.
+        handle.reload(filter).ok();
+    }
     Ok(())
 }
 
@@ -100,21 +118,25 @@ struct Style {
     colours: bool,
 }
 
+fn filter(level: &str) -> Result<EnvFilter, LoggingError> {
+    // Of two that say something of the same, the later one wins, which is what was set.
+    let moved = moved_directives(level);
+    let directives = format!("{BASE_LEVEL},{QUIET},{moved}{level}");
+    EnvFilter::try_new(directives).map_err(|source| LoggingError::Level {
+        level: level.to_owned(),
+        source,
+    })
+}
+
 fn subscriber<W>(
     level: &str,
     style: Style,
     writer: W,
-) -> Result<impl Subscriber + Send + Sync, LoggingError>
+) -> Result<(impl Subscriber + Send + Sync, FilterHandle), LoggingError>
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    // Of two that say something of the same, the later one wins, which is what was set.
-    let moved = moved_directives(level);
-    let directives = format!("{BASE_LEVEL},{QUIET},{moved}{level}");
-    let filter = EnvFilter::try_new(directives).map_err(|source| LoggingError::Level {
-        level: level.to_owned(),
-        source,
-    })?;
+    let (filter, handle) = reload::Layer::new(filter(level)?);
     // The layer would report a failed write with `eprintln!`, which panics when standard error is
     // closed.
     let lines = fmt::layer()
@@ -131,7 +153,8 @@ where
     } else {
         lines.fmt_fields(printable::fields()).boxed()
     };
-    Ok(Registry::default().with(lines.with_filter(filter.and(cap()))))
+    let lines = lines.with_filter(filter.and(cap()));
+    Ok((Registry::default().with(lines), handle))
 }
 
 /// Lets nothing finer than `info` pass from a library that sees requests.

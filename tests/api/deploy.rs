@@ -65,7 +65,7 @@ fn locate(program: &str) -> Option<PathBuf> {
 }
 
 /// Whether these programs are there; if not, the test is skipped.
-fn has_programs(test: &str, programs: &[&str]) -> bool {
+pub(crate) fn has_programs(test: &str, programs: &[&str]) -> bool {
     let missing = programs.iter().find(|program| locate(program).is_none());
     if let Some(program) = missing {
         skipped(test, &format!("no {program}"));
@@ -74,7 +74,7 @@ fn has_programs(test: &str, programs: &[&str]) -> bool {
 }
 
 /// Whether this process may make namespaces; if not, the test is skipped.
-fn has_namespaces(test: &str) -> bool {
+pub(crate) fn has_namespaces(test: &str) -> bool {
     let allowed = is_root() && fault::run("unshare", &["--mount", "--net", "true"]).is_ok();
     if !allowed {
         skipped(test, "only root may make namespaces");

@@ -26,6 +26,7 @@ mod protocol;
 mod raw;
 mod reads;
 mod released;
+mod service;
 mod shapes;
 mod streams;
 #[cfg(feature = "failpoints")]

@@ -25,6 +25,7 @@ use rocksdb::{
 use crate::journal::format::disk::Table;
 use crate::journal::format::rows;
 use crate::journal::format::types::JournalOptions;
+use crate::util::cgroup;
 use crate::util::files::free_bytes;
 
 /// Below this, a value stays in the table: moving it would cost more than it saves.
@@ -189,7 +190,7 @@ fn is_expired(key: &[u8], value: &[u8], now: Timestamp) -> bool {
 
 fn snapshot(options: &JournalOptions, cache: &Cache) -> Options {
     let mut cf = growing(options);
-    cf.set_write_buffer_size(SNAPSHOT_WRITE_BUFFER_BYTES);
+    cf.set_write_buffer_size(cgroup::scaled(SNAPSHOT_WRITE_BUFFER_BYTES));
     cf.set_max_write_buffer_number(3);
     cf.set_compression_type(DBCompressionType::Lz4);
     cf.set_block_based_table_factory(&blocks(cache, true));

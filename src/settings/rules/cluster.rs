@@ -5,7 +5,8 @@ use std::hash::Hash;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::{Violation, is_name};
-use crate::settings::{ClusterSettings, Settings};
+use crate::settings::{ClusterSettings, Peer, Settings};
+use crate::util::interfaces;
 
 /// Adds every broken rule of the section.
 pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
@@ -86,6 +87,54 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
         unique(&mut ids, peer.id, id_key, found);
         unique(&mut addresses, peer.address.clone(), address_key, found);
     }
+}
+
+/// A node that only its own machine can reach, with a peer that seems to be elsewhere. Releases have started
+/// so, and a proxy or a name for loopback can make it work, so it breaks no rule.
+#[derive(Debug)]
+pub(crate) struct LoopbackMember {
+    pub(crate) key: &'static str,
+    pub(crate) message: String,
+    /// The node announces loopback to a peer whose IP address is not of this machine.
+    pub(crate) is_certain: bool,
+}
+
+impl LoopbackMember {
+    pub(crate) fn find(cluster: &ClusterSettings) -> Option<Self> {
+        let announces_loopback = is_loopback(&cluster.advertised_address());
+        let (key, value) = if cluster.listen.ip().to_canonical().is_loopback() {
+            ("cluster.listen", cluster.listen.to_string())
+        } else if announces_loopback {
+            ("cluster.advertise", cluster.advertise.clone())
+        } else {
+            return None;
+        };
+        let is_elsewhere = |peer: &&Peer| {
+            let address = peer.address.parse::<SocketAddr>();
+            address.is_ok_and(interfaces::is_missing)
+        };
+        let mut distant = cluster.peers.iter().filter(|it| !is_loopback(&it.address));
+        let elsewhere = distant.clone().find(is_elsewhere);
+        let Peer { id, address } = elsewhere.or_else(|| distant.next())?;
+        Some(Self {
+            key,
+            message: format!(
+                "`{key}` = {value} is on loopback, which node {id} at {address} cannot reach from \
+                 another machine; name an address of this machine that the peers reach"
+            ),
+            is_certain: announces_loopback && elsewhere.is_some(),
+        })
+    }
+}
+
+/// Whether a `host:port` names loopback, without asking a resolver.
+fn is_loopback(address: &str) -> bool {
+    if let Ok(address) = address.parse::<SocketAddr>() {
+        return address.ip().to_canonical().is_loopback();
+    }
+    let host = address.rsplit_once(':').unwrap_or_default().0;
+    let top_label = host.trim_end_matches('.').rsplit('.').next();
+    top_label.is_some_and(|label| label.eq_ignore_ascii_case("localhost"))
 }
 
 /// Members are told apart by id and by address.

@@ -32,7 +32,7 @@ impl io::Write for Memory {
 fn logged(level: &str, style: Style, act: impl FnOnce()) -> String {
     let memory = Memory::default();
     let writer = memory.clone();
-    let subscriber = subscriber(level, style, move || writer.clone()).unwrap();
+    let (subscriber, _) = subscriber(level, style, move || writer.clone()).unwrap();
     tracing::subscriber::with_default(subscriber, act);
     let bytes = memory.0.lock().unwrap().clone();
     String::from_utf8(bytes).unwrap()
@@ -162,7 +162,7 @@ fn what_the_level_excludes_is_switched_off_at_its_source() {
         ("info", LevelFilter::INFO),
         ("warn,h2=trace", LevelFilter::TRACE),
     ] {
-        let subscriber = subscriber(level, JSON, io::sink).unwrap();
+        let (subscriber, _) = subscriber(level, JSON, io::sink).unwrap();
 
         assert_eq!(subscriber.max_level_hint(), Some(most), "{level}");
     }

@@ -159,7 +159,8 @@ impl NodeSetup {
         command.args(&words[1..]);
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy().into_owned();
-            if text.starts_with("PHALANX__") || text.starts_with("OTEL_") || text == "FAILPOINTS" {
+            let has_prefix = text.starts_with("PHALANX__") || text.starts_with("OTEL_");
+            if has_prefix || text == "FAILPOINTS" || text == "NOTIFY_SOCKET" {
                 command.env_remove(name);
             }
         }

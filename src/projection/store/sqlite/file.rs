@@ -66,6 +66,7 @@ pub(crate) struct FilePlace {
 
 /// How every connection is opened.
 pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
+    let cache_kib = crate::util::cgroup::scaled(16 << 20) >> 10;
     SqliteConnectOptions::new()
         .filename(path)
         .journal_mode(SqliteJournalMode::Wal)
@@ -73,7 +74,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
         .synchronous(SqliteSynchronous::Normal)
         .busy_timeout(BUSY_TIMEOUT)
         .statement_cache_capacity(512)
-        .pragma("cache_size", "-16384")
+        .pragma("cache_size", format!("-{cache_kib}"))
         .pragma("temp_store", "MEMORY")
         // A sector that cannot be read is an error this way; in memory that is mapped, it ends the process.
         .pragma("mmap_size", "0")

@@ -1,0 +1,152 @@
+//! Reports to systemd by the protocol of `sd_notify`, if `NOTIFY_SOCKET` names a socket.
+//!
+//! Invariant: a node that has been a member reports `READY=1` only when `/readyz` would pass, so that a script
+//! which restarts one node after another keeps the quorum. A new node that needs others to be started or to add it
+//! reports it earlier, or that script would never get to them.
+
+use std::convert::Infallible;
+use std::env;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use crate::cluster::membership::cache::MembershipCache;
+use crate::http::readiness_checks;
+use crate::net::rpc::transport::PeerState;
+use crate::node::Node;
+use crate::settings::Settings;
+use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+
+/// Rounds that a new node gives its peers to answer, since one of them may know it with another data directory.
+const PEER_ANSWER_ROUNDS: u32 = 10;
+/// How often the status is renewed once the node has started.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// systemd drops a message of more than 4 KiB, and a character takes up to four bytes.
+const MAX_STATUS_CHARS: usize = 900;
+
+/// What a node that has never heard of a membership may have to wait for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Newcomer {
+    /// The start of the other initial members.
+    Founder,
+    /// `phalanx cluster join`.
+    Joiner,
+}
+
+impl Newcomer {
+    /// Call it before the node starts.
+    pub(crate) fn of(settings: &Settings) -> Option<Self> {
+        match MembershipCache::cached_in(&settings.node.data_dir) {
+            Some(_) => None,
+            None if settings.cluster.bootstrap => Some(Self::Founder),
+            None => Some(Self::Joiner),
+        }
+    }
+
+    fn needs_operator(self, node: &Node) -> bool {
+        let Node { peers, manager, .. } = node;
+        if peers.is_emptied(manager.me()) || manager.is_removed() {
+            return false;
+        }
+        let is_away = |peer| matches!(peers.state(peer), Some(PeerState::Unreachable { .. }));
+        match self {
+            Self::Founder => manager.belongs().is_ok() && peers.peers().into_iter().any(is_away),
+            Self::Joiner => manager.belongs().is_err(),
+        }
+    }
+}
+
+/// The supervisor's socket, if there is one.
+#[derive(Debug)]
+pub(crate) struct Notifier(Option<(UnixDatagram, SocketAddr)>);
+
+impl Notifier {
+    pub(crate) fn from_environment() -> Self {
+        let name = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty());
+        let open = |name: &OsStr| {
+            let socket = UnixDatagram::unbound()?;
+            socket.set_nonblocking(true)?;
+            Ok::<_, io::Error>((socket, address(name)?))
+        };
+        let warn = |error: &io::Error| tracing::warn!(%error, "failed to use NOTIFY_SOCKET");
+        Self(name.and_then(|name| open(&name).inspect_err(warn).ok()))
+    }
+
+    /// Sets the line that `systemctl status` shows.
+    pub(crate) fn status(&self, text: &str) {
+        self.send(&status_line(text));
+    }
+
+    /// Announces a stop that takes up to `limit`, which may be more than the unit allows.
+    pub(crate) fn stopping(&self, limit: Duration) {
+        let limit_us = limit.as_micros();
+        self.send(&format!(
+            "STOPPING=1\nSTATUS=stopping\nEXTEND_TIMEOUT_USEC={limit_us}\n"
+        ));
+    }
+
+    /// Reports the end of the start, and keeps the status current until it is dropped.
+    pub(crate) async fn follow(&self, node: &Node, newcomer: Option<Newcomer>) -> Infallible {
+        if self.0.is_none() {
+            return std::future::pending().await;
+        }
+        let mut rounds = AlignedInterval::every(GRANULARITY);
+        let mut rounds_left = PEER_ANSWER_ROUNDS;
+        let mut has_started = false;
+        let mut sent = String::new();
+        loop {
+            rounds.next().await;
+            rounds_left = rounds_left.saturating_sub(1);
+            let failure = failed_check(node);
+            let is_excused = rounds_left == 0 && newcomer.is_some_and(|it| it.needs_operator(node));
+            let starts = !has_started && (failure.is_none() || is_excused);
+            let status = status_line(failure.as_deref().unwrap_or("ready"));
+            let ready = if starts { "READY=1\n" } else { "" };
+            // What a full socket did not take is sent again in the next round.
+            if (starts || status != sent) && self.send(&format!("{ready}{status}")) {
+                sent = status;
+                if starts {
+                    has_started = true;
+                    rounds = AlignedInterval::every(STATUS_INTERVAL);
+                }
+            }
+        }
+    }
+
+    fn send(&self, message: &str) -> bool {
+        let Some((socket, address)) = &self.0 else {
+            return false;
+        };
+        let sent = socket.send_to_addr(message.as_bytes(), address);
+        sent.inspect_err(|error| tracing::debug!(%error, "failed to notify the supervisor"))
+            .is_ok()
+    }
+}
+
+/// A path, or after `@` a name in Linux's abstract namespace.
+fn address(name: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
+        return <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(name)
+}
+
+fn status_line(text: &str) -> String {
+    let text: String = text.chars().take(MAX_STATUS_CHARS).collect();
+    format!("STATUS={}\n", text.replace('\n', " "))
+}
+
+/// Why `/readyz` fails. The membership comes first, because it explains the shards.
+fn failed_check(node: &Node) -> Option<String> {
+    let checks = readiness_checks(&node.router, &node.manager).into_iter();
+    let mut failed = checks.filter_map(|(name, result)| Some(format!("{name}: {}", result.err()?)));
+    let reason = node.manager.belongs().err().or_else(|| failed.next())?;
+    let mut away = node.peers.peers();
+    away.retain(|peer| !node.peers.is_connected(*peer));
+    Some(match away.as_slice() {
+        [] => format!("not ready: {reason}"),
+        away => format!("not ready, waiting for nodes {away:?}: {reason}"),
+    })
+}

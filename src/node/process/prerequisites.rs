@@ -1,0 +1,63 @@
+//! Waits for what a booting machine may provide late: the data directory's volume and the listen addresses.
+//!
+//! Nothing is opened or written meanwhile, so the wait can be dropped at any point.
+
+use std::time::Duration;
+
+use super::notify::Notifier;
+use crate::cluster::membership::cache::MembershipCache;
+use crate::journal;
+use crate::settings::Settings;
+use crate::util::log_throttle::LogThrottle;
+use crate::util::{interfaces, mounts};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns when nothing is missing. It has no time limit, because a supervisor does not restart a refused start.
+pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
+    let throttle = LogThrottle::default();
+    while let Some(reason) = missing_volume(settings).or_else(|| missing_address(settings)) {
+        if throttle.is_news(&reason) {
+            // As an error, because a typing mistake looks the same, and no other line would tell of it.
+            tracing::error!("{reason}");
+            notifier.status(&reason);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if let Some(point) = mounts::unmounted_above(&settings.node.data_dir) {
+        tracing::warn!(
+            mount_point = %point.display(),
+            "node.data_dir holds data below a mount point of /etc/fstab that is not mounted; using that data"
+        );
+    }
+}
+
+/// A directory that a node has used is not waited for: the line in fstab may be obsolete.
+fn missing_volume(settings: &Settings) -> Option<String> {
+    let data_dir = &settings.node.data_dir;
+    let point = mounts::unmounted_above(data_dir).filter(|_| !journal::is_data_dir(data_dir))?;
+    Some(format!(
+        "waiting for {} to be mounted: /etc/fstab lists it, and node.data_dir = {} would start empty without it",
+        point.display(),
+        data_dir.display()
+    ))
+}
+
+fn missing_address(settings: &Settings) -> Option<String> {
+    let cluster = &settings.cluster;
+    // A cluster of one opens no cluster port.
+    let has_peers = || {
+        let members = MembershipCache::cached_in(&settings.node.data_dir);
+        !cluster.peers.is_empty() || members.is_some_and(|members| members.nodes.len() > 1)
+    };
+    let (key, address) = if interfaces::is_missing(settings.http.listen) {
+        ("http.listen", settings.http.listen)
+    } else if interfaces::is_missing(cluster.listen) && has_peers() {
+        ("cluster.listen", cluster.listen)
+    } else {
+        return None;
+    };
+    Some(format!(
+        "waiting for the address of {key} = {address}: no interface of this machine has it"
+    ))
+}

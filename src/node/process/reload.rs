@@ -1,0 +1,56 @@
+//! Reads the settings again on SIGHUP.
+//!
+//! Only `log.level` changes in a running node. Certificates, the policy and key files need no signal: their users
+//! watch them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use crate::settings::LoadedSettings;
+use crate::telemetry;
+
+const LOG_LEVEL: &str = "log.level";
+
+/// The settings that a process started with, and where it read them.
+#[derive(Debug)]
+pub(crate) struct SettingsFile {
+    /// `None` if only the environment applies.
+    pub(crate) path: Option<PathBuf>,
+    pub(crate) loaded: LoadedSettings,
+}
+
+impl SettingsFile {
+    /// Applies what can change, and logs what needs a restart. A bad file changes nothing.
+    pub(crate) fn reload(&self) {
+        let new = match LoadedSettings::load(self.path.as_deref()) {
+            Ok(new) => new,
+            Err(error) => {
+                tracing::error!(%error, "failed to reload the settings; the previous ones stay in use");
+                return;
+            }
+        };
+        if let Err(error) = telemetry::set_level(&new.settings.log.level) {
+            tracing::error!(%error, "failed to change the log level");
+        }
+        let keys = Vec::from_iter(self.changed_keys(&new)).join(", ");
+        if !keys.is_empty() {
+            tracing::warn!(keys, "changed settings apply only after a restart");
+        }
+        tracing::info!(log_level = new.settings.log.level, "reloaded the settings");
+    }
+
+    fn changed_keys(&self, new: &LoadedSettings) -> BTreeSet<String> {
+        let values = |loaded: &LoadedSettings| -> BTreeSet<(String, String)> {
+            let entries = loaded.entries().into_iter();
+            entries.map(|it| (it.key.clone(), it.toml())).collect()
+        };
+        let changed = (&values(&self.loaded) ^ &values(new)).into_iter();
+        let mut keys: BTreeSet<String> = changed.map(|(key, _)| key).collect();
+        // Its entry hides the password.
+        if self.loaded.settings.projections.store != new.settings.projections.store {
+            keys.insert("projections.store".to_owned());
+        }
+        keys.remove(LOG_LEVEL);
+        keys
+    }
+}

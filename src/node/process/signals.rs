@@ -1,0 +1,47 @@
+//! Listens for the signals that stop a node, and for SIGHUP.
+//!
+//! Invariant: after [`Signals::listen`], none of these signals terminates the process by itself,
+//! and none is lost before it is polled.
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::reload::SettingsFile;
+
+/// SIGTERM, SIGINT and SIGHUP.
+#[derive(Debug)]
+pub(crate) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+    hangup: Signal,
+    /// `None` in a program that loads its settings itself.
+    settings: Option<Box<SettingsFile>>,
+}
+
+impl Signals {
+    /// Begins to listen.
+    ///
+    /// # Errors
+    /// When the system refuses to install a handler.
+    pub(crate) fn listen(settings: Option<Box<SettingsFile>>) -> std::io::Result<Self> {
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            hangup: signal(SignalKind::hangup())?,
+            settings,
+        })
+    }
+
+    /// Waits for the next request to stop, and reloads at each SIGHUP meanwhile. Safe to cancel.
+    pub(crate) async fn next(&mut self) -> &'static str {
+        loop {
+            tokio::select! {
+                _ = self.terminate.recv() => return "SIGTERM",
+                _ = self.interrupt.recv() => return "SIGINT",
+                Some(()) = self.hangup.recv() => match &self.settings {
+                    Some(settings) => settings.reload(),
+                    None => tracing::info!("SIGHUP: this program has no settings file to reload"),
+                },
+            }
+        }
+    }
+}

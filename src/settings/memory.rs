@@ -1,0 +1,159 @@
+//! Fits the default sizes of caches and buffers to a memory limit.
+//!
+//! Invariants: a value that somebody set is never changed, no default grows, and valid settings stay valid.
+
+use super::Settings;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+/// What a node takes with empty caches: code, stacks, and the buffers that have no setting.
+const BASE_BYTES: f64 = (48 * MIB) as f64;
+/// The part of the limit that is planned. The rest is for the allocator's slack, connections and the page cache.
+const PLANNED_SHARE: f64 = 0.75;
+
+/// What [`fit`] has to tell, as lines for the log.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Fitted {
+    /// The defaults that were lowered.
+    pub(super) note: Option<String>,
+    /// The caches and buffers can still outgrow the limit.
+    pub(super) warning: Option<String>,
+}
+
+/// A setting that bounds memory.
+struct Size<'a> {
+    key: &'static str,
+    value: &'a mut usize,
+    /// The most bytes that one unit of the value takes.
+    weight: usize,
+    /// The least to which its default is lowered.
+    floor: usize,
+}
+
+impl Size<'_> {
+    fn bytes(&self) -> f64 {
+        *self.value as f64 * self.weight as f64
+    }
+}
+
+#[rustfmt::skip]
+fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
+    let Settings { http, cluster, journal, actors, projections, .. } = settings;
+    let shards = usize::try_from(cluster.shards).unwrap_or(usize::MAX);
+    let least_resident = actors.max_concurrent_activations.max(1000);
+    let least_bodies = http.max_body_bytes.max(2 * MIB);
+    [
+        ("actors.max_resident", &mut actors.max_resident, 10 * KIB, least_resident),
+        // A state in memory is larger than its encoding.
+        ("actors.max_resident_bytes", &mut actors.max_resident_bytes, 2, 2 * MIB),
+        ("actors.state_cache_bytes", &mut actors.state_cache_bytes, 1, 2 * MIB),
+        // Once for bodies, and once for states on their way to readers.
+        ("actors.max_in_flight_bytes", &mut actors.max_in_flight_bytes, 2, least_bodies),
+        ("http.max_buffered_bytes", &mut http.max_buffered_bytes, 1, least_bodies),
+        ("journal.block_cache_bytes", &mut journal.block_cache_bytes, 1, 4 * MIB),
+        // A table has up to three write buffers.
+        ("journal.write_buffer_bytes", &mut journal.write_buffer_bytes, 3, 2 * MIB),
+        ("journal.index_write_buffer_bytes", &mut journal.index_write_buffer_bytes, 3, MIB),
+        ("journal.log_cache_bytes_per_shard", &mut journal.log_cache_bytes_per_shard, shards, 64 * KIB),
+        // A row in each of a few projections.
+        ("projections.cache_rows", &mut projections.cache_rows, 2 * KIB, 1000),
+    ]
+    .map(|(key, value, weight, floor)| Size { key, value, weight, floor })
+}
+
+/// Lowers the sizes that are not `is_set`, all by one factor, until they fit beside those that are.
+pub(super) fn fit(
+    settings: &mut Settings,
+    limit_bytes: u64,
+    is_set: impl Fn(&str) -> bool,
+) -> Fitted {
+    let total = |sizes: &[Size<'_>]| sizes.iter().map(Size::bytes).sum::<f64>();
+    let mebibytes = |bytes: f64| (bytes / MIB as f64).ceil();
+    let line = |size: &Size<'_>| format!("{} = {}", size.key, size.value);
+    let (mut set, mut defaults): (Vec<_>, Vec<_>) = sizes(settings)
+        .into_iter()
+        .partition(|size| is_set(size.key));
+    let limit = limit_bytes as f64;
+    let room = limit * PLANNED_SHARE - BASE_BYTES - total(&set);
+    let factor = room.max(0.0) / total(&defaults).max(1.0);
+    let mut lowered = Vec::new();
+    for size in &mut defaults {
+        let fitting = ((*size.value as f64 * factor) as usize).max(size.floor);
+        if fitting < *size.value {
+            *size.value = fitting;
+            lowered.push(line(size));
+        }
+    }
+    let limit_text = format!("the cgroup's memory limit of {} MiB", mebibytes(limit));
+    let note = format!("lowered to fit {limit_text}: {}", lowered.join(", "));
+    let needed = BASE_BYTES + total(&set) + total(&defaults);
+    let warning = (needed > limit).then(|| {
+        set.sort_by(|one, other| other.bytes().total_cmp(&one.bytes()));
+        let set: Vec<String> = set.iter().map(line).collect();
+        let remedy = match set.as_slice() {
+            [] => String::new(),
+            set => format!(", or lower or remove {}", set.join(", ")),
+        };
+        format!(
+            "with full caches and buffers the node takes about {} MiB, and may be killed at {limit_text}; \
+             raise the limit{remedy}",
+            mebibytes(needed)
+        )
+    });
+    Fitted {
+        note: (!lowered.is_empty()).then_some(note),
+        warning,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn planned(settings: &mut Settings) -> f64 {
+        BASE_BYTES + sizes(settings).iter().map(Size::bytes).sum::<f64>()
+    }
+
+    #[test]
+    fn an_ample_limit_changes_nothing() {
+        let mut settings = Settings::default();
+        assert_eq!(fit(&mut settings, 4 << 30, |_| false), Fitted::default());
+        assert_eq!(settings, Settings::default());
+    }
+
+    #[test]
+    fn the_defaults_fit_every_limit_that_a_node_can_run_in() {
+        for limit in [128 << 20, 256 << 20, 1 << 30, 2 << 30] {
+            let mut settings = Settings::default();
+            let fitted = fit(&mut settings, limit, |_| false);
+            assert_eq!(fitted.warning, None);
+            assert!(fitted.note.unwrap().contains("actors.max_resident = "));
+            let share = planned(&mut settings) / limit as f64;
+            assert!((0.7..0.85).contains(&share), "{limit}: {share}");
+        }
+    }
+
+    #[test]
+    fn lowered_defaults_keep_the_rules_that_tie_them_to_other_keys() {
+        let mut settings = Settings::default();
+        settings.http.max_body_bytes = 7 * MIB;
+        settings.actors.max_concurrent_activations = 5000;
+        let fitted = fit(&mut settings, 0, |_| false);
+        settings.validate().unwrap();
+        assert!(fitted.warning.unwrap().ends_with("raise the limit"));
+    }
+
+    #[test]
+    fn a_value_that_is_set_stays_and_takes_its_room_from_the_defaults() {
+        let key = "journal.block_cache_bytes";
+        let fitted = |limit| {
+            let mut settings = Settings::default();
+            let fitted = fit(&mut settings, limit, |it| it == key);
+            assert_eq!(settings.journal.block_cache_bytes, 256 * MIB);
+            (planned(&mut settings), fitted.warning)
+        };
+        let (planned, warning) = fitted(512 << 20);
+        assert!(planned < (400 * MIB) as f64 && warning.is_none());
+        assert!(fitted(256 << 20).1.unwrap().contains(key));
+    }
+}

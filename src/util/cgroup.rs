@@ -1,0 +1,86 @@
+//! The memory limit of this process's control group, as a container or a systemd unit sets it.
+
+use std::fs;
+use std::path::Path;
+use std::sync::OnceLock;
+
+/// Fixed buffers have their full size from this limit on.
+const AMPLE_BYTES: u64 = 2 << 30;
+
+/// The lowest limit of the group and its ancestors, in bytes, as it was at the first call.
+pub(crate) fn memory_limit() -> Option<u64> {
+    static LIMIT: OnceLock<Option<u64>> = OnceLock::new();
+    *LIMIT.get_or_init(|| {
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        lowest_limit(&groups, Path::new("/sys/fs/cgroup"))
+    })
+}
+
+/// The size of a buffer that has no setting: `bytes`, or less in proportion to a low limit.
+pub(crate) fn scaled(bytes: usize) -> usize {
+    let limit = memory_limit().unwrap_or(AMPLE_BYTES).min(AMPLE_BYTES);
+    (bytes as f64 * limit as f64 / AMPLE_BYTES as f64) as usize
+}
+
+/// `groups` has a line `id:controllers:path` per hierarchy; that of version 2 names no controller. A container
+/// may see its own group at the root of the mount and still be told the host's path, which the walk up covers.
+fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else {
+            continue;
+        };
+        for group in Path::new(path.trim_start_matches('/')).ancestors() {
+            if controllers.is_empty() {
+                // Above `memory.high` the kernel throttles the process until it hardly runs.
+                files.extend(["memory.max", "memory.high"].map(|it| mount.join(group).join(it)));
+            } else if controllers.split(',').any(|name| name == "memory") {
+                let group = mount.join("memory").join(group);
+                files.push(group.join("memory.limit_in_bytes"));
+            }
+        }
+    }
+    // For no limit, version 2 says `max`, and version 1 a number near 2^63.
+    let limit = |file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    let lowest = files.iter().filter_map(limit).min();
+    lowest.filter(|bytes| *bytes < 1 << 62)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let mount = tempfile::tempdir().unwrap();
+        for (file, text) in files {
+            let file = mount.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, format!("{text}\n")).unwrap();
+        }
+        lowest_limit(groups, mount.path())
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_group_and_its_ancestors_counts() {
+        let unit = "0::/a.slice/b:c.service\n";
+        let (own, slice) = ("a.slice/b:c.service/memory.max", "a.slice/memory.max");
+        assert_eq!(limit(unit, &[(own, "max"), (slice, "max")]), None);
+        assert_eq!(limit(unit, &[(own, "max"), (slice, "7")]), Some(7));
+        assert_eq!(limit(unit, &[(own, "5"), (slice, "7")]), Some(5));
+        let high = ("a.slice/memory.high", "3");
+        assert_eq!(limit(unit, &[(own, "5"), high]), Some(3));
+        assert_eq!(limit(unit, &[("other.slice/memory.max", "1")]), None);
+        assert_eq!(limit("0::/\n", &[("memory.max", "9")]), Some(9));
+    }
+
+    #[test]
+    fn version_1_is_read_also_where_the_mount_hides_the_path() {
+        let groups = "5:cpu:/x\n4:memory:/docker/abc\n0::/\n";
+        let root = "memory/memory.limit_in_bytes";
+        assert_eq!(limit(groups, &[(root, "9223372036854771712")]), None);
+        assert_eq!(limit(groups, &[(root, "8")]), Some(8));
+        let own = "memory/docker/abc/memory.limit_in_bytes";
+        assert_eq!(limit(groups, &[(root, "8"), (own, "6")]), Some(6));
+    }
+}
