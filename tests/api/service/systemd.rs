@@ -155,7 +155,7 @@ fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
     // Node 2 has lost its disk, so it looks new to itself. It is no help, and the next restart must not follow.
     fs::remove_dir_all(&cluster.setups[1].data_dir).unwrap();
     let mut emptied = Supervisor::start(&mut cluster, 2);
-    emptied.wait_for("refuse");
+    emptied.wait_for("was emptied or replaced");
     wait::let_pass(A_NEWCOMERS_WAIT);
     assert!(!restarted.has_heard("READY=1"), "{}", restarted.heard);
     assert!(!emptied.has_heard("READY=1"), "{}", emptied.heard);
