@@ -4,6 +4,7 @@
 //! After each change every acknowledged deposit is there exactly once, every shard has its copies on
 //! members only, and the loads of the members differ by at most one.
 
+mod alone;
 mod haste;
 mod join;
 mod leave;

@@ -1,11 +1,13 @@
 //! Config files that cannot lead to the cluster that was meant: somebody says so, and what to do.
 
+use std::fs;
 use std::net::SocketAddr;
 
 use harness::cluster::{Cluster, SOON};
 use harness::node::NodeSetup;
 use harness::{client, ports, temp_dir, wait};
 
+use crate::members::alone::assert_refuses_to_serve;
 use crate::members::{cli, newcomer_setup, start_newcomer, three};
 
 fn addresses() -> Vec<(u64, SocketAddr)> {
@@ -62,9 +64,9 @@ fn a_newcomer_that_knows_nobody_does_not_start() {
 #[test]
 fn a_newcomer_that_has_run_alone_does_not_start() {
     let (directory, all) = (temp_dir(), addresses());
-    NodeSetup::member(directory.path(), 1, &all[..1])
-        .start()
-        .stop();
+    let mut alone = NodeSetup::member(directory.path(), 1, &all[..1]).start();
+    client::store(&mut alone.client(), &client::open("a"));
+    alone.stop();
     assert_cannot_wait(
         NodeSetup::member(directory.path(), 1, &all),
         "holds a cluster of its own",
@@ -102,17 +104,15 @@ fn two_clusters_of_one_name_cannot_be_joined() {
     cluster.start(2);
     cluster.start(3);
     cluster.wait_log(2, "the members of the cluster");
+    assert_refuses_to_serve(&cluster.setups[0]);
+    cluster.wait_log(2, "two histories");
+    let opened = cluster.store_at(2, &client::open("of-the-first"));
+    assert_eq!(opened.header("Idempotent-Replay"), None);
+
+    // The others have counted on node 1 from the start, so it only has to come empty.
+    fs::remove_dir_all(&cluster.setups[0].data_dir).expect("the directory can be removed");
+    cluster.set_up(|setup| setup.set("CLUSTER__BOOTSTRAP", false));
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_join_is_given_up(&cluster, 2, all[1].1, "two histories");
-    for node in [1, 2] {
-        cluster.wait_log(node, "two histories");
-    }
     cluster.store_at(1, &client::deposit("of-the-first", 1));
-    assert_eq!(
-        cluster
-            .store_at(2, &client::open("of-the-first"))
-            .header("Idempotent-Replay"),
-        None
-    );
 }
