@@ -4,6 +4,12 @@
 //! hold a deposit without its withdrawal. Here a shard advances only while everything that its next
 //! record depends on has been read. Dependencies follow causality and have no cycles, so when no shard
 //! can advance, the result is the longest consistent cut within the target, found in one pass.
+//!
+//! Of the shards that can advance, the one with the oldest record does. Views in time order trust the order
+//! within a log, so a restore that puts several shards into one must write them merged.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 use phalanx_actors::format::effects;
 use phalanx_actors::format::record::Record;
@@ -14,6 +20,7 @@ use super::error::BackupError;
 use super::objects::{self, Manifest, Point, ShardFolder};
 use super::reader::ShardReader;
 use super::store::Store;
+use crate::timeline::GAP_TYPE;
 
 /// Segments that are fetched ahead, in all shards together; at least one in each.
 const READ_AHEAD_SEGMENTS: u32 = 16;
@@ -34,7 +41,7 @@ impl Progress {
     }
 }
 
-/// The records within a cut: each shard's in order, and each after those that it depends on.
+/// The records within a cut: each shard's in order, each after those that it depends on, and otherwise by time.
 #[derive(Debug)]
 pub(crate) struct Cut {
     pub(super) manifest: Manifest,
@@ -42,7 +49,10 @@ pub(crate) struct Cut {
     /// The last position of each shard, if the target is given as positions.
     ends: Option<Vec<u64>>,
     until_us: i64,
-    turn: usize,
+    /// The shards whose next record is within the target, by its time.
+    heads: BinaryHeap<Reverse<(i64, usize)>>,
+    /// The shards whose next record has yet to be looked at.
+    unseen: Vec<usize>,
     segments: usize,
     records: u64,
     events: u64,
@@ -79,11 +89,12 @@ impl Cut {
         }
         Ok(Self {
             segments: readers.iter().map(ShardReader::segments_left).sum(),
+            unseen: (0..readers.len()).collect(),
             manifest,
             readers,
             ends,
             until_us,
-            turn: 0,
+            heads: BinaryHeap::new(),
             records: 0,
             events: 0,
         })
@@ -94,18 +105,25 @@ impl Cut {
         &mut self,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Option<(ShardId, Record)>, BackupError> {
-        for _ in 0..self.readers.len() {
-            let Some(record) = self.advance().await? else {
-                self.turn = (self.turn + 1) % self.readers.len();
+        while let Some(shard) = self.unseen.pop() {
+            let time_us = self.next_time_us(shard).await?;
+            (self.heads).extend(time_us.map(|time_us| Reverse((time_us, shard))));
+        }
+        let mut waiting = Vec::new();
+        while let Some(head @ Reverse((_, shard))) = self.heads.pop() {
+            let Some(record) = self.take(shard)? else {
+                waiting.push(head);
                 continue;
             };
+            self.heads.extend(waiting);
+            self.unseen.push(shard);
             self.records += 1;
             self.events += visible_events(&record);
             if self.records.is_multiple_of(PROGRESS_RECORDS) {
                 let left = self.readers.iter().map(ShardReader::segments_left).sum();
                 progress(Progress::new(self.segments, left, self.events));
             }
-            let shard = ShardId::try_from(self.turn).unwrap_or(ShardId::MAX);
+            let shard = ShardId::try_from(shard).unwrap_or(ShardId::MAX);
             return Ok(Some((shard, record)));
         }
         Ok(None)
@@ -150,11 +168,11 @@ impl Cut {
         self.events
     }
 
-    /// Takes the next record of the shard whose turn it is, if it belongs to the cut by now.
-    async fn advance(&mut self) -> Result<Option<Record>, BackupError> {
-        let end = self.ends.as_ref().and_then(|ends| ends.get(self.turn));
+    /// The time by which a shard's next record is merged; `None` if there is none within the target.
+    async fn next_time_us(&mut self, shard: usize) -> Result<Option<i64>, BackupError> {
+        let end = self.ends.as_ref().and_then(|ends| ends.get(shard));
         let end = end.copied();
-        let Some(reader) = self.readers.get_mut(self.turn) else {
+        let Some(reader) = self.readers.get_mut(shard) else {
             return Ok(None);
         };
         if end.is_some_and(|end| reader.position() >= end) {
@@ -169,11 +187,21 @@ impl Cut {
         if record.time_us > self.until_us && !is_inherited {
             return Ok(None);
         }
+        // A gap has the time of its restore, and may stand before older records.
+        let is_gap = record.stream.aggregate_type() == GAP_TYPE;
+        Ok(Some(if is_gap { i64::MIN } else { record.time_us }))
+    }
+
+    /// Takes a shard's next record, if all that it depends on has been read.
+    fn take(&mut self, shard: usize) -> Result<Option<Record>, BackupError> {
+        let Some(record) = self.readers.get(shard).and_then(ShardReader::peeked) else {
+            return Ok(None);
+        };
         let dependencies = effects::dependencies(record)?;
         if !dependencies.iter().all(|position| self.has_read(*position)) {
             return Ok(None);
         }
-        Ok(self.readers.get_mut(self.turn).and_then(ShardReader::take))
+        Ok(self.readers.get_mut(shard).and_then(ShardReader::take))
     }
 
     /// Positions from before a change of the shard count lie in a leading gap, or in no shard at all.

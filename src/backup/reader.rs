@@ -76,7 +76,12 @@ impl ShardReader {
         if self.records.is_empty() {
             Box::pin(self.load(required)).await?;
         }
-        Ok(self.records.front())
+        Ok(self.peeked())
+    }
+
+    /// The record that [`Self::peek`] has shown.
+    pub(super) fn peeked(&self) -> Option<&Record> {
+        self.records.front()
     }
 
     /// Takes the record that [`Self::peek`] has shown.

@@ -206,6 +206,39 @@ fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
     }
 }
 
+/// Views in time order take each log as it is.
+#[test]
+fn fewer_shards_get_their_records_in_time_order() {
+    let site = Site::new();
+    let mut node = site.node("a").start();
+    let mut http = node.client();
+    let ids: Vec<String> = (0..12).map(|n| format!("a-{n}")).collect();
+    for id in &ids {
+        fund(&mut http, id, 1);
+    }
+    point(&mut http, "to-3");
+    node.stop();
+
+    // The second restore reads logs that begin with a gap.
+    for shards in [3, 1] {
+        let setup = site.node(&format!("b-{shards}"));
+        let setup = setup.set("CLUSTER__SHARDS", shards);
+        let (name, count) = (format!("to-{shards}"), shards.to_string());
+        restore(&setup, &site.url, &["--point", &name, "--shards", &count]).ok();
+        let node = setup.start();
+        let mut http = node.client();
+        let mut last = vec![0; shards];
+        for id in &ids {
+            for event in client::history(&mut http, id).unwrap() {
+                let (shard, number) = split(&event.position);
+                let before = std::mem::replace(&mut last[shard as usize], number);
+                assert!(before < number, "{id} at {number} of {shards} shards");
+            }
+        }
+        point(&mut http, "to-1");
+    }
+}
+
 /// Every later release must read what this one wrote.
 #[test]
 fn a_backup_of_format_1_is_restored() {
