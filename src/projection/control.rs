@@ -8,5 +8,6 @@ pub(super) mod operate;
 pub(super) mod scrubber;
 mod standby;
 pub(super) mod status;
+mod too_new;
 pub(super) mod wal_truncation;
 pub(super) mod writer_election;

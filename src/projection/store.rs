@@ -23,7 +23,7 @@ use self::postgres::server::Server;
 use self::sql::{column_list, placeholders};
 use self::sqlite::commit_digest::{self, CommitDigest};
 use self::sqlite::file::FilePlace;
-use super::state::build::{Build, BuildId, Progress, stored_as};
+use super::state::build::{Build, BuildId, Progress, TooNew, stored_as};
 use super::state::changes::Changes;
 use super::state::error::StoreError;
 use super::state::stored::{BuildState, OffsetMove, StoredBuild};
@@ -343,6 +343,7 @@ impl Store {
             shards: (0..self.shards).map(|_| Progress::new(0)).collect(),
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
+            too_new: TooNew::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         };

@@ -2,6 +2,7 @@
 //! they were meant, or refuses and says what to do.
 
 mod builds;
+mod too_old;
 
 use std::time::Duration;
 

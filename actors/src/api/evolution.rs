@@ -538,6 +538,14 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
     first.downcast_ref().unwrap_or(made)
 }
 
+/// Whether the text of a failure says that an event needs a newer build. Dead letters and parked effects keep
+/// only that text, so every such error has these words, as it had in earlier releases.
+#[doc(hidden)]
+#[must_use]
+pub fn needs_newer_build(reason: &str) -> bool {
+    reason.contains("a newer build wrote it")
+}
+
 /// The version that snapshots and state hashes of `A` carry: its `STATE_SCHEMA_VERSION`, unless the state has
 /// had another shape under that.
 pub(crate) fn state_version<A: Aggregate>() -> u16 {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::format::effects::{self, Fill, JsonCommand, PendingEffect, Reply};
 use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -63,7 +64,7 @@ pub(super) enum Undeliverable {
 impl Undeliverable {
     pub(super) fn reason(&self) -> String {
         match self {
-            Self::Target(error) | Self::Reply(error) if is_undeployed(error.kind()) => {
+            Self::Target(error) | Self::Reply(error) if is_undeployed(error) => {
                 format!("{AWAITS_DEPLOYMENT}{self}")
             }
             _ => self.to_string(),
@@ -80,6 +81,7 @@ impl Undeliverable {
         reason.starts_with(AWAITS_DEPLOYMENT)
             || failure.starts_with("there is no aggregate type `")
             || (failure.starts_with('`') && failure.contains("` has no command `"))
+            || (failure.starts_with("this aggregate is quarantined") && needs_newer_build(failure))
             || (source_type == SCHEDULE_TYPE && reason.ends_with("is not registered on this node"))
     }
 }
@@ -180,7 +182,7 @@ impl Deliverer {
     }
 
     /// Finds out, without deciding or storing anything, whether this node and the target's leader know the
-    /// effect's commands.
+    /// effect's commands, and can read the events of its aggregates.
     ///
     /// # Errors
     /// When one does not, or the leader cannot be asked.
@@ -195,6 +197,11 @@ impl Deliverer {
                 let (kind, reply) = (effect.id.source.aggregate_type(), reply.filled(""));
                 (router.types()).check_command(kind, &reply.name, reply.body.as_bytes(), true)?;
             }
+            if delivery.done.is_some() || delivery.rejected.is_some() {
+                let (source, _) =
+                    Box::pin(router.read_fresh(&effect.id.source, PROBE_TIMEOUT)).await;
+                source.map(drop).or_else(still_waits)?;
+            }
             let (command, _) = guard::apply(router, effect, PROBE_TIMEOUT).await?;
             let key = effects::delivery_key(&effect.id, effect.time_us);
             let command = CommandRequest {
@@ -206,10 +213,7 @@ impl Deliverer {
             let command = CommandEnvelope::new(command).lasting(Some(cause), None);
             (router.submit(&delivery.target, &command, PROBE_TIMEOUT)).await
         };
-        match Box::pin(probed).await {
-            Err(error) if is_undeployed(error.kind()) || passes(error.kind()) => Err(error),
-            Ok(_) | Err(_) => Ok(()),
-        }
+        Box::pin(probed).await.map(drop).or_else(still_waits)
     }
 
     /// Tells the source of the outcome, if it has asked for that.
@@ -286,14 +290,24 @@ async fn persist<F: Future<Output = Result<Answer, RequestError>>>(
     }
 }
 
-/// Whether a failure says that a node's build does not know a type or a command.
-fn is_undeployed(kind: FailureKind) -> bool {
-    matches!(
-        kind,
+/// Whether a failure says that a node's build does not know a type, a command or a stored event.
+fn is_undeployed(error: &RequestError) -> bool {
+    let is_unknown = matches!(
+        error.kind(),
         FailureKind::UnknownAggregateType
             | FailureKind::UnknownCommand
             | FailureKind::MalformedBody
-    )
+    );
+    is_unknown
+        || (error.kind() == FailureKind::Quarantined && needs_newer_build(&error.to_string()))
+}
+
+/// Keeps the failure of a probe unless it shows that the deployment has happened.
+fn still_waits(error: RequestError) -> Result<(), RequestError> {
+    if is_undeployed(&error) || passes(error.kind()) {
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// Whether a failure ends without anybody changing code.
@@ -378,6 +392,12 @@ mod tests {
                 "s",
                 "this aggregate is quarantined: `a` has no command `B`",
                 false,
+            ),
+            (
+                "s",
+                "this aggregate is quarantined: event 2 cannot be folded: `E` is stored in version 2, and this \
+                 build knows versions 1 to 1: a newer build wrote it",
+                true,
             ),
             ("s", unregistered, false),
             (SCHEDULE_TYPE, unregistered, true),

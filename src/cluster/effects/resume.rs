@@ -100,7 +100,8 @@ async fn is_deployed(
     let Err(error) = deliverer.probe(shard, effect).await else {
         return true;
     };
-    if error.kind() != FailureKind::MalformedBody {
+    // These are about one body or one aggregate.
+    if ![FailureKind::MalformedBody, FailureKind::Quarantined].contains(&error.kind()) {
         failing.insert(question);
     }
     false

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{self, Journal, JournalError};
 
@@ -47,7 +48,9 @@ pub(super) struct DeadLetters {
 
 impl DeadLetters {
     pub(super) fn new(shard: ShardId, stored: Vec<Parked>) -> Self {
-        let letter = |parked: Parked| {
+        let letter = |mut parked: Parked| {
+            // This leader may have the build that an earlier one lacked.
+            parked.is_retrying |= parked.event_type.is_none() && needs_newer_build(&parked.reason);
             let stream = StreamName::new(&parked.aggregate_type, &parked.aggregate_id).ok()?;
             Some((stream, Letter::new(parked)))
         };

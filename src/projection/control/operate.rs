@@ -215,6 +215,7 @@ impl Shared {
                 if let Some(next) = planned.next {
                     self.raise(entry, next);
                 }
+                self.retry_too_new(entry);
             }
         }
     }

@@ -424,6 +424,7 @@ impl WriterElection {
             if let Some(next) = planned.next {
                 self.shared.lift(entry, next);
             }
+            self.shared.retry_too_new(entry);
         }
     }
 

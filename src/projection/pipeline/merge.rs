@@ -54,22 +54,28 @@ impl Input {
     }
 }
 
-/// Takes records, oldest first, until a shard must be read or all have reached their goals.
-pub(super) fn take_oldest(inputs: &mut [Input], mut take: impl FnMut(ShardId, Record)) {
+/// Takes records, oldest first, until a shard must be read or all have reached their goals. A record that `take`
+/// refuses stays the next of its shard.
+pub(super) fn take_oldest<E>(
+    inputs: &mut [Input],
+    mut take: impl FnMut(ShardId, &Record) -> Result<(), E>,
+) -> Result<(), E> {
     if inputs.iter().any(Input::needs_read) {
-        return;
+        return Ok(());
     }
     let head = |at: usize, input: &Input| Some(Reverse((input.next_time_us()?, at)));
     let heads = inputs.iter().enumerate();
     let mut heads: BinaryHeap<_> = heads.filter_map(|(at, input)| head(at, input)).collect();
     while let Some(Reverse((_, at))) = heads.pop()
         && let Some(input) = inputs.get_mut(at)
-        && let Some(record) = input.records.pop_front()
+        && let Some(record) = input.records.front()
     {
-        take(input.cursor.shard(), record);
+        take(input.cursor.shard(), record)?;
+        input.records.pop_front();
         if input.needs_read() {
-            return;
+            break;
         }
         heads.extend(head(at, input));
     }
+    Ok(())
 }

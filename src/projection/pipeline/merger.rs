@@ -4,13 +4,17 @@
 //! It works in turns. A turn takes in what was committed when it began, so a shard without new events holds
 //! nothing up. The offsets of all shards move in one transaction, so a restart continues the same order.
 //!
+//! It does not pass an event that needs a newer build. That event would come out of order later.
+//!
 //! Invariant: it holds one read of each shard, and the events of one transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use phalanx_actors::names::ShardId;
+use phalanx_actors::evolution::needs_newer_build;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
 use phalanx_actors::replay::ports::BoxFuture;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -88,6 +92,14 @@ enum Next {
     /// Waits for more events; the last turn began at this time.
     AwaitEvents(Instant),
     AwaitRoom,
+    /// Nothing: this process will never read the next event.
+    Stop,
+}
+
+/// An event that needs a newer build.
+struct Unreadable {
+    position: Position,
+    reason: String,
 }
 
 impl Actor for Merger {
@@ -163,9 +175,14 @@ impl MergerState {
             if self.is_held_up() {
                 break Next::AwaitShards;
             }
-            merge::take_oldest(&mut self.inputs, |shard, record| {
-                self.start.definition.decode(shard, &record, 1, &mut events);
+            let taken = merge::take_oldest(&mut self.inputs, |shard, record| {
+                decode(&self.start.definition, shard, record, &mut events)
             });
+            if let Err(unreadable) = taken {
+                self.store(events).await?;
+                self.stop_before(unreadable);
+                return Ok(Next::Stop);
+            }
             if !self.inputs.iter().any(Input::needs_read) {
                 self.turn = None;
                 if self.ends == Ends::Confirmed {
@@ -180,6 +197,15 @@ impl MergerState {
         };
         self.store(events).await?;
         Ok(next)
+    }
+
+    fn stop_before(&self, Unreadable { position, reason }: Unreadable) {
+        let build = &self.start.build;
+        tracing::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
+        *build.too_new.stop.lock() = Some(position);
+        if let Some(progress) = build.progress(position.shard) {
+            progress.set_failure(Some(reason));
+        }
     }
 
     fn lacks_room(&self) -> bool {
@@ -354,6 +380,7 @@ impl MergerState {
                 }));
             match next {
                 Next::Continue => {}
+                Next::Stop => return,
                 Next::AwaitRoom => tokio::time::sleep(QUOTA_POLL_INTERVAL).await,
                 Next::AwaitShards => {
                     let _either = tokio::time::timeout(RETRY_INTERVAL, readable).await;
@@ -393,6 +420,29 @@ impl Outage {
         }
         false
     }
+}
+
+/// Appends the wanted events of a record, unless they need a newer build.
+fn decode(
+    definition: &ProjectionDefinition,
+    shard: ShardId,
+    record: &Record,
+    events: &mut Vec<DecodedEvent>,
+) -> Result<(), Unreadable> {
+    let before = events.len();
+    definition.decode(shard, record, 1, events);
+    let error = events.get(before).and_then(DecodedEvent::decode_error);
+    let Some(error) = error.filter(|error| needs_newer_build(error)) else {
+        return Ok(());
+    };
+    let (stream, sequence) = (&record.stream, record.first_sequence);
+    let reason = format!("it waits for a build that reads event {sequence} of {stream}: {error}");
+    events.truncate(before);
+    let number = record.first_position;
+    Err(Unreadable {
+        position: Position { shard, number },
+        reason,
+    })
 }
 
 /// Ends when one of the futures does; never if there is none.

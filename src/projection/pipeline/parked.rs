@@ -4,15 +4,17 @@
 //! is asked about the rest. Invariant: the bit of every aggregate with a letter is set.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::projection::DecodedEvent;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::projection::state::build::BuildId;
+use crate::projection::state::build::{Build, BuildId};
 use crate::projection::state::error::StoreError;
+use crate::projection::store::Store;
+use crate::projection::store::dead_letters::{self, StoredDeadLetter};
 use crate::projection::store::sqlite::checksums::TableDigest;
-use crate::projection::store::{Store, dead_letters};
 
 /// 32 KiB: with 1,000 letters, one other aggregate in 260 is looked up in vain.
 const WORDS: usize = 4096;
@@ -24,6 +26,8 @@ pub(crate) struct Parked {
     bitmap: Vec<u64>,
     /// Their number, and in a file the sum of their checksums.
     pub(crate) digest: TableDigest,
+    /// Those of events that were too new to be read.
+    too_new: u64,
 }
 
 impl Parked {
@@ -32,8 +36,10 @@ impl Parked {
             build,
             bitmap: vec![0; WORDS],
             digest: TableDigest::default(),
+            too_new: 0,
         };
-        let mut mark = |letter: &dead_letters::StoredDeadLetter| {
+        let mut mark = |letter: &StoredDeadLetter| {
+            parked.too_new += u64::from(letter.is_too_new());
             if let Some(stream) = letter.stream_name() {
                 parked.mark(&stream);
             }
@@ -42,15 +48,23 @@ impl Parked {
         Ok(Self { digest, ..parked })
     }
 
-    /// Notes a letter that was stored, by its checksum.
-    pub(crate) fn add(&mut self, stream: &StreamName, sum: u64) {
+    /// Notes a letter that was stored.
+    pub(crate) fn add(&mut self, stream: &StreamName, letter: &StoredDeadLetter) {
         self.mark(stream);
-        self.digest.add(sum);
+        self.digest.add(letter.sum());
+        self.too_new += u64::from(letter.is_too_new());
     }
 
     /// Notes a letter that was deleted or replaced. Its bit stays, for others may share it.
-    pub(crate) fn remove(&mut self, sum: u64) {
-        self.digest.take(sum);
+    pub(crate) fn remove(&mut self, letter: &StoredDeadLetter) {
+        self.digest.take(letter.sum());
+        self.too_new = self.too_new.saturating_sub(letter.is_too_new().into());
+    }
+
+    /// Tells the build's readers how many letters are committed.
+    pub(crate) fn publish(&self, build: &Build) {
+        build.letters.store(self.digest.rows, Ordering::Relaxed);
+        build.too_new.letters.store(self.too_new, Ordering::Relaxed);
     }
 
     /// The aggregates of these events that have a letter.

@@ -2,10 +2,10 @@
 //! Obsolete builds are dropped, or retired for later removal if other nodes may still read them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use phalanx_actors::projection::ProjectionDefinition;
 
+use super::parked::Parked;
 use crate::projection::state::build::Build;
 use crate::projection::state::error::StoreError;
 use crate::projection::state::stored::BuildState;
@@ -65,8 +65,9 @@ pub(crate) async fn plan<'d>(
             next = Some(store.create(definition, BuildState::Building).await?);
         }
         for build in next.iter().chain([&live]) {
-            let letters = store.count_letters(build.id).await?;
-            build.letters.store(letters, Ordering::Relaxed);
+            if store.count_letters(build.id).await? > 0 {
+                Parked::load(store, build.id).await?.publish(build);
+            }
         }
         planned.push(Planned {
             definition: Arc::clone(definition),

@@ -183,14 +183,14 @@ impl Writer {
         let Some(space) = self.spaces.get_mut(&build.id) else {
             return Err(StoreError::Stopping);
         };
-        let stored_sum = attempt.letter.sum();
+        let stored = attempt.letter.clone();
         let refused = space.run(&mut self.store, &events, &HashSet::new()).await?;
         let done = refused.as_ref().map_or(events.len(), |(at, _)| *at);
         // Whether the stream is still set aside, by which letter, and what came of this step.
         let (letter, step) = match refused {
             None if complete => {
                 self.store.delete_letter(attempt.letter.id).await?;
-                space.parked.remove(stored_sum);
+                space.parked.remove(&stored);
                 (None, Step::Resolved)
             }
             None => {
@@ -202,7 +202,10 @@ impl Writer {
                 // Should the attempt end here, this is what the letter is about.
                 attempt.letter.attempts = 0;
                 attempt.letter.event_type = None;
-                attempt.letter.reason = "an attempt ended before this event".to_owned();
+                // That reason has the attempt continued without an operator.
+                if !stored.is_too_new() {
+                    "an attempt ended before this event".clone_into(&mut attempt.letter.reason);
+                }
                 (Some(attempt.letter.clone()), Step::More)
             }
             Some((at, reason)) => {
@@ -213,8 +216,8 @@ impl Writer {
             }
         };
         if let Some(letter) = letter {
-            space.parked.remove(stored_sum);
-            space.parked.add(&attempt.stream, letter.sum());
+            space.parked.remove(&stored);
+            space.parked.add(&attempt.stream, &letter);
             self.store.put_letter(build.id, &letter).await?;
         }
         if let Some(space) = self.spaces.get_mut(&build.id) {
@@ -238,10 +241,7 @@ impl Writer {
         }
         if let Some(space) = self.spaces.get_mut(&build.id) {
             space.workspace.stored();
-            let parked = space.parked.digest.rows;
-            build
-                .letters
-                .store(parked, std::sync::atomic::Ordering::Relaxed);
+            space.parked.publish(build);
         }
     }
 }

@@ -303,8 +303,7 @@ impl Writer {
                     .changes
                     .note(build.id, changes.filter(|c| build.shows(c)), &moves);
                 space.workspace.stored();
-                let parked = space.parked.digest.rows;
-                build.letters.store(parked, Ordering::Relaxed);
+                space.parked.publish(build);
             }
         }
         Ok(())
@@ -354,7 +353,7 @@ impl Writer {
             }
             let letter = StoredDeadLetter::new(event, reason, 1, self.clock.now().as_microsecond());
             self.store.put_letter(batch.build.id, &letter).await?;
-            space.parked.add(&event.stream, letter.sum());
+            space.parked.add(&event.stream, &letter);
             parked.insert(event.stream.clone());
         }
         for moved in &batch.moves {

@@ -72,7 +72,7 @@ impl ViewError {
         Self::Away {
             reason: format!(
                 "the view `{view}` has not caught up, so it cannot tell whether this row exists: it is paused, \
-                 its new version is being built, or its node was cut off"
+                 its new version is being built, it lacks an event that a newer build wrote, or its node was cut off"
             ),
         }
     }

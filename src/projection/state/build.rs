@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx_actors::names::ShardId;
+use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::projection::{Change, ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::Feed;
 use tokio::sync::watch;
@@ -46,10 +46,20 @@ pub(crate) struct Build {
     pub(crate) handled: AtomicU64,
     /// Aggregates of which something was set aside.
     pub(crate) letters: AtomicU64,
+    pub(crate) too_new: TooNew,
     /// See [`Build::is_beside`].
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
     pub(crate) rebuild: AtomicBool,
+}
+
+/// The events that a build lacks because the program that met them was too old to read them.
+#[derive(Debug, Default)]
+pub(crate) struct TooNew {
+    /// The dead letters of such events.
+    pub(crate) letters: AtomicU64,
+    /// The one before which a build in time order has stopped.
+    pub(crate) stop: Mutex<Option<Position>>,
 }
 
 impl fmt::Debug for Build {
@@ -84,6 +94,7 @@ impl Build {
             shards: offsets.into_iter().map(Progress::new).collect(),
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
+            too_new: TooNew::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         }
@@ -101,6 +112,7 @@ impl Build {
             shards: (0..shards).map(|_| Progress::new(0)).collect(),
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
+            too_new: TooNew::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         }
@@ -114,6 +126,19 @@ impl Build {
     /// Whether it will answer only once it has caught up in every shard.
     pub(crate) fn is_rebuild(&self) -> bool {
         self.rebuild.load(Ordering::Relaxed)
+    }
+
+    /// Whether it stands before an event that this program is too old to read.
+    pub(crate) fn has_stopped(&self) -> bool {
+        let stop = *self.too_new.stop.lock();
+        // In a shared store, another node may have gone on.
+        stop.is_some_and(|at| (self.progress(at.shard)).is_some_and(|it| it.reached() < at.number))
+    }
+
+    /// Whether it has dead letters of events that were too new.
+    pub(crate) fn has_too_new_letters(&self) -> bool {
+        // A node that no longer writes hears only the number of all letters.
+        self.too_new.letters.load(Ordering::Relaxed) > 0 && self.letters.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn is_unknown(&self) -> bool {

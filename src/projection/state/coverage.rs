@@ -7,8 +7,8 @@ use super::build::Build;
 pub(crate) enum Coverage {
     /// It has not caught up since this node began to use it. It answers nothing.
     Partial,
-    /// Its rows are old: paused, of an older version, or from before the node was cut off. They answer if no
-    /// member has better ones, but cannot show that a row does not exist.
+    /// Its rows are old: paused, of an older version, without an event that was too new, or from before the node
+    /// was cut off. They answer if no member has better ones, but cannot show that a row does not exist.
     Stale,
     /// It has caught up.
     Whole,

@@ -105,10 +105,12 @@ impl Entry {
     /// How much of the history the live build covers.
     pub(crate) fn coverage(&self) -> Coverage {
         let coverage = *self.coverage.borrow();
+        let live = self.live();
         // The rows of an older version stand still while those of this one are built.
-        let is_outdated = || self.live().definition.is_none() && self.rebuild.lock().is_some();
+        let is_outdated = || live.definition.is_none() && self.rebuild.lock().is_some();
         match coverage {
-            Some(Coverage::Whole) if is_outdated() => Coverage::Stale,
+            Some(_) if live.has_stopped() => Coverage::Stale,
+            Some(Coverage::Whole) if is_outdated() || live.has_too_new_letters() => Coverage::Stale,
             coverage => coverage.unwrap_or(Coverage::Whole),
         }
     }

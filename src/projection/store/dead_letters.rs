@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 
+use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{ColumnType, DecodedEvent, Value};
 
@@ -101,6 +102,11 @@ impl StoredDeadLetter {
             self.parked_us.into(),
         ];
         sum(2, &values)
+    }
+
+    /// Whether the program that last attempted it was too old to read its event.
+    pub(crate) fn is_too_new(&self) -> bool {
+        self.event_type.is_none() && needs_newer_build(&self.reason)
     }
 
     pub(crate) fn stream_name(&self) -> Option<StreamName> {

@@ -5,7 +5,7 @@ use std::process::{Command, ExitCode};
 use harness::node::NodeSetup;
 use phalanx::prelude::*;
 use phalanx_actors::evolution::first;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const BUILD: &str = "SHAPES_BUILD";
 const ARGUMENTS: &str = "SHAPES_ARGUMENTS";
@@ -16,7 +16,7 @@ const WRAPPER: [&str; 3] = [
     r#"SHAPES_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact shapes::builds::program --ignored --nocapture"#,
 ];
 
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 enum CourseCommand {
     /// Stores this event, so that one command serves all builds.
     Record { event: Value },
@@ -26,6 +26,11 @@ enum CourseCommand {
 enum CourseRejection {
     #[error("{reason}")]
     NoEvent { reason: String },
+}
+
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
+enum News {
+    Followed { who: String },
 }
 
 macro_rules! build {
@@ -65,6 +70,18 @@ macro_rules! build {
                     }
                 }
 
+                /// A follower named `course:ID` follows that course too, and then unfollows this one.
+                fn effects(_: &State, event: &Event, effects: &mut Effects<'_, Self>) {
+                    if let Event::Followed { who } = event
+                        && let Some(other) = who.strip_prefix("course:")
+                    {
+                        let record = |event| CourseCommand::Record { event };
+                        effects
+                            .send::<Course>(other, record(json!({"Followed": {"who": "saga"}})))
+                            .done(record(json!({"Unfollowed": {"who": who}})));
+                    }
+                }
+
                 $(fn upcasters() -> Upcasters<Event> { $upcasters })?
             }
 
@@ -92,8 +109,48 @@ macro_rules! build {
                 }
             }
 
+            #[derive(Debug)]
+            struct Latest;
+
+            impl Projection for Latest {
+                const NAME: &'static str = "latest";
+                const VERSION: u32 = 1;
+                const DESCRIPTION: &'static str = "Who was the last to follow any course.";
+
+                fn tables() -> Vec<Table> {
+                    vec![Table::new("latest", "id").text("id").text("who")]
+                }
+
+                fn subscriptions() -> Subscriptions {
+                    Subscriptions::default().in_time_order().on::<Course>(|event, _, rows| {
+                        let Event::Followed { who } = event else {
+                            return Ok(());
+                        };
+                        rows.put("latest", Row::default().with("id", "follower").with("who", who))
+                    })
+                }
+            }
+
+            #[derive(Debug)]
+            struct Follows;
+
+            impl Publication for Follows {
+                const NAME: &'static str = "follows";
+                const VERSION: u16 = 1;
+                const DESCRIPTION: &'static str = "New followers.";
+                type Event = News;
+
+                fn mappings() -> Mappings<News> {
+                    Mappings::default().on::<Course>(|event, _| match event {
+                        Event::Followed { who } => Some(News::Followed { who: who.clone() }),
+                        _ => None,
+                    })
+                }
+            }
+
             pub(super) fn node() -> NodeBuilder {
-                Node::builder().aggregate::<Course>().projection::<Followers>()
+                let node = Node::builder().aggregate::<Course>().publication::<Follows>();
+                node.projection::<Followers>().projection::<Latest>()
             }
         }
     };

@@ -227,6 +227,12 @@ impl DecodedEvent {
     pub fn event_type(&self) -> Option<&'static str> {
         self.body.as_ref().ok().and_then(|body| body.name())
     }
+
+    /// Why it could not be decoded, if so.
+    #[must_use]
+    pub fn decode_error(&self) -> Option<&str> {
+        self.body.as_ref().err().map(String::as_str)
+    }
 }
 
 /// A registered projection.
