@@ -121,6 +121,8 @@ struct Schedule {
     aggregate_id: String,
     command: String,
     principal: Option<String>,
+    #[serde(default)]
+    parked: bool,
 }
 
 #[derive(Deserialize)]
@@ -210,11 +212,19 @@ fn render_schedules(page: Schedules) -> String {
     let row = |it: Schedule| {
         let target = format!("{}/{}", it.aggregate_type, it.aggregate_id);
         let principal = it.principal.unwrap_or_default();
-        vec![it.schedule_id, it.due, target, it.command, principal]
+        let parked = if it.parked { "yes" } else { "no" }.to_owned();
+        vec![
+            it.schedule_id,
+            it.due,
+            target,
+            it.command,
+            principal,
+            parked,
+        ]
     };
     let mut text = String::new();
     if !page.schedules.is_empty() {
-        let header = ["ID", "DUE", "TARGET", "COMMAND", "PRINCIPAL"];
+        let header = ["ID", "DUE", "TARGET", "COMMAND", "PRINCIPAL", "PARKED"];
         let rows = page.schedules.into_iter().map(row).collect();
         table(&mut text, &header, rows);
     } else if page.next_cursor.is_none() {

@@ -222,6 +222,12 @@ fn check(app: &App, caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>>
 }
 
 fn forbidden(app: &App, principal: &str, need: Need<'_>) -> Box<Problem> {
+    if need == Need::AnyCommand {
+        // There is no one permission to name.
+        let detail = "the caller needs a `command:` permission, and has none";
+        denied(app, "forbidden", principal, detail);
+        return Box::new(Problem::new(Code::Forbidden, detail));
+    }
     let permission = need.to_string();
     let detail = format!("the caller needs the permission `{permission}`");
     denied(app, "forbidden", principal, &detail);

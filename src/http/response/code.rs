@@ -240,7 +240,7 @@ codes! {
          retry.";
     ScheduleNotPending "schedule-not-pending" CONFLICT false NotApplied
         "The command cannot be cancelled any more"
-        "The command was already sent or cancelled."
+        "The command is past its due time, so it has run, is on its way or is parked; or it was cancelled."
         "`GET` the schedule to see its outcome.";
     EffectNotParked "effect-not-parked" CONFLICT false NotApplied
         "The effect is not parked"

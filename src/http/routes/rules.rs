@@ -49,7 +49,7 @@ pub(crate) enum Permission {
     Command,
     /// Some `command:` permission. The handler must call `access::require` for each command.
     PerCommand,
-    /// `operate`, or else some `command:` permission, for which the handler shows only the caller's own.
+    /// `operate`, or else some `command:` permission, for which the handler serves only the caller's own.
     OperateOrOwn,
     /// `read:` for the aggregate in the path.
     Read,

@@ -103,12 +103,18 @@ fn a_scheduled_command_needs_its_permission_and_belongs_to_its_principal() {
         (secured.get("till-1", &done).json()["status"] == "done").then_some(())
     });
     assert_eq!(senders(&secured, "ada"), ["root", "till-1"]);
-    for principal in ["till-2", "ada", "*", "ops", "nobody"] {
+    for principal in ["till-2", "ada", "*", "nobody"] {
         for request in [Request::get(&done), Request::new("DELETE", &pending)] {
             let refused = secured.send(principal, request);
             assert_problem(&refused, 403, "forbidden");
             assert!(!refused.text().contains("account"), "{}", refused.text());
+            assert_eq!(refused.json().get("permission"), None);
         }
+    }
+    for request in [Request::get(&done), Request::new("DELETE", &pending)] {
+        let refused = secured.send("ops", request);
+        assert_problem(&refused, 403, "forbidden");
+        assert_eq!(refused.json()["permission"], "command:account/ada/Deposit");
     }
     assert_eq!(secured.get("root", &done).status, 200);
     assert_eq!(schedule("ada", "Withdraw", "delay=30d").status, 202);

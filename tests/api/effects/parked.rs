@@ -305,6 +305,33 @@ fn an_effect_for_a_quarantined_target_can_be_rejected() {
 }
 
 #[test]
+fn a_parked_schedule_says_so() {
+    let node = start(Node::builder());
+    let schedule = |when: &str| {
+        let path = format!("/v1/aggregates/relay/poisoned/commands/Echo?delay={when}");
+        let created = node.request("POST", &path).json("{}").send().json();
+        format!("/v1/scheduled/{}", created["schedule_id"].as_str().unwrap())
+    };
+    let [later, first, behind] = ["1h", "0", "0"].map(schedule);
+    parked(&node, 2);
+    for (path, is_parked) in [(&later, false), (&first, true), (&behind, true)] {
+        let shown = node.get(path).send().json();
+        assert_eq!(shown["status"], "pending");
+        assert_eq!(shown["parked"], is_parked);
+    }
+    let listed = node.get("/v1/scheduled").send().json();
+    let listed = listed["schedules"].as_array().unwrap().iter();
+    let flags: Vec<&Value> = listed.map(|it| &it["parked"]).collect();
+    assert_eq!(flags, [false, true, true]);
+    let refused = node.request("DELETE", &behind).send();
+    assert!(
+        refused.status == 409 && refused.body.contains("parked, and may still run"),
+        "{}",
+        refused.body
+    );
+}
+
+#[test]
 fn rejecting_an_effect_that_has_an_outcome_delivers_that_outcome() {
     let node = start(Node::builder());
     store(&node, "deaf", "Ask", &json!({"to": "other"}));

@@ -47,6 +47,7 @@ pub(crate) struct Scheduled {
     pub(crate) command: String,
     pub(crate) due_us: i64,
     pub(crate) principal: Option<String>,
+    pub(crate) is_parked: bool,
 }
 
 /// One leader's schedules, each with its place.
@@ -164,6 +165,7 @@ async fn matching(
         command: command.command,
         due_us: state.due_us,
         principal: command.principal,
+        is_parked: effect.parked.is_some(),
     }))
 }
 

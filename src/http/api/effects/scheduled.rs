@@ -49,7 +49,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
         list::endpoint(),
         Endpoint::get("/v1/scheduled/{schedule_id}", show)
-            .access(Permission::PerCommand, NodeRole::Gateway)
+            .access(Permission::OperateOrOwn, NodeRole::Gateway)
             .describe("readSchedule", Tag::AGGREGATES, "Show a scheduled command")
             .reply_schema(
                 200,
@@ -58,7 +58,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .problems(&[400, 404, 503]),
         Endpoint::delete("/v1/scheduled/{schedule_id}", cancel)
-            .access(Permission::PerCommand, NodeRole::Gateway)
+            .access(Permission::OperateOrOwn, NodeRole::Gateway)
             .describe(
                 "cancelSchedule",
                 Tag::AGGREGATES,
@@ -160,7 +160,8 @@ async fn show(
     parts: request::Parts,
 ) -> Answered {
     let (stream, mut state) = permitted(&app, &parts, &id).await?;
-    if !state.has_ended() && !has_effects(&app, &stream).await? {
+    let delivery = delivery(&app, &stream, &state).await?;
+    if !state.has_ended() && delivery == Delivery::None {
         // Unless it has moved on meanwhile, its timer or its command was discarded without a reply.
         let later = read(&app, &stream).await?;
         state = ScheduleState {
@@ -168,13 +169,35 @@ async fn show(
             ..later
         };
     }
-    render(&app, &parts, &stream, &state)
+    render(&app, &parts, &stream, &state, delivery)
 }
 
-async fn has_effects(app: &App, stream: &StreamName) -> Result<bool, Problem> {
+/// What the effects of a schedule are doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    None,
+    Pending,
+    Parked,
+}
+
+async fn delivery(
+    app: &App,
+    stream: &StreamName,
+    state: &ScheduleState,
+) -> Result<Delivery, Problem> {
+    if state.has_ended() {
+        return Ok(Delivery::None);
+    }
     let listing = Listing::Of(stream.clone());
-    let listed = client(app).list(&listing, Cursor::default(), 1).await?;
-    Ok(!listed.effects.is_empty() || listed.next.is_some())
+    // Its timer and its command.
+    let listed = client(app).list(&listing, Cursor::default(), 2).await?;
+    Ok(if listed.effects.iter().any(|it| it.parked.is_some()) {
+        Delivery::Parked
+    } else if listed.effects.is_empty() && listed.next.is_none() {
+        Delivery::None
+    } else {
+        Delivery::Pending
+    })
 }
 
 /// `DELETE /v1/scheduled/{schedule_id}`.
@@ -190,12 +213,27 @@ async fn cancel(
     };
     match send(&app, &stream, &ScheduleCommand::Cancel {}, sender).await? {
         Answer::Accepted(_) => state.is_cancelled = true,
-        Answer::Rejected { detail, .. } => {
+        Answer::Rejected { .. } => {
+            // The refusal stands, whether or not its cause can be looked up.
+            let detail = why_not_pending(&app, &stream).await;
+            let detail = detail.unwrap_or("the command is past its due time, or was cancelled");
             return Err(Problem::new(Code::ScheduleNotPending, detail).into());
         }
         other => return Err(refusal(other).into()),
     }
-    render(&app, &parts, &stream, &state)
+    render(&app, &parts, &stream, &state, Delivery::None)
+}
+
+async fn why_not_pending(app: &App, stream: &StreamName) -> Result<&'static str, Problem> {
+    let state = read(app, stream).await?;
+    Ok(match delivery(app, stream, &state).await? {
+        Delivery::Parked => {
+            "the command is past its due time and parked, and may still run; only an operator can give it \
+             up, by rejecting its effect"
+        }
+        Delivery::Pending => "the command is past its due time and on its way to its target",
+        Delivery::None => "the command has ended or was cancelled",
+    })
 }
 
 fn stream_of(id: &str) -> Result<StreamName, Problem> {
@@ -224,7 +262,10 @@ async fn permitted(
     let need = Need::Command(target.aggregate_type(), target.id(), &scheduled.command);
     let caller = access::caller(parts).map(|caller| caller.principal());
     let is_own = scheduled.principal.is_none() || scheduled.principal.as_deref() == caller;
-    if !access::may(app, parts, need) || !(is_own || access::may(app, parts, Need::Operate)) {
+    if access::may(app, parts, Need::Operate) {
+        // An operator sees the target in the list anyway.
+        access::require(app, parts, need)?;
+    } else if !(is_own && access::may(app, parts, need)) {
         // Not by `require`, whose problem would name the target.
         let detail = "the command under this id is somebody else's, or the caller may not send it";
         return Err(access::refuse(app, parts, detail));
@@ -293,11 +334,13 @@ fn render(
     parts: &request::Parts,
     stream: &StreamName,
     state: &ScheduleState,
+    delivery: Delivery,
 ) -> Answered {
     #[derive(Serialize)]
     struct Shown<'a> {
         schedule_id: &'a str,
         status: &'static str,
+        parked: bool,
         due: Option<Timestamp>,
         aggregate_type: &'a str,
         aggregate_id: &'a str,
@@ -331,6 +374,7 @@ fn render(
     rendered(&Shown {
         schedule_id: stream.id(),
         status,
+        parked: delivery == Delivery::Parked,
         due: Timestamp::from_microsecond(state.due_us).ok(),
         aggregate_type: scheduled.target.aggregate_type(),
         aggregate_id: scheduled.target.id(),

@@ -121,6 +121,7 @@ fn add_effects(components: &mut Components) {
     let schedule = json!({
         "schedule_id": string(),
         "status": one_of(&["pending", "done", "rejected", "cancelled"]),
+        "parked": described(json!({"type": "boolean"}), "Whether it is pending and cannot be delivered for now."),
         "due": string(),
         "aggregate_type": string(),
         "aggregate_id": string(),

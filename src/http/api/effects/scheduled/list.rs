@@ -47,6 +47,7 @@ struct Page<'a> {
 struct Shown<'a> {
     schedule_id: &'a str,
     status: &'static str,
+    parked: bool,
     due: Option<Timestamp>,
     aggregate_type: &'a str,
     aggregate_id: &'a str,
@@ -107,6 +108,7 @@ fn show(scheduled: &Scheduled) -> Shown<'_> {
     Shown {
         schedule_id: scheduled.schedule.id(),
         status: "pending",
+        parked: scheduled.is_parked,
         due: Timestamp::from_microsecond(scheduled.due_us).ok(),
         aggregate_type: scheduled.target.aggregate_type(),
         aggregate_id: scheduled.target.id(),

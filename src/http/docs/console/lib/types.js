@@ -45,7 +45,7 @@
  *   body: Json, timer: string | null, due: string | null, time: string | null, reason: string | null}} Effect
  * @typedef {{effects: Effect[], next_cursor: string | null}} EffectPage
  * @typedef {EffectPage & {totals: {commands: number, timers: number, parked: number}, paused: boolean}} Effects
- * @typedef {{due: string, aggregate_type: string, aggregate_id: string, command: string, principal: string | null}} Schedule
+ * @typedef {{due: string, aggregate_type: string, aggregate_id: string, command: string, principal: string | null, parked: boolean}} Schedule
  * @typedef {{schedules: Schedule[], next_cursor: string | null}} Schedules
  * @typedef {{state: string, url: string | null, interval_s: number, lag: Lag | null,
  *   shards: {shard: number, leader: number, committed: number, stored: number | null, lag: Lag, error: string | null}[]}} Backup

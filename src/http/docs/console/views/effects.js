@@ -44,8 +44,8 @@ export function effectTable(effects) {
 async function scheduleTable(paging) {
   /** @type {Schedules} */
   const { schedules, next_cursor: next } = await call(`/v1/scheduled?${paging}`);
-  const rows = schedules.map((it) => [time(it.due), h("strong", {}, it.command), aggregateLink(`${it.aggregate_type}/${it.aggregate_id}`), it.principal]);
-  return { next, content: rows.length ? table(["Due", "Command", "To", "Principal"], rows) : empty("Nothing is scheduled", false) };
+  const rows = schedules.map((it) => [time(it.due), h("strong", {}, it.command), aggregateLink(`${it.aggregate_type}/${it.aggregate_id}`), it.principal, it.parked ? "yes" : "no"]);
+  return { next, content: rows.length ? table(["Due", "Command", "To", "Principal", "Parked"], rows) : empty("Nothing is scheduled", false) };
 }
 
 const TITLES = { pending: "Pending effects and timers", parked: "Parked effects", scheduled: "Scheduled commands" };
