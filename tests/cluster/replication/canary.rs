@@ -1,0 +1,135 @@
+//! One member runs a build with a faulty `evolve` and is rolled back. This test binary is that build.
+
+use std::process::ExitCode;
+
+use harness::cluster::{Cluster, SOON};
+use harness::http::Request;
+use harness::node::NodeSetup;
+use harness::{client, temp_dir, wait};
+use phalanx::domain::{Account, Order, OrderCommand, OrderEvent, OrderRejection, OrderState};
+use phalanx::prelude::*;
+use serde_json::{Value, json};
+
+const ARGUMENTS: &str = "CANARY_ARGUMENTS";
+/// Runs `$0` as this test binary, and hands it the node's arguments, one to a line.
+const WRAPPER: [&str; 3] = [
+    "sh",
+    "-c",
+    r#"CANARY_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact replication::canary::program --ignored --nocapture"#,
+];
+const CANARY: u64 = 3;
+
+/// The sample order, but it takes a cancellation for a payment.
+#[derive(Debug)]
+struct FaultyOrder;
+
+impl Aggregate for FaultyOrder {
+    const TYPE: &'static str = Order::TYPE;
+    const DESCRIPTION: &'static str = Order::DESCRIPTION;
+    type State = OrderState;
+    type Command = OrderCommand;
+    type Event = OrderEvent;
+    type Rejection = OrderRejection;
+
+    fn decide(
+        state: &OrderState,
+        command: OrderCommand,
+        context: &Context<'_>,
+    ) -> Result<Vec<OrderEvent>, OrderRejection> {
+        Order::decide(state, command, context)
+    }
+
+    fn evolve(state: &mut OrderState, event: &OrderEvent) {
+        match event {
+            OrderEvent::OrderCancelled { .. } => {
+                Order::evolve(state, &OrderEvent::OrderPaid { total_cents: 0 });
+            }
+            event => Order::evolve(state, event),
+        }
+    }
+}
+
+#[test]
+#[ignore = "not a test: the program that the test of this module starts"]
+fn program() {
+    let Ok(arguments) = std::env::var(ARGUMENTS) else {
+        return;
+    };
+    let node = || {
+        Node::builder()
+            .aggregate::<Account>()
+            .aggregate::<FaultyOrder>()
+    };
+    let code = phalanx::cli::run(["canary"].into_iter().chain(arguments.lines()), node);
+    std::process::exit((code != ExitCode::SUCCESS).into());
+}
+
+fn deploy(cluster: &mut Cluster, setup: &NodeSetup) {
+    let running = cluster.nodes.last_mut().expect("there are nodes");
+    running.take().expect("it runs").stop();
+    *running = Some(setup.start());
+}
+
+fn command(id: &str, name: &str, body: &Value) -> Request {
+    Request::command("order", id, name, body.to_string())
+}
+
+/// Stores an order of 40 lines that its event 256 cancels, and returns the position of that.
+fn cancelled_order(cluster: &Cluster, id: &str) -> String {
+    let mut http = cluster.anywhere();
+    let mut store = |number: u64, name, body| {
+        client::store(
+            &mut http,
+            &command(id, name, &body).key(&number.to_string()),
+        )
+    };
+    store(1, "CreateOrder", json!({"customer": "ada"}));
+    for number in 2..256 {
+        let product = format!("product-{}", number % 40);
+        let line = json!({"product": product, "quantity": 1, "unit_price_cents": 100});
+        store(number, "AddItem", line);
+    }
+    store(256, "Cancel", json!({"reason": "too late"}))
+}
+
+/// The status of an order, as the node of the canary has it.
+fn status(cluster: &Cluster, id: &str, position: &str) -> Value {
+    let read = Request::get(&format!("/v1/aggregates/order/{id}?after={position}"));
+    wait::until("the node of the canary answers", SOON, || {
+        cluster.transfer(0, CANARY);
+        let order = cluster.ask(CANARY, &read).json();
+        (order["served_by"]["node"] == CANARY).then(|| order["state"]["status"].clone())
+    })
+}
+
+#[test]
+fn a_cancelled_order_stays_cancelled_after_a_rollback() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        harness::load::patient(setup)
+            .set("CLUSTER__SHARDS", 1)
+            .set("CLUSTER__BALANCE_INTERVAL_MS", 0)
+            .set("PROJECTIONS__ENABLED", false)
+    });
+    cluster.start_ready();
+    let stock = cluster.setups.last().expect("there are nodes").clone();
+    let this_binary = std::env::current_exe().expect("this program has a path");
+    let faulty = stock.clone().built_as(&this_binary.display().to_string());
+    deploy(&mut cluster, &faulty.wrapped_by(&WRAPPER));
+
+    cluster.transfer(0, 1);
+    let followed = cancelled_order(&cluster, "followed");
+    cluster.wait_log(CANARY, "no longer refreshing the snapshots of an aggregate");
+    cluster.transfer(0, CANARY);
+    let led = cancelled_order(&cluster, "led");
+    assert_eq!(status(&cluster, "led", &led), "paid");
+
+    deploy(&mut cluster, &stock);
+    for (id, position) in [("followed", followed), ("led", led)] {
+        assert_eq!(status(&cluster, id, &position), "cancelled", "{id}");
+        let shipped = cluster.ask(CANARY, &command(id, "Ship", &json!({})));
+        let answer = shipped.text();
+        assert!(answer.contains("order-not-open"), "{id}: {answer}");
+    }
+}
