@@ -159,7 +159,8 @@ impl ClusterFeed {
         copies: Arc<dyn LocalReplicas>,
         peers: Arc<dyn Peers>,
     ) -> Self {
-        let share = TOTAL_BYTES / usize::try_from(shards).unwrap_or(usize::MAX).max(1);
+        let total = crate::util::cgroup::scaled(TOTAL_BYTES);
+        let share = total / usize::try_from(shards).unwrap_or(usize::MAX).max(1);
         let remote = |_| Remote {
             state: Mutex::default(),
             changed: watch::Sender::new(()),
