@@ -423,7 +423,15 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     /// # Errors
     /// Its type, version or shape is unknown.
     pub fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, CodecError> {
-        self.decode_by(self.translation.for_events().as_deref(), stored)
+        let decoded = self.decode_by(self.translation.for_events().as_deref(), stored);
+        decoded.map_err(|error| match (&error, self.identify(stored)) {
+            (CodecError::Decode(cause), Some((event, version))) => CodecError::decoding(format_args!(
+                "`{event}`, version {version}, does not fit this build's type ({}). If a field's type or \
+                 validation was edited, undo that edit, or read the earlier type in an upcaster",
+                codec::describe(cause)
+            )),
+            _ => error,
+        })
     }
 
     fn decode_by(

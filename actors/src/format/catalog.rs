@@ -68,13 +68,14 @@ pub(crate) struct Layout {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fields {
     pub(crate) shape: Shape,
-    /// `None` if the shape tells everything, and for the old versions of an upcaster, which have no schema.
+    /// `None` if the shape tells everything, or no schema is known. An upcaster's struct has none, so
+    /// its outline covers only the fields whose type a current event has too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) outline: Option<Outline>,
 }
 
 impl Fields {
-    /// The names of the fields that `declared` adds to these.
+    /// The names of the fields and variants that `declared` adds to these.
     fn read_by(&self, declared: &Self) -> Result<Vec<String>, Mismatch> {
         let mut added = compare::check(&self.shape, &declared.shape)?;
         if let (Some(stored), Some(declared)) = (&self.outline, &declared.outline) {
@@ -174,9 +175,9 @@ impl fmt::Display for Conflict {
         let Layout { event, version, .. } = &self.layout;
         write!(
             f,
-            "`{}`, event `{event}`, version {version}: {}. Undo the edit, or keep the stored fields as \
-             `struct {event}V{version} {}` in an upcaster of `Aggregate::upcasters`. If no such event was \
-             ever stored, add `.accept(\"{event}\", \"{}\")` there instead",
+            "`{}`, event `{event}`, version {version}: {}. Undo the edit, or copy the earlier fields, and each \
+             edited type within them, into an upcaster of `Aggregate::upcasters`: `struct {event}V{version} {}`. \
+             If no stored event is affected, add `.accept(\"{event}\", \"{}\")` there instead",
             self.aggregate_type,
             self.problem,
             self.layout.fields.shape,
@@ -190,7 +191,13 @@ impl Layout {
     pub(crate) fn read_by(&self, declared: &Declared) -> Result<(u32, Vec<String>), Problem> {
         let (index, event) = declared.owner(self).ok_or(Problem::NoVariant)?;
         let fields = event.fields(self.version).ok_or(Problem::NoVersion)?;
-        Ok((index, self.fields.read_by(fields)?))
+        let mut stored = self.fields.clone();
+        if let Some(known) =
+            (fields.outline.as_ref()).filter(|_| event.current != Some(self.version))
+        {
+            stored.outline = stored.outline.map(|outline| outline.shared_with(known));
+        }
+        Ok((index, stored.read_by(fields)?))
     }
 
     pub(crate) fn event(&self) -> &str {

@@ -138,6 +138,14 @@ impl CodecError {
     }
 }
 
+/// A type's own reason without bincode's wrapping.
+pub(crate) fn describe(error: &bincode::error::DecodeError) -> String {
+    match error {
+        bincode::error::DecodeError::OtherString(reason) => reason.clone(),
+        error => error.to_string(),
+    }
+}
+
 /// Stored little-endian with variable-length integers: bincode's standard configuration.
 const CONFIG: bincode::config::Configuration = bincode::config::standard();
 

@@ -9,6 +9,7 @@ pub(crate) mod compare;
 pub(crate) mod outline;
 mod probe;
 pub(crate) mod reader;
+mod restriction;
 pub(crate) mod trace;
 pub(crate) mod writer;
 
@@ -17,6 +18,8 @@ use std::fmt;
 use serde::de::Error as _;
 use serde::de::value::Error;
 use serde::{Deserialize, Serialize};
+
+use self::restriction::Restriction;
 
 /// Levels of a value that are read or written in another shape.
 const MAX_VALUE_DEPTH: usize = 256;
@@ -56,6 +59,7 @@ pub(crate) enum Shape {
     Tagged(Vec<Member>),
     /// The shape that stands so many levels above this one.
     Recursive(usize),
+    Restricted(Box<Restriction>),
 }
 
 /// A field or a variant.
@@ -67,6 +71,9 @@ pub(crate) struct Member {
     /// Whether this build reads a struct without this field. It says nothing about stored bytes.
     #[serde(skip)]
     pub(crate) has_default: bool,
+    /// This build's Rust type of a field that [hides its own fields](Shape::is_opaque).
+    #[serde(skip)]
+    pub(crate) opaque_type: Option<&'static str>,
 }
 
 impl PartialEq for Member {
@@ -93,6 +100,7 @@ impl Shape {
         wanted(self)
             || match self {
                 Self::Option(inner) | Self::List(inner) => within(inner),
+                Self::Restricted(restriction) => within(&restriction.shape),
                 Self::Map(key, value) => within(key) || within(value),
                 Self::Tuple(elements) => elements.iter().any(within),
                 Self::Struct(members) | Self::Enum(members) | Self::Tagged(members) => {
@@ -105,6 +113,14 @@ impl Shape {
     /// Whether some part of it hides its fields.
     pub(crate) fn is_opaque(&self) -> bool {
         self.contains(|shape| matches!(shape, Self::Any | Self::Unknown))
+    }
+
+    /// What the bytes look like.
+    fn unrestricted(&self) -> &Self {
+        match self {
+            Self::Restricted(restriction) => &restriction.shape,
+            shape => shape,
+        }
     }
 }
 
@@ -132,12 +148,18 @@ impl fmt::Display for Shape {
             Self::Enum(_) => f.write_str("an enum"),
             Self::Tagged(_) => f.write_str("an adjacently tagged enum"),
             Self::Recursive(_) => f.write_str("a recursive type"),
+            Self::Restricted(restriction) => match (&restriction.name, &restriction.shape) {
+                (Some(name), Self::List(inner)) => write!(f, "{name}<{inner}>"),
+                (Some(name), _) => f.write_str(name),
+                (None, shape) => shape.fmt(f),
+            },
             primitive => f.write_str(&format!("{primitive:?}").to_lowercase()),
         }
     }
 }
 
-/// A shape with those above it, on the way through a value. It is never [`Shape::Recursive`].
+/// A shape with those above it, on the way through a value. It is never [`Shape::Recursive`] or
+/// [`Shape::Restricted`].
 #[derive(Debug, Clone, Copy)]
 struct Node<'a> {
     shape: &'a Shape,
@@ -148,7 +170,7 @@ struct Node<'a> {
 impl<'a> Node<'a> {
     fn root(shape: &'a Shape) -> Self {
         Self {
-            shape,
+            shape: shape.unrestricted(),
             parent: None,
             depth: 0,
         }
@@ -163,7 +185,7 @@ impl<'a> Node<'a> {
         let Shape::Recursive(levels) = shape else {
             let parent = Some(self);
             return Ok(Self {
-                shape,
+                shape: shape.unrestricted(),
                 parent,
                 depth,
             });

@@ -13,7 +13,7 @@ use crate::api::evolution::schema_of;
 use crate::api::evolution::translation::{Translation, TranslationSlot};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::catalog::{Catalog, Conflict, Declared, Fields, Rollback};
-use crate::format::shape::outline::Outline;
+use crate::format::shape::outline::{OpaqueTypes, Outline};
 use crate::format::shape::{Shape, trace};
 
 /// Why a build must not read stored events.
@@ -172,13 +172,19 @@ impl Shapes {
 pub(crate) fn declare<A: Aggregate>() -> Declared {
     let schema = schema_of::<A>();
     let mut events = schema.declare();
+    let mut opaque_types = OpaqueTypes::default();
     for described in variants::<A::Event>().unwrap_or_default() {
         let event = events.iter_mut().find(|e| e.name == described.name);
         let event = event.filter(|event| event.current.is_some());
         if let Some(fields) = event.and_then(|event| event.versions.last_mut()) {
             fields.outline = Outline::of(&fields.shape, &described.schema);
             add_defaults(&mut fields.shape, &described.schema);
+            opaque_types.add(&fields.shape, &described.schema);
         }
+    }
+    let versions = events.iter_mut().flat_map(|event| &mut event.versions);
+    for fields in versions.filter(|fields| fields.outline.is_none()) {
+        fields.outline = opaque_types.outline(&fields.shape);
     }
     let shape = trace::of::<A::State>();
     let outline = Outline::of(&shape, &schemars::schema_for!(A::State).to_value());

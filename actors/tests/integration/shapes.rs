@@ -231,3 +231,205 @@ fn the_test_kit_fails_on_an_edit_that_a_node_would_refuse() {
     let message = panic.downcast::<String>().unwrap();
     assert!(message.contains("`cents` is stored as u32"), "{message}");
 }
+
+#[test]
+fn a_type_that_is_encoded_alike_but_holds_other_values_is_refused() {
+    use std::collections::{BTreeSet, HashSet};
+    use std::num::NonZeroU32;
+
+    use jiff::civil::{Date, DateTime};
+
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(try_from = "String")]
+    struct Filled(String);
+    impl TryFrom<String> for Filled {
+        type Error = &'static str;
+
+        fn try_from(text: String) -> Result<Self, Self::Error> {
+            (!text.is_empty()).then_some(Self(text)).ok_or("empty")
+        }
+    }
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(tag = "kind")]
+    enum Tagged<T> {
+        Listed { hubs: T },
+    }
+    /// The refusal of the edit, if any. `schemars(skip)` leaves it to the shape.
+    macro_rules! edit {
+        ($(#[$attribute:meta])? $old:ty => $new:ty) => {{
+            build!(Old, A { Set { $(#[$attribute])? it: $old } });
+            build!(New, B { Set { $(#[$attribute])? it: $new } });
+            let catalog = &mut Catalog::default();
+            drop(start::<Old>(catalog).unwrap());
+            start::<New>(catalog).err().map(|error| error.to_string())
+        }};
+    }
+    for (refusal, words) in [
+        (
+            edit!(Vec<String> => BTreeSet<String>),
+            "`it` is stored as Vec<String>, but this build declares Set<String>",
+        ),
+        (edit!(u32 => NonZeroU32), "declares NonZero<u32>"),
+        (
+            edit!(#[schemars(skip)] String => Timestamp),
+            "declares Timestamp",
+        ),
+        (
+            edit!(#[schemars(skip)] DateTime => Date),
+            "stored as DateTime, but this build declares Date",
+        ),
+        (
+            edit!(Option<String> => Option<Filled>),
+            "`it` may be stored with values that this build refuses",
+        ),
+        (
+            edit!(Tagged<Vec<u8>> => Tagged<BTreeSet<u8>>),
+            "`it.Listed.hubs` is stored as array",
+        ),
+    ] {
+        let refusal = refusal.unwrap_or_else(|| panic!("admitted: {words}"));
+        assert!(refusal.contains(words), "{refusal}");
+    }
+    assert_eq!(edit!(HashSet<u8> => BTreeSet<u8>), None);
+    assert_eq!(edit!(Filled => String), None);
+    assert_eq!(edit!(String => std::path::PathBuf), None);
+}
+
+#[test]
+fn an_event_that_does_not_decode_is_named_with_the_remedy() {
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(try_from = "u32")]
+    struct Lucky(u32);
+    impl TryFrom<u32> for Lucky {
+        type Error = &'static str;
+
+        fn try_from(number: u32) -> Result<Self, Self::Error> {
+            (number != 13).then_some(Self(number)).ok_or("unlucky")
+        }
+    }
+    build!(First, A { Seated { row: u32 } });
+    build!(Second, B { Seated { row: Lucky } });
+    let error = read::<Second>(&store::<First>(&json!({"Seated": {"row": 13}}))).unwrap_err();
+    for words in ["`Seated`, version 1", "unlucky", "undo that edit"] {
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+#[test]
+fn an_untagged_enum_takes_new_variants_only_at_its_end() {
+    macro_rules! reading {
+        ($name:ident { $($variants:tt)* }) => {
+            #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+            #[serde(untagged)]
+            enum $name { $($variants)* }
+        };
+    }
+    reading!(Plain { Whole(i64), Exact(f64) });
+    reading!(Before { Celsius(f32), Whole(i64), Exact(f64) });
+    reading!(Swapped { Exact(f64), Whole(i64) });
+    reading!(After { Whole(i64), Exact(f64), Text(String) });
+    build!(First, A { Measured { value: Option<Plain> } });
+    build!(Inserted, B { Measured { value: Option<Before> } });
+    build!(Moved, C { Measured { value: Option<Swapped> } });
+    build!(Appended, D { Measured { value: Option<After> } });
+    let catalog = &mut Catalog::default();
+    let _first = start::<First>(catalog).unwrap();
+    for refused in [refusal::<Inserted>(catalog), refusal::<Moved>(catalog)] {
+        let words = "`value.(variant 1)` is stored as int64";
+        assert!(refused.contains(words), "{refused}");
+    }
+    let _appended = start::<Appended>(catalog).unwrap();
+    let odd = json!({"Measured": {"value": 9_007_199_254_740_993_i64}});
+    assert_eq!(read::<Appended>(&store::<First>(&odd)), Ok(odd.clone()));
+    assert_eq!(read::<First>(&store::<Appended>(&odd)), Ok(odd));
+}
+
+#[test]
+fn a_rollback_reads_the_old_variants_of_an_enum_that_is_stored_by_name() {
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(tag = "kind")]
+    enum Old {
+        Photo { url: String },
+    }
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(tag = "kind")]
+    enum New {
+        Locker { url: String },
+        Photo { url: String },
+    }
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    enum Slow {
+        Van,
+    }
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    enum Fast {
+        Drone,
+        Van,
+    }
+    build!(First, A { Delivered { proof: Old, by: Slow } });
+    build!(Second, B { Delivered { proof: New, by: Fast } });
+    let catalog = &mut Catalog::default();
+    drop(start::<First>(catalog).unwrap());
+    let _second = start::<Second>(catalog).unwrap();
+    let _rolled_back = start::<First>(catalog).unwrap();
+    let event = |kind, by| json!({"Delivered": {"proof": {"kind": kind, "url": "u"}, "by": by}});
+    let old = event("Photo", "Van");
+    assert_eq!(read::<First>(&store::<Second>(&old)), Ok(old));
+    for new in [event("Locker", "Van"), event("Photo", "Drone")] {
+        let error = read::<First>(&store::<Second>(&new)).unwrap_err();
+        assert!(error.contains("a newer build"), "{error}");
+    }
+}
+
+#[test]
+fn an_upcaster_cannot_read_through_the_edited_enum_that_it_shares_with_current_events() {
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(tag = "kind")]
+    enum Noted {
+        Signed { note: Option<String> },
+    }
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+    #[serde(tag = "kind")]
+    enum Edited {
+        Signed { memo: Option<String> },
+    }
+    #[derive(Serialize, Deserialize)]
+    struct V1<P> {
+        proof: P,
+        extra: Value,
+    }
+    build!(First, A { Delivered { proof: Noted, extra: Value } });
+    build!(
+        Shared,
+        B { Delivered { by: Edited } },
+        Upcasters::default().event("Delivered", first::<V1<Edited>>().now(|old| B::Delivered { by: old.proof }))
+    );
+    build!(
+        Unedited,
+        C { Delivered { by: Noted } },
+        Upcasters::default().event("Delivered", first::<V1<Noted>>().now(|old| C::Delivered { by: old.proof }))
+    );
+    build!(
+        Copied,
+        D { Delivered { by: Edited } },
+        Upcasters::default().event("Delivered", first::<V1<Noted>>().now(|old| {
+            let Noted::Signed { note } = old.proof;
+            D::Delivered { by: Edited::Signed { memo: note } }
+        }))
+    );
+    let catalog = &mut Catalog::default();
+    let _first = start::<First>(catalog).unwrap();
+    let event = json!({"Delivered": {"proof": {"kind": "Signed", "note": "x"}, "extra": 1}});
+    let record = store::<First>(&event);
+    let refused = refusal::<Shared>(catalog);
+    assert!(
+        refused.contains("`proof.Signed.note` is stored"),
+        "{refused}"
+    );
+    drop(start::<Unedited>(&mut catalog.clone()).unwrap());
+    let _copied = start::<Copied>(catalog).unwrap();
+    assert_eq!(
+        read::<Copied>(&record).unwrap()["Delivered"]["by"]["memo"],
+        "x"
+    );
+}

@@ -36,7 +36,7 @@ struct Source {
     variant: Result<u32, String>,
     /// `None` if it is this build's.
     shape: Option<Shape>,
-    /// The names of this build's fields that the layout lacks.
+    /// The names of this build's fields and variants that the layout lacks.
     added: Vec<String>,
 }
 
@@ -135,7 +135,7 @@ impl Translation {
                 (Encoding::Bincode, Some(stored)) => {
                     writer::rewrite(own, stored, fields, &mut out).ok()?;
                 }
-                // An earlier build would ignore the field.
+                // An earlier build would ignore the field, or not know the variant.
                 (Encoding::MessagePack, _)
                     if !source.added.is_empty() && uses(&json()?, &source.added) =>
                 {
@@ -148,9 +148,10 @@ impl Translation {
     }
 }
 
-/// Whether a field of one of these names has a value, anywhere.
+/// Whether a field of one of these names has a value, or a variant is one of them, anywhere.
 fn uses(json: &Value, names: &[String]) -> bool {
     match json {
+        Value::String(variant) => names.contains(variant),
         Value::Array(items) => items.iter().any(|item| uses(item, names)),
         Value::Object(fields) => fields
             .iter()

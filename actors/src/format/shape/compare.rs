@@ -21,6 +21,8 @@ pub(crate) enum Mismatch {
     Missing(String),
     #[error("`{0}` is not stored, and has no `#[serde(default)]`")]
     Required(String),
+    #[error("{} may be stored with values that this build refuses", subject(.0))]
+    Stricter(String),
     #[error("it has changed, and holds a type whose `Deserialize` cannot be traced")]
     Untraceable,
 }
@@ -32,7 +34,7 @@ fn subject(path: &str) -> String {
     }
 }
 
-/// The names of the fields that `declared` has and `stored` lacks.
+/// The names of the fields and variants that `declared` has and `stored` lacks.
 ///
 /// # Errors
 /// The first difference that is not harmless.
@@ -58,7 +60,16 @@ fn compare(
     path: &str,
     added: &mut Vec<String>,
 ) -> Result<(), Mismatch> {
-    match (stored, declared) {
+    let other_type = || Mismatch::Type {
+        path: path.to_owned(),
+        stored: stored.to_string(),
+        declared: declared.to_string(),
+    };
+    let ((stored_name, was_refused), (name, refused)) = (limits(stored), limits(declared));
+    if stored_name != name {
+        return Err(other_type());
+    }
+    match (stored.unrestricted(), declared.unrestricted()) {
         (Shape::Option(stored), Shape::Option(declared)) => compare(stored, declared, path, added),
         (Shape::List(stored), Shape::List(declared)) => {
             compare(stored, declared, &format!("{path}[]"), added)
@@ -87,14 +98,22 @@ fn compare(
         }
         (Shape::Enum(stored), Shape::Enum(declared))
         | (Shape::Tagged(stored), Shape::Tagged(declared)) => {
+            let is_new = |name: &&String| !stored.iter().any(|old| old.names.contains(name));
+            let names = declared.iter().flat_map(|variant| &variant.names);
+            added.extend(names.filter(is_new).cloned());
             compare_members(stored, declared, path, added)
         }
-        _ if stored == declared => Ok(()),
-        _ => Err(Mismatch::Type {
-            path: path.to_owned(),
-            stored: stored.to_string(),
-            declared: declared.to_string(),
-        }),
+        (stored, declared) if stored != declared => Err(other_type()),
+        _ if refused & !was_refused != 0 => Err(Mismatch::Stricter(path.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+/// The name of a restricted shape, and the samples that it refuses.
+fn limits(shape: &Shape) -> (Option<&str>, u16) {
+    match shape {
+        Shape::Restricted(restriction) => (restriction.name.as_deref(), restriction.refused),
+        _ => (None, 0),
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
 use super::Shape;
 use super::compare::{Mismatch, join};
@@ -51,8 +51,17 @@ impl Outline {
         Some(walk.outline)
     }
 
+    /// Only the fields that `other` has too.
+    pub(crate) fn shared_with(&self, other: &Self) -> Self {
+        let field = |path: &str| path.split(['.', '[']).next().unwrap_or_default().to_owned();
+        let mut shared = self.clone();
+        (shared.0).retain(|path, _| other.0.contains_key(&field(path)));
+        shared
+    }
+
     /// As [`super::compare::check`], with `self` as what is stored.
     pub(crate) fn check(&self, declared: &Self) -> Result<Vec<String>, Mismatch> {
+        let mut added = Vec::new();
         for (path, stored) in &self.0 {
             let place = declared.0.get(path);
             let place = place.ok_or_else(|| Mismatch::Missing(path.clone()))?;
@@ -67,11 +76,65 @@ impl Outline {
             if let Some(name) = place.required.difference(&stored.required).next() {
                 return Err(Mismatch::Required(join(path, name)));
             }
+            // Variants without fields are constants.
+            let constants = place.types.difference(&stored.types);
+            added.extend(constants.filter_map(|text| serde_json::from_str::<String>(text).ok()));
         }
-        let added = declared.0.keys().filter(|path| !self.0.contains_key(*path));
-        let names = added.filter_map(|path| path.rsplit('.').next());
-        Ok(names.map(str::to_owned).collect())
+        // What lies within a new field or variant is not used without it, and may have an old one's name.
+        for path in declared.0.keys().filter(|path| !self.0.contains_key(*path)) {
+            let (parent, name) = path.rsplit_once('.').unwrap_or(("", path));
+            if parent.is_empty() || self.0.contains_key(parent) {
+                added.push(name.to_owned());
+            }
+        }
+        Ok(added)
     }
+}
+
+/// The schemas of the current events' opaque fields, by Rust type. An upcaster's struct has no schema, and a type
+/// that it shares with a current event is edited with that event.
+#[derive(Debug, Default)]
+pub(crate) struct OpaqueTypes {
+    schemas: BTreeMap<&'static str, Value>,
+    definitions: Map<String, Value>,
+}
+
+impl OpaqueTypes {
+    pub(crate) fn add(&mut self, shape: &Shape, schema: &Value) {
+        for (name, rust_type) in opaque_fields(shape) {
+            if let Some(field) = schema["properties"].get(name) {
+                self.schemas.insert(rust_type, field.clone());
+            }
+        }
+        let definitions = schema["$defs"].as_object().cloned();
+        self.definitions.extend(definitions.unwrap_or_default());
+    }
+
+    /// The outline of those fields whose types are known.
+    pub(crate) fn outline(&self, shape: &Shape) -> Option<Outline> {
+        let known = |(name, rust_type): (&String, &str)| {
+            Some((name.clone(), self.schemas.get(rust_type)?.clone()))
+        };
+        let properties: Map<_, _> = opaque_fields(shape).filter_map(known).collect();
+        if properties.is_empty() {
+            return None;
+        }
+        Outline::of(
+            shape,
+            &json!({"properties": properties, "$defs": self.definitions}),
+        )
+    }
+}
+
+/// Each name of a struct's opaque fields, with the field's Rust type.
+fn opaque_fields(shape: &Shape) -> impl Iterator<Item = (&String, &'static str)> {
+    let fields = match shape {
+        Shape::Struct(fields) => fields.as_slice(),
+        _ => &[],
+    };
+    fields
+        .iter()
+        .flat_map(|field| (field.names.iter()).filter_map(|name| Some((name, field.opaque_type?))))
 }
 
 struct Walk<'a> {
@@ -109,19 +172,24 @@ impl<'a> Walk<'a> {
                 self.visit(&schema[key], &format!("{path}[]"));
             }
         }
+        // An untagged enum reads a value as the first variant that fits, so their order matters. An `Option` is
+        // such a list too, of its content and null.
+        let is_untagged = |it: &&Value| tag(it).is_none() && it["type"] != "null";
+        let untagged: Vec<_> = items(&schema["anyOf"]).filter(is_untagged).collect();
         for alternative in ["oneOf", "anyOf", "allOf"]
             .into_iter()
             .flat_map(|k| items(&schema[k]))
         {
-            // The variants of an enum may have fields of the same name. Untagged ones share their path.
-            let fields = alternative["properties"].as_object().into_iter().flatten();
-            let tag = fields
-                .filter_map(|(_, field)| field["const"].as_str())
-                .next();
-            match tag {
-                Some(tag) => self.visit(alternative, &join(path, tag)),
-                None => self.visit(alternative, path),
-            }
+            let place = untagged.iter().position(|it| *it == alternative);
+            // The variants of an enum may have fields of the same name.
+            let path = match (tag(alternative), place) {
+                (Some(tag), _) => join(path, tag),
+                (None, Some(place)) if untagged.len() > 1 => {
+                    join(path, &format!("(variant {})", place + 1))
+                }
+                (None, _) => path.to_owned(),
+            };
+            self.visit(alternative, &path);
         }
     }
 
@@ -132,7 +200,11 @@ impl<'a> Walk<'a> {
         let kinds = items(&schema["type"]).chain([&schema["type"]]);
         for kind in kinds.filter_map(Value::as_str) {
             place.types.insert(match schema["format"].as_str() {
-                Some(format) if matches!(kind, "integer" | "number") => format.to_owned(),
+                // These two come from attributes that only describe a string.
+                Some(format) if kind != "null" && !matches!(format, "email" | "uri") => {
+                    format.to_owned()
+                }
+                _ if kind == "array" && schema["uniqueItems"] == true => "set".to_owned(),
                 _ => kind.to_owned(),
             });
         }
@@ -145,6 +217,12 @@ impl<'a> Walk<'a> {
             place.required = names.map(str::to_owned).collect();
         }
     }
+}
+
+/// The name of a variant of a tagged enum.
+fn tag(variant: &Value) -> Option<&str> {
+    let mut fields = variant["properties"].as_object()?.values();
+    fields.find_map(|field| field["const"].as_str())
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -19,7 +19,9 @@ use super::Shape;
 use crate::replay::fold::guarded;
 
 /// Samples of text, for the types that commonly parse it. Their count bounds the tries for any type.
-const TEXTS: [&str; 12] = [
+///
+/// Shapes record by index which samples a type refuses: never change these, or those of numbers and bytes.
+const TEXTS: [&str; 14] = [
     "1",
     "a",
     "2000-01-01T00:00:00Z",
@@ -32,9 +34,22 @@ const TEXTS: [&str; 12] = [
     "a@example.com",
     "https://example.com/",
     "EUR",
+    "",
+    "A text with spaces, capitals, punctuation and more than ASCII (ü), longer than a name or a title may be: \
+     it has over one hundred and twenty-eight characters.",
 ];
 /// Ends the sample of an enum whose first variant holds the enum again.
 const MAX_SAMPLE_DEPTH: usize = 16;
+
+/// How many samples tell the types of this primitive apart.
+pub(super) fn sample_count(shape: &Shape) -> usize {
+    match shape {
+        Shape::Any | Shape::Unit | Shape::Bool | Shape::Char => 0,
+        Shape::String => TEXTS.len(),
+        Shape::Bytes => 2,
+        _ => 5,
+    }
+}
 
 /// From a shape to one directly within it.
 #[derive(Debug, Clone, Copy)]
@@ -71,6 +86,8 @@ pub(super) enum Question {
     Identify(&'static str),
     /// Is a struct with only these fields complete?
     Complete(Vec<&'static str>),
+    /// Does the type of a primitive take this sample?
+    Accept(usize),
 }
 
 /// What one pass has found.
@@ -79,6 +96,9 @@ pub(super) struct Findings {
     pub(super) request: Option<Request>,
     /// The Rust types at that place: its newtypes and what they wrap.
     pub(super) types: Vec<&'static str>,
+    /// The Rust type of the field, element or variant's content at that place.
+    pub(super) declared_type: Option<&'static str>,
+    pub(super) is_accepted: bool,
     /// Equal for the names of one field or variant.
     pub(super) identity: Option<u64>,
     /// `Err` names the first field that is missing; `None` if a sample was refused.
@@ -99,7 +119,7 @@ pub(super) struct Prober {
 pub(super) type Subject = fn(Probe<'_>);
 
 pub(super) fn subject<T: DeserializeOwned>(probe: Probe<'_>) {
-    let _stopped = T::deserialize(probe);
+    let _stopped = probe.note_result(T::deserialize(probe));
 }
 
 /// Follows `path` into the subject and answers the question there.
@@ -193,6 +213,16 @@ impl<'a> Probe<'a> {
         self
     }
 
+    /// Notes whether the type at the end of the path has taken its sample.
+    fn note_result<T>(self, result: Result<T, Stop>) -> Result<T, Stop> {
+        if self.is_at_end() {
+            let findings = &mut self.prober.borrow_mut().findings;
+            findings.declared_type = Some(type_name::<T>());
+            findings.is_accepted = result.is_ok();
+        }
+        result
+    }
+
     /// Notes the request and returns the question, if this is the end of the path.
     fn arrive(self, request: Request) -> Option<Question> {
         let mut prober = self.is_at_end().then(|| self.prober.borrow_mut())?;
@@ -202,15 +232,19 @@ impl<'a> Probe<'a> {
 
     /// The candidate to give for a primitive.
     fn leaf(self, shape: Shape) -> Result<usize, Stop> {
-        self.arrive(Request::Leaf(shape));
-        match self.mode {
-            Mode::Sample { choice, .. } => Ok(choice),
-            Mode::Follow(_) | Mode::Tag(_) => Err(STOP),
+        match (self.arrive(Request::Leaf(shape)), self.mode) {
+            (Some(Question::Accept(choice)), _) | (_, Mode::Sample { choice, .. }) => Ok(choice),
+            (_, Mode::Follow(_) | Mode::Tag(_)) => Err(STOP),
         }
     }
 
-    fn number(self, shape: Shape) -> Result<u8, Stop> {
-        Ok([1, 0, 100].get(self.leaf(shape)?).copied().unwrap_or(2))
+    fn number<N: TryFrom<u8>>(self, shape: Shape, least: N, most: N) -> Result<N, Stop> {
+        let small = match self.leaf(shape)? {
+            3 => return Ok(least),
+            4 => return Ok(most),
+            choice => [1, 0, 100].get(choice).copied().unwrap_or(2),
+        };
+        N::try_from(small).map_err(|_| STOP)
     }
 
     fn text(self, shape: Shape) -> Result<&'static str, Stop> {
@@ -220,7 +254,7 @@ impl<'a> Probe<'a> {
     /// Deserializes one part. If its sample is refused, the next pass tries another one.
     fn element<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Stop> {
         let name = type_name::<S::Value>();
-        let result = seed.deserialize(self.choose(name));
+        let result = self.note_result(seed.deserialize(self.choose(name)));
         result.inspect_err(|_| self.refused(name))
     }
 
@@ -310,9 +344,10 @@ impl<'a> Probe<'a> {
 }
 
 macro_rules! numbers {
-    ($($method:ident $visit:ident $shape:ident,)*) => {$(
+    ($($method:ident $visit:ident $number:ident $shape:ident,)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-            visitor.$visit(self.number(Shape::$shape)?.try_into().map_err(|_| STOP)?)
+            let probe = self.note_type(type_name::<V::Value>());
+            visitor.$visit(probe.number(Shape::$shape, $number::MIN, $number::MAX)?)
         }
     )*};
 }
@@ -321,18 +356,18 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     type Error = Stop;
 
     numbers! {
-        deserialize_i8 visit_i8 I8,
-        deserialize_i16 visit_i16 I16,
-        deserialize_i32 visit_i32 I32,
-        deserialize_i64 visit_i64 I64,
-        deserialize_i128 visit_i128 I128,
-        deserialize_u8 visit_u8 U8,
-        deserialize_u16 visit_u16 U16,
-        deserialize_u32 visit_u32 U32,
-        deserialize_u64 visit_u64 U64,
-        deserialize_u128 visit_u128 U128,
-        deserialize_f32 visit_f32 F32,
-        deserialize_f64 visit_f64 F64,
+        deserialize_i8 visit_i8 i8 I8,
+        deserialize_i16 visit_i16 i16 I16,
+        deserialize_i32 visit_i32 i32 I32,
+        deserialize_i64 visit_i64 i64 I64,
+        deserialize_i128 visit_i128 i128 I128,
+        deserialize_u8 visit_u8 u8 U8,
+        deserialize_u16 visit_u16 u16 U16,
+        deserialize_u32 visit_u32 u32 U32,
+        deserialize_u64 visit_u64 u64 U64,
+        deserialize_u128 visit_u128 u128 U128,
+        deserialize_f32 visit_f32 f32 F32,
+        deserialize_f64 visit_f64 f64 F64,
     }
 
     fn is_human_readable(&self) -> bool {
@@ -361,7 +396,8 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        visitor.visit_str(self.text(Shape::String)?)
+        let probe = self.note_type(type_name::<V::Value>());
+        visitor.visit_str(probe.text(Shape::String)?)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
@@ -369,7 +405,8 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        visitor.visit_bytes(&vec![1; 16 << self.leaf(Shape::Bytes)?])
+        let probe = self.note_type(type_name::<V::Value>());
+        visitor.visit_bytes(&vec![1; 16 << probe.leaf(Shape::Bytes)?])
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
@@ -402,7 +439,8 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         probe.arrive(Request::Option);
         match self.mode {
             Mode::Follow([Step::Inner, rest @ ..]) => {
-                visitor.visit_some(self.with(Mode::Follow(rest)))
+                let inner = self.with(Mode::Follow(rest));
+                inner.note_result(visitor.visit_some(inner))
             }
             Mode::Sample { .. } => visitor.visit_none(),
             Mode::Follow(_) | Mode::Tag(_) => Err(STOP),

@@ -123,9 +123,14 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
                 let node = parent.child(&variant.shape)?;
                 visitor.visit_enum(Variant(name(variant), Reader { node, rest }))
             }
-            Shape::Any | Shape::Tagged(_) | Shape::Unknown | Shape::Recursive(_) => Err(
-                Error::custom(format_args!("{} cannot be read from bincode", parent.shape)),
-            ),
+            Shape::Any
+            | Shape::Tagged(_)
+            | Shape::Unknown
+            | Shape::Recursive(_)
+            | Shape::Restricted(_) => Err(Error::custom(format_args!(
+                "{} cannot be read from bincode",
+                parent.shape
+            ))),
         }
     }
 

@@ -109,7 +109,7 @@ fn types_that_validate_or_recurse_are_traced_whole() {
     let shape = trace::of::<Everything>();
     assert_eq!(
         shape.to_string(),
-        "{ at: String, id: bytes, email: String, span: (String, u32, String, f64), \
+        "{ at: Timestamp, id: Uuid, email: String, span: (Date, NonZero<u32>, Timestamp, f64), \
          limits: Map<String, Option<Option<char>>>, tree: an enum, wait: { secs: u64, nanos: u32 }, \
          payment: Option<an adjacently tagged enum>, note|remark: String }"
     );
@@ -156,7 +156,7 @@ fn what_hides_its_fields_is_opaque() {
     }
     assert_eq!(trace::of::<Flat>(), Shape::Any);
     assert_eq!(trace::of::<serde_json::Value>(), Shape::Any);
-    let behind_a_refused_sample = Shape::Tuple(vec![Shape::String, Shape::Unknown]);
+    let behind_a_refused_sample = Shape::Tuple(vec![trace::of::<Iban>(), Shape::Unknown]);
     assert_eq!(trace::of::<(Iban, u8)>(), behind_a_refused_sample);
 }
 

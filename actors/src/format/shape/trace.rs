@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use serde::de::DeserializeOwned;
 
 use super::probe::{self, Findings, Prober, Question, Request, Step, Subject};
+use super::restriction::Restriction;
 use super::{Member, Shape};
 
 /// Deeper places are unknown. It keeps a shape's JSON within the nesting that `serde_json` reads.
@@ -57,12 +58,15 @@ impl Tracer {
         if let Some(skipped) = self.ancestors.iter().rev().position(is_same) {
             return Shape::Recursive(skipped + 1);
         }
+        let rust_type = types.last().copied().unwrap_or_default();
         self.ancestors.push(types);
         let shape = match request {
             None => Shape::Unknown,
-            Some(Request::Leaf(shape)) => shape,
+            Some(Request::Leaf(shape)) => self.primitive(shape, rust_type),
             Some(Request::Option) => Shape::Option(self.below(Step::Inner).into()),
-            Some(Request::List) => Shape::List(self.below(Step::Inner).into()),
+            Some(Request::List) => {
+                Restriction::of_list(Shape::List(self.below(Step::Inner).into()), rust_type)
+            }
             Some(Request::Map) => match self.below(Step::Key) {
                 // A struct with a flattened field.
                 Shape::Any => Shape::Any,
@@ -87,6 +91,24 @@ impl Tracer {
         shape
     }
 
+    fn primitive(&self, shape: Shape, rust_type: &str) -> Shape {
+        let samples = 0..probe::sample_count(&shape);
+        let refused = samples.filter(|sample| !self.ask(Question::Accept(*sample)).is_accepted);
+        let refused = refused.fold(0, |bits, sample| bits | (1 << sample));
+        Restriction::of_primitive(shape, rust_type, refused)
+    }
+
+    fn field(&mut self, names: &[&'static str]) -> Member {
+        let name = names.first().copied().unwrap_or_default();
+        self.path.push(Step::Field(name));
+        let mut field = member(names, self.shape());
+        if field.shape.is_opaque() {
+            field.opaque_type = self.ask(Question::Nothing).declared_type;
+        }
+        self.path.pop();
+        field
+    }
+
     fn tuple(&mut self, len: usize) -> Shape {
         let elements = (0..len).map(|index| self.below(Step::Element(index)));
         Shape::Tuple(elements.collect())
@@ -101,11 +123,7 @@ impl Tracer {
             return self.tuple(names.len());
         }
         let groups = self.group(names);
-        let field = |names: &&'static [&'static str]| {
-            let name = names.first().copied().unwrap_or_default();
-            member(names, self.below(Step::Field(name)))
-        };
-        let mut fields: Vec<Member> = groups.iter().map(field).collect();
+        let mut fields: Vec<Member> = groups.iter().map(|names| self.field(names)).collect();
         if let Some(variants) = self.tagged(names, &fields) {
             return Shape::Tagged(variants);
         }
@@ -169,5 +187,6 @@ fn member(names: &[&str], shape: Shape) -> Member {
         names: names.iter().map(|name| (*name).to_owned()).collect(),
         shape,
         has_default: false,
+        opaque_type: None,
     }
 }

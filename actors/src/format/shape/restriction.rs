@@ -1,0 +1,55 @@
+//! Tells apart types that are encoded alike: a timestamp from a string, `NonZeroU32` from `u32`, a set from a list.
+
+use serde::{Deserialize, Serialize};
+
+use super::Shape;
+
+/// The name of every kind of set.
+const SET: &str = "Set";
+
+/// A primitive that refuses some values, or a list that drops their order and duplicates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restriction {
+    pub(crate) shape: Shape,
+    /// The Rust type that parses the primitive, without its modules. `None` if the primitive is read as it is
+    /// and checked afterwards, as with `#[serde(try_from)]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    /// One bit for each of the [samples](super::probe::sample_count) that it refuses.
+    #[serde(default)]
+    pub(crate) refused: u16,
+}
+
+impl Restriction {
+    /// The shape of a primitive that is read as `rust_type`.
+    pub(super) fn of_primitive(shape: Shape, rust_type: &str, refused: u16) -> Shape {
+        if refused == 0 {
+            return shape;
+        }
+        let name = Some(without_modules(rust_type)).filter(|name| *name != shape.to_string());
+        Shape::Restricted(Box::new(Self {
+            shape,
+            name,
+            refused,
+        }))
+    }
+
+    /// The shape of a list that is read as `rust_type`.
+    pub(super) fn of_list(shape: Shape, rust_type: &str) -> Shape {
+        let collection = rust_type.split('<').next().unwrap_or_default();
+        if !collection.ends_with(SET) {
+            return shape;
+        }
+        Shape::Restricted(Box::new(Self {
+            shape,
+            name: Some(SET.to_owned()),
+            refused: 0,
+        }))
+    }
+}
+
+/// `NonZero<u32>` for `core::num::NonZero<u32>`, so that a library may move its types.
+fn without_modules(rust_type: &str) -> String {
+    let paths = rust_type.split_inclusive(['<', ',']);
+    paths.filter_map(|path| path.rsplit("::").next()).collect()
+}
