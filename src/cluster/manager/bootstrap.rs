@@ -85,7 +85,7 @@ impl Bootstrap {
             }
             let poll = self.poll(&founders, placed, &planned).await;
             self.tell(self.objection(&poll));
-            if poll.is_enough(founders.len()) {
+            if poll.is_enough(founders.len()) && !self.waits_for_all(&poll) {
                 let since = *enough.get_or_insert_with(Instant::now);
                 // Once a membership is stored, the cluster has run, and a silent founder may hold the only
                 // replica.
@@ -103,6 +103,11 @@ impl Bootstrap {
             })
             .await;
         }
+    }
+
+    /// Machines are set up alike: if this one has run alone, so may a silent one, and hold events.
+    fn waits_for_all(&self, poll: &Poll) -> bool {
+        poll.silent > 0 && self.node.membership.roster.has_started_over()
     }
 
     /// Says why nothing is founded, once, and to whoever asks why this node is not ready.
@@ -166,6 +171,13 @@ impl Bootstrap {
                 "no node would bootstrap shard {shard}: all nodes that should hold a replica of \
                  it are waiting to be added. Set cluster.bootstrap = true on all founders, and \
                  restart them"
+            ));
+        }
+        if poll.object.is_empty() && self.waits_for_all(poll) {
+            return Some(format!(
+                "node {} has run alone, and waits for all initial members, because one of them may hold \
+                 events. Start them with [[cluster.peers]], or restart this node to bootstrap with a majority",
+                self.node.membership.me
             ));
         }
         (!poll.object.is_empty()).then(|| {

@@ -95,6 +95,8 @@ pub struct MembershipCache {
     founders: Mutex<BTreeSet<NodeId>>,
     heard: watch::Sender<Option<Arc<MembershipSnapshot>>>,
     lost: BTreeSet<NodeId>,
+    /// The directory held a cluster of one until this start.
+    has_started_over: bool,
     dir: Option<PathBuf>,
     /// Held from the look at what is known until the news are written down and known.
     taking: Mutex<()>,
@@ -115,6 +117,7 @@ impl MembershipCache {
         is_blank: bool,
     ) -> io::Result<Self> {
         let stored = open_and_restore(&dir.join(FILE), Stored::read)?;
+        let was_alone = (stored.as_ref()).is_some_and(|stored| stored.founders == [me].into());
         // Until a log or a membership is stored, the settings may still correct the list of founders.
         let stored = stored.filter(|stored| stored.heard.is_some() || !is_blank);
         let found = stored.is_some();
@@ -123,6 +126,7 @@ impl MembershipCache {
             cache.founders = Mutex::new(stored.founders);
             cache.heard.send_replace(stored.heard.map(Arc::new));
         }
+        cache.has_started_over = was_alone && !found;
         cache.lost = read_lost(dir)?;
         cache.dir = Some(dir.to_owned());
         if !found {
@@ -162,6 +166,11 @@ impl MembershipCache {
         dir.join(LOST_FILE).exists() && Self::cached_in(dir).is_none()
     }
 
+    /// Whether this node ran alone until this start, and has stored nothing.
+    pub(crate) fn has_started_over(&self) -> bool {
+        self.has_started_over
+    }
+
     /// The members that a recovery gave up.
     pub(crate) fn lost(&self) -> &BTreeSet<NodeId> {
         &self.lost
@@ -195,6 +204,7 @@ impl MembershipCache {
             founders: Mutex::new(founders),
             heard: watch::Sender::new(None),
             lost: BTreeSet::new(),
+            has_started_over: false,
             dir: None,
             taking: Mutex::default(),
         }

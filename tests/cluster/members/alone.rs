@@ -140,3 +140,22 @@ fn empty_nodes_wait_beside_one_with_events_and_take_it_once_it_is_emptied() {
     }
     assert_one_cluster(&cluster);
 }
+
+#[test]
+fn empty_nodes_that_get_their_peers_first_do_not_outvote_the_one_with_events() {
+    let directory = temp_dir();
+    let mut cluster = after_running_alone(directory.path(), &[1]);
+    for node in [2, 3] {
+        cluster.start(node);
+    }
+    for node in [2, 3] {
+        cluster.wait_log(node, "waits for all initial members");
+    }
+    cluster.start(1);
+    cluster.wait_ready(1);
+    for node in [2, 3] {
+        cluster.wait_log(node, "founds no cluster");
+    }
+    let paid = cluster.store_at(1, &client::deposit("a", 1)).json();
+    assert_eq!(paid["sequence_number"], 2);
+}
