@@ -55,7 +55,7 @@ impl ReaderPool {
         let seen = Reached::now(build);
         // Every open session may be stale, and then a new one decides.
         for _ in 0..=self.pool.size() {
-            let mut session = self.session().await?;
+            let mut session = Box::pin(self.session()).await?;
             let reached = session.begin_snapshot(build.id).await?;
             if reached.covers(&seen) {
                 return Ok(Snapshot { session, reached });
@@ -68,11 +68,11 @@ impl ReaderPool {
     }
 
     async fn session(&self) -> Result<Session, sqlx::Error> {
-        let connection = match self.pool.acquire().await {
+        let connection = match Box::pin(self.pool.acquire()).await {
             Err(error) if is_wrong_password(&error) => {
                 let (options, _) = self.connector.current_options().await;
                 self.pool.set_connect_options(options);
-                self.pool.acquire().await?
+                Box::pin(self.pool.acquire()).await?
             }
             acquired => acquired?,
         };
