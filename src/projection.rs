@@ -49,6 +49,7 @@ pub(crate) use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
 pub use self::state::lag::Lag;
 pub use self::state::store_status::{StoreRole, StoreStatus};
+pub(crate) use self::store::sqlite::ahead::discard_if_ahead;
 #[doc(hidden)]
 pub use crate::compat::projection::{Follower, Part, ProjectionGround, Stand, Told};
 pub use crate::settings::values::store_address::StoreAddress;

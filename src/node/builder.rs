@@ -366,6 +366,7 @@ impl NodeBuilder {
         let members = members::connect(&settings, &journal, &member_cache, &timeline)?;
         let outsiders = Outsiders::ask(&settings, &journal, &member_cache, members.transport());
         let outsiders = outsiders.await?;
+        read_side::check_copy(&settings, &journal).await?;
         let deps = CoreDeps {
             types,
             journal: journal.clone(),

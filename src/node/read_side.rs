@@ -13,7 +13,9 @@ use super::NodeError;
 use super::core::Core;
 use super::shapes::Held;
 use crate::journal::Journal;
-use crate::projection::{ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress};
+use crate::projection::{
+    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, discard_if_ahead,
+};
 use crate::settings::Settings;
 use crate::settings::values::roles::Role;
 use crate::timeline::Timeline;
@@ -66,6 +68,19 @@ pub(crate) fn described(
         return Vec::new();
     }
     registry.iter().cloned().collect()
+}
+
+/// Discards read models that are newer than the copied directory in which they lie. Call it before any shard runs.
+pub(crate) async fn check_copy(settings: &Settings, journal: &Journal) -> Result<(), NodeError> {
+    if !journal.is_copy() {
+        return Ok(());
+    }
+    let log_end = |shard| {
+        let has_replica = matches!(journal.log_bounds(shard), Ok(Some(_)));
+        has_replica.then(|| journal.logged_position(shard))
+    };
+    let path = settings.node.data_dir.join(FILE);
+    Ok(discard_if_ahead(&path, log_end).await?)
 }
 
 /// Starts to fill what is registered; `None` when there is nothing or it is turned off.

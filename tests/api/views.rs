@@ -1,5 +1,6 @@
 //! Read models: rows, lists, tokens, and operating projections.
 
+mod copied_back;
 mod filters;
 mod pgbouncer;
 mod postgres_failover;

@@ -1,5 +1,6 @@
 //! The SQLite back end: one file per node, with checksums against corruption.
 
+pub(crate) mod ahead;
 pub(crate) mod alarm;
 pub(crate) mod check;
 pub(crate) mod checksums;

@@ -286,7 +286,7 @@ pub(crate) fn files_at(path: &Path) -> std::io::Result<Files> {
     Ok(files)
 }
 
-async fn discard(path: &Path) -> Result<(), StoreError> {
+pub(super) async fn discard(path: &Path) -> Result<(), StoreError> {
     let_go(path).await;
     remove(path).map_err(|error| StoreError::Sql(sqlx::Error::Io(error)))
 }

@@ -1,0 +1,42 @@
+//! Discards a file that holds events which the node's log lacks, as when the rest of its directory was copied back.
+
+use std::path::Path;
+
+use phalanx_actors::names::ShardId;
+use sqlx::{ConnectOptions as _, Connection as _};
+
+use super::file::{self, connect_options};
+use crate::projection::state::error::StartError;
+
+/// `log_end` gives the last position of a shard that has a replica here. No event may be stored meanwhile: it
+/// would take a position that the file has read.
+pub(crate) async fn discard_if_ahead(
+    path: &Path,
+    log_end: impl Fn(ShardId) -> Option<u64>,
+) -> Result<(), StartError> {
+    // Opening the store deals with a file that is missing or cannot be read.
+    let offsets = Box::pin(highest_offsets(path)).await.unwrap_or_default();
+    let is_ahead =
+        |&(shard, offset): &(ShardId, u64)| log_end(shard).is_some_and(|end| end < offset);
+    if let Some((shard, _)) = offsets.into_iter().find(is_ahead) {
+        tracing::warn!(
+            path = %path.display(), shard,
+            "the read models hold events that this data directory lacks; building them again"
+        );
+        file::discard(path)
+            .await
+            .map_err(|source| StartError::Open {
+                path: path.display().to_string(),
+                source,
+            })?;
+    }
+    Ok(())
+}
+
+async fn highest_offsets(path: &Path) -> Result<Vec<(ShardId, u64)>, sqlx::Error> {
+    let mut connection = connect_options(path).connect().await?;
+    let query = sqlx::query_as("SELECT shard, MAX(position) FROM phalanx_offsets GROUP BY shard");
+    let offsets = query.fetch_all(&mut connection).await;
+    connection.close().await?;
+    offsets
+}
