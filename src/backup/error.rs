@@ -18,6 +18,8 @@ pub(crate) enum BackupError {
     Url(#[from] BackupUrlError),
     #[error("{} cannot be the backup's directory: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
+    #[error("{} is not mounted, but /etc/fstab lists it, and the backup's directory is on it", point.display())]
+    Unmounted { point: PathBuf },
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     #[error(transparent)]

@@ -26,6 +26,7 @@ use crate::replication::storage::seed::LogSeed;
 use crate::settings::Settings;
 use crate::timeline;
 use crate::util::files::is_ignored_entry;
+use crate::util::mounts;
 
 const STAGING: &str = "unfinished";
 const LOCK: &str = "lock";
@@ -47,6 +48,11 @@ pub(crate) enum DirectoryError {
          nodes join it afterwards"
     )]
     NotFounder,
+    #[error(
+        "{} is not mounted, but /etc/fstab lists it, and it would hide node.data_dir; mount it, or remove that line",
+        point.display()
+    )]
+    Unmounted { point: PathBuf },
     #[error("failed to write to {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -104,6 +110,9 @@ impl NewDirectory {
     pub(super) fn create(settings: &Settings, shards: u32) -> Result<Self, DirectoryError> {
         if !settings.cluster.bootstrap {
             return Err(DirectoryError::NotFounder);
+        }
+        if let Some(point) = mounts::unmounted_above(&settings.node.data_dir) {
+            return Err(DirectoryError::Unmounted { point });
         }
         let staging = Staging::create(&settings.node.data_dir)?;
         let node = settings.node.id;

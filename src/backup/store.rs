@@ -18,12 +18,14 @@ pub(crate) use self::credentials::CredentialsError;
 use super::error::BackupError;
 use crate::settings::BackupSettings;
 use crate::settings::values::backup_url::BackupUrl;
+use crate::util::mounts;
 
 /// A directory or an S3 prefix. Objects are named relative to it, with `/` between folders.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     objects: Arc<dyn ObjectStore>,
     url: Arc<str>,
+    directory: Option<Arc<std::path::Path>>,
 }
 
 impl Store {
@@ -54,8 +56,28 @@ impl Store {
                 Arc::new(PrefixStore::new(s3::open(settings, bucket)?, prefix))
             }
         };
+        let directory = match &url {
+            BackupUrl::Directory(path) => Some(path.as_path().into()),
+            BackupUrl::S3 { .. } => None,
+        };
         let url = url.to_string().into();
-        Ok(Self { objects, url })
+        Ok(Self {
+            objects,
+            url,
+            directory,
+        })
+    }
+
+    /// An error while the directory's volume is missing: mounting it would hide what was written. A directory
+    /// with content is used, because the line in fstab may be obsolete.
+    fn objects(&self) -> Result<&dyn ObjectStore, BackupError> {
+        let is_unused =
+            |path: &&std::path::Path| !path.read_dir().is_ok_and(|mut it| it.next().is_some());
+        let unused = self.directory.as_deref().filter(is_unused);
+        match unused.and_then(mounts::unmounted_above) {
+            Some(point) => Err(BackupError::Unmounted { point }),
+            None => Ok(&*self.objects),
+        }
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -69,7 +91,8 @@ impl Store {
 
     pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
         let path = Path::from(name);
-        match async { self.objects.get(&path).await?.bytes().await }.await {
+        let objects = self.objects()?;
+        match async { objects.get(&path).await?.bytes().await }.await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.failed(name, error)),
@@ -77,7 +100,7 @@ impl Store {
     }
 
     pub(super) async fn exists(&self, name: &str) -> Result<bool, BackupError> {
-        match self.objects.head(&Path::from(name)).await {
+        match self.objects()?.head(&Path::from(name)).await {
             Ok(_) => Ok(true),
             Err(Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(self.failed(name, error)),
@@ -87,7 +110,7 @@ impl Store {
     /// Writes an object durably, unless it exists; returns whether it did.
     pub(super) async fn create(&self, name: &str, bytes: Vec<u8>) -> Result<bool, BackupError> {
         let (path, options) = (Path::from(name), PutMode::Create.into());
-        match self.objects.put_opts(&path, bytes.into(), options).await {
+        match self.objects()?.put_opts(&path, bytes.into(), options).await {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. }) => Ok(false),
             Err(error) => Err(self.failed(name, error)),
@@ -95,7 +118,7 @@ impl Store {
     }
 
     pub(super) async fn replace(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
-        let written = self.objects.put(&Path::from(name), bytes.into()).await;
+        let written = self.objects()?.put(&Path::from(name), bytes.into()).await;
         written.map(drop).map_err(|error| self.failed(name, error))
     }
 
@@ -109,8 +132,8 @@ impl Store {
     ) -> Result<(), BackupError> {
         let prefix = Path::from(folder);
         let mut objects = match after.map(Path::from) {
-            Some(after) => self.objects.list_with_offset(Some(&prefix), &after),
-            None => self.objects.list(Some(&prefix)),
+            Some(after) => self.objects()?.list_with_offset(Some(&prefix), &after),
+            None => self.objects()?.list(Some(&prefix)),
         };
         let failed = |error| self.failed(folder, error);
         while let Some(object) = objects.try_next().await.map_err(failed)? {
@@ -121,7 +144,7 @@ impl Store {
 
     /// The names of the folders at the top.
     pub(super) async fn folders(&self) -> Result<Vec<String>, BackupError> {
-        let listed = self.objects.list_with_delimiter(None).await;
+        let listed = self.objects()?.list_with_delimiter(None).await;
         let folders = listed.map_err(|e| self.failed("", e))?.common_prefixes;
         let names = folders.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use harness::node::{Node, NodeSetup};
-use harness::{client, fault, temp_dir};
+use harness::{backup, client, fault, temp_dir};
 
 use super::systemd::Supervisor;
 use super::wait_log;
@@ -107,4 +107,40 @@ fn a_volume_that_is_mounted_late_is_waited_for() {
     // An obsolete line does not keep a node from the data that it has.
     listing(&volume);
     wait_log(&mut booted.start(), "that is not mounted; using that data");
+}
+
+#[test]
+fn neither_a_backup_nor_a_restore_is_written_below_a_missing_volume() {
+    let test = "a backup on a late volume";
+    if !has_namespaces(test) || !has_programs(test, &["nsenter"]) {
+        return;
+    }
+    let directory = temp_dir();
+    let path = |name: &str| directory.path().join(name);
+    let [volume, point, fstab] =
+        ["volume", "point", "fstab"].map(|it| path(it).display().to_string());
+    for made in [&volume, &point] {
+        fs::create_dir(made).unwrap();
+    }
+    fs::write(&fstab, format!("LABEL=data {point} ext4 nofail 0 2\n")).unwrap();
+    let script = r#"mount --bind "$0" /etc/fstab && exec "$@""#;
+    let booted = NodeSetup::new(directory.path());
+    let booted = booted.wrapped_by(&["unshare", "--mount", "sh", "-c", script, &fstab]);
+
+    let url = backup::file_url(&path("point/backup"));
+    let mut node = booted.clone().set("BACKUP__URL", url).start();
+    let http = &mut node.client();
+    client::expect_success(http, &client::open("kept"));
+    backup::status_when(http, |status| status.to_string().contains("is not mounted"));
+    run_beside(&node, "--mount", &["mount", "--bind", &volume, &point]);
+    backup::point(http, "late");
+    node.stop();
+
+    let url = backup::file_url(&path("volume/backup"));
+    let below = booted.clone().data_in(&path("point/data"));
+    backup::restore(&below, &url, &["--point", "late"]).fails(1, "is not mounted");
+    assert_eq!(fs::read_dir(&point).unwrap().count(), 0);
+    let beside = booted.data_in(&path("restored"));
+    backup::restore(&beside, &url, &["--point", "late"]).ok();
+    assert_eq!(beside.start().send(&client::fresh("kept")).status, 200);
 }
