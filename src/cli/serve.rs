@@ -9,7 +9,7 @@ use clap::Args;
 use super::{output, settings};
 use crate::node::SettingsFile;
 use crate::settings::LoopbackMember;
-use crate::util::failpoints;
+use crate::util::{cgroup, failpoints};
 use crate::{journal, telemetry};
 
 #[derive(Debug, Args)]
@@ -49,6 +49,9 @@ impl Arguments {
         }
         if let Some(note) = loaded.memory_note() {
             tracing::info!("{note}");
+        }
+        if let Err(error) = cgroup::avoid_huge_pages() {
+            tracing::warn!(%error, "failed to turn off transparent huge pages under the memory limit");
         }
         let data_dir = &loaded.settings.node.data_dir;
         if let Err(error) = self.mark(data_dir) {

@@ -1,8 +1,8 @@
 //! The memory limit of this process's control group, as a container or a systemd unit sets it.
 
-use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
+use std::{fs, io};
 
 /// Fixed buffers have their full size from this limit on.
 const AMPLE_BYTES: u64 = 2 << 30;
@@ -20,6 +20,16 @@ pub(crate) fn memory_limit() -> Option<u64> {
 pub(crate) fn scaled(bytes: usize) -> usize {
     let limit = memory_limit().unwrap_or(AMPLE_BYTES).min(AMPLE_BYTES);
     (bytes as f64 * limit as f64 / AMPLE_BYTES as f64) as usize
+}
+
+/// Under a low limit, turns transparent huge pages off for the process. The allocator asks for them, and then
+/// each 2 MiB in which it has touched a byte counts in full: some 100 MiB more in a small node.
+pub(crate) fn avoid_huge_pages() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if memory_limit().is_some_and(|limit| limit < AMPLE_BYTES) {
+        rustix::thread::disable_transparent_huge_pages(true)?;
+    }
+    Ok(())
 }
 
 /// `groups` has a line `id:controllers:path` per hierarchy; that of version 2 names no controller. A container

@@ -66,6 +66,9 @@ fn forty_thousand_accounts_fit_into_a_small_container() {
     let resident = node.resident_bytes();
     measured("MiB for 40,000 accounts within 256", resident >> 20);
     assert!(resident < LIMIT_BYTES);
+    // With huge pages it comes so close to the limit that only some runs are killed.
+    let status = fs::read_to_string(format!("/proc/{}/status", node.process())).unwrap();
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
     wait_log(
         &mut node,
         "lowered to fit the cgroup's memory limit of 256 MiB",
