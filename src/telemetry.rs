@@ -14,5 +14,7 @@ mod logging;
 pub mod metrics;
 mod panics;
 pub(crate) mod trace;
+pub(crate) mod variables;
 
+pub(crate) use self::logging::set_level;
 pub use self::logging::{LoggingError, init};

@@ -25,6 +25,8 @@ use crate::journal::{
 use crate::replication::storage::seed::LogSeed;
 use crate::settings::Settings;
 use crate::timeline;
+use crate::util::files::is_ignored_entry;
+use crate::util::mounts;
 
 const STAGING: &str = "unfinished";
 const LOCK: &str = "lock";
@@ -46,6 +48,11 @@ pub(crate) enum DirectoryError {
          nodes join it afterwards"
     )]
     NotFounder,
+    #[error(
+        "{} is not mounted, but /etc/fstab lists it, and it would hide node.data_dir; mount it, or remove that line",
+        point.display()
+    )]
+    Unmounted { point: PathBuf },
     #[error("failed to write to {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -103,6 +110,9 @@ impl NewDirectory {
     pub(super) fn create(settings: &Settings, shards: u32) -> Result<Self, DirectoryError> {
         if !settings.cluster.bootstrap {
             return Err(DirectoryError::NotFounder);
+        }
+        if let Some(point) = mounts::unmounted_above(&settings.node.data_dir) {
+            return Err(DirectoryError::Unmounted { point });
         }
         let staging = Staging::create(&settings.node.data_dir)?;
         let node = settings.node.id;
@@ -247,10 +257,7 @@ impl Staging {
         let path = data_dir.to_owned();
         for entry in fs::read_dir(data_dir).map_err(io_error(data_dir))? {
             let name = entry.map_err(io_error(data_dir))?.file_name();
-            if ![LOCK, STAGING, "lost+found"]
-                .iter()
-                .any(|ours| name == *ours)
-            {
+            if !is_ignored_entry(&name) && name != LOCK && name != STAGING {
                 let found = name.to_string_lossy().into_owned();
                 return Err(DirectoryError::NotEmpty { path, found });
             }

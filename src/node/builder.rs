@@ -16,14 +16,18 @@ use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistr
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::access::Access;
 use super::care::scrub::Scrubber;
 use super::care::{ballast, reclaim, restart};
 use super::core::{Core, CoreDeps};
+use super::members::other_clusters::{self, Outsiders};
+use super::process::notify::{Newcomer, Notifier};
+use super::process::prerequisites;
+use super::process::reload::SettingsFile;
+use super::process::signals::Signals;
 use super::shapes::ShapeCheck;
-use super::shutdown::Signals;
 use super::{Node, NodeError, NodeFailure, hidden_types, members, open_files, outbox, read_side};
 use crate::auth::Catalog;
 use crate::backup::{Backup, Store};
@@ -71,6 +75,7 @@ pub struct NodeBuilder {
     refused_publication: Option<PublicationError>,
     validates_commands: bool,
     pub(crate) extra: ExtraSettings,
+    settings_file: Option<Box<SettingsFile>>,
 }
 
 impl NodeBuilder {
@@ -133,6 +138,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Takes the extra settings of a file, which [`Self::run`] reloads on SIGHUP.
+    pub(crate) fn settings_file(mut self, file: SettingsFile) -> Self {
+        self.extra = file.loaded.extra.clone();
+        self.settings_file = Some(Box::new(file));
+        self
+    }
+
     /// Adds the sample aggregates of the stock node, with their views and publications.
     #[must_use]
     pub fn samples(self) -> Self {
@@ -175,6 +187,9 @@ impl NodeBuilder {
 
     /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
     /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
+    ///
+    /// It first waits for a listen address that the machine lacks, and for a volume of `/etc/fstab` that would
+    /// hold the data directory. SIGHUP does not end it. Under systemd it sends what `Type=notify` expects.
     #[must_use]
     pub fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
@@ -231,9 +246,19 @@ impl NodeBuilder {
             .map_or(stopped, |panic| Err(panic.into()))
     }
 
-    async fn run_until_stopped(self, settings: Settings) -> Result<Stopped, NodeFailure> {
+    async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeFailure> {
         // First of all: what has begun to start may be serving before it is there as a whole.
-        let mut signals = Signals::listen().map_err(NodeError::Runtime)?;
+        let mut signals = Signals::listen(self.settings_file.take()).map_err(NodeError::Runtime)?;
+        let notifier = Notifier::from_environment();
+        let stop_limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
+        tokio::select! {
+            () = prerequisites::wait(&settings, &notifier) => notifier.status("starting"),
+            signal = signals.next() => {
+                tracing::info!(signal, "asked to stop");
+                return Ok(Stopped::InOrder);
+            }
+        }
+        let newcomer = Newcomer::of(&settings);
         let data_dir = settings.node.data_dir.clone();
         let mut restarts = false;
         let mut starting = Box::pin(self.launch(settings));
@@ -246,10 +271,14 @@ impl NodeBuilder {
         };
         let mut refused = None;
         if let Some(node) = &mut started {
-            let shape_failure = std::mem::replace(&mut node.shape_failure, oneshot::channel().1);
+            let mut refusals = std::mem::replace(&mut node.refusals, mpsc::unbounded_channel().1);
             tokio::select! {
-                Ok(failure) = shape_failure => refused = Some(failure),
-                signal = signals.next() => tracing::info!(signal, "asked to stop"),
+                Some(failure) = refusals.recv() => refused = Some(failure),
+                signal = signals.next() => {
+                    tracing::info!(signal, "asked to stop");
+                    notifier.stopping(stop_limit);
+                }
+                never = notifier.follow(node, newcomer) => match never {},
                 displaced = node.displaced() => return Err(displaced.into()),
                 _ = node.panicked() => {}
                 () = restart::needed(&data_dir) => restarts = true,
@@ -261,7 +290,7 @@ impl NodeBuilder {
                 None => starting.await?,
             };
             let stopped = node.stop().await;
-            refused.map_or(stopped, |failure| Err(failure.into()))
+            refused.map_or(stopped, Err)
         };
         tokio::select! {
             stopped = stopping => match stopped {
@@ -335,6 +364,9 @@ impl NodeBuilder {
         let shapes = ShapeCheck::begin(&settings, types.shapes(), &journal, is_alone)?;
         let timeline = members::timeline(&settings, &journal)?;
         let members = members::connect(&settings, &journal, &member_cache, &timeline)?;
+        let outsiders = Outsiders::ask(&settings, &journal, &member_cache, members.transport());
+        let outsiders = outsiders.await?;
+        read_side::check_copy(&settings, &journal).await?;
         let deps = CoreDeps {
             types,
             journal: journal.clone(),
@@ -369,13 +401,22 @@ impl NodeBuilder {
         let (backup, shippers) = Backup::start(&settings, backup_store, router, local, timeline);
         background.extend(shippers);
         background.extend(members.listen(services));
-        let (refused, shape_failure) = oneshot::channel();
+        let (refused, refusals) = mpsc::unbounded_channel();
+        if core.router.has_peers() {
+            let (refused, model) = (refused.clone(), core.model.clone());
+            background.push(tasks.spawn("other-clusters", async move {
+                let other = outsiders.watch().await;
+                tracing::error!(%other, "this node serves no aggregate");
+                model.stop_admitting();
+                let _unheard = refused.send(other.into());
+            }));
+        }
         let check =
             Arc::clone(&shapes).run(core.router.clone(), journal.clone(), Arc::clone(&peers));
         background.push(tasks.spawn("event-shapes", async move {
             if let Err(failure) = check.await {
                 tracing::error!(%failure, "this node serves no aggregate");
-                let _unheard = refused.send(failure);
+                let _unheard = refused.send(failure.into());
             }
         }));
         background.push(tasks.spawn("metrics", metrics::upkeep(prometheus.clone())));
@@ -390,7 +431,10 @@ impl NodeBuilder {
                 settings.journal.reserve_free_bytes,
             ),
         ));
-        if running.is_some() {
+        if let Some(running) = &running {
+            let (views, router) = (running.views().clone(), core.router.clone());
+            let catch_up = read_side::catch_up::begin(views, router, Arc::clone(&feed));
+            background.push(tasks.spawn("view-catch-up", catch_up));
             let watch = read_side::watch_copies(Arc::clone(&feed), missing_shards);
             background.push(tasks.spawn("view-replicas", watch));
         }
@@ -440,7 +484,7 @@ impl NodeBuilder {
             grace: Duration::from_millis(settings.node.shutdown_grace_ms),
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
             _shapes: shapes,
-            shape_failure,
+            refusals,
         })
     }
 }
@@ -511,7 +555,16 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
 async fn open_journal(settings: &Settings, clock: Arc<dyn Clock>) -> Result<Journal, NodeError> {
     ballast::release_if_needed(&settings.node.data_dir);
     let options = journal_options(settings);
-    let open = move || Journal::open(&options, Storage::RocksDb, clock);
+    let settings = settings.clone();
+    let open = move || {
+        let journal = Journal::open(&options, Storage::RocksDb, Arc::clone(&clock))?;
+        if !other_clusters::may_start_over(&settings, &journal) {
+            return Ok(journal);
+        }
+        tracing::info!("this node has stored nothing while alone, and starts over with its peers");
+        journal.start_over(&options)?;
+        Journal::open(&options, Storage::RocksDb, clock)
+    };
     let tasks = Tasks::current();
     let open = move || tasks.run("journal-open", || Journal::on_blocking_thread(open));
     let opened = tokio::task::spawn_blocking(open).await;

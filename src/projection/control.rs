@@ -1,10 +1,13 @@
 //! Supervision and administration of projections.
 
+mod catch_up;
 pub(super) mod corruption_recovery;
 pub(super) mod gauges;
+mod history_check;
 pub(super) mod operate;
 pub(super) mod scrubber;
 mod standby;
 pub(super) mod status;
+mod too_new;
 pub(super) mod wal_truncation;
 pub(super) mod writer_election;

@@ -1,7 +1,9 @@
 //! The path from rows to clients: queries and change subscriptions.
 
+mod coverage;
 mod json;
 pub(super) mod lookup_batcher;
 pub(super) mod selection;
+mod snapshot;
 pub(super) mod subscription;
 pub(super) mod views;

@@ -1,7 +1,11 @@
 //! Read models: rows, lists, tokens, and operating projections.
 
+mod copied_back;
 mod filters;
 mod pgbouncer;
+mod postgres_failover;
+mod postgres_history;
+mod postgres_login;
 mod postgres_urls;
 mod slow_lists;
 

@@ -423,7 +423,15 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     /// # Errors
     /// Its type, version or shape is unknown.
     pub fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, CodecError> {
-        self.decode_by(self.translation.for_events().as_deref(), stored)
+        let decoded = self.decode_by(self.translation.for_events().as_deref(), stored);
+        decoded.map_err(|error| match (&error, self.identify(stored)) {
+            (CodecError::Decode(cause), Some((event, version))) => CodecError::decoding(format_args!(
+                "`{event}`, version {version}, does not fit this build's type ({}). If a field's type or \
+                 validation was edited, undo that edit, or read the earlier type in an upcaster",
+                codec::describe(cause)
+            )),
+            _ => error,
+        })
     }
 
     fn decode_by(
@@ -536,6 +544,14 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
     let mut schemas = schemas.write().unwrap_or_else(|broken| broken.into_inner());
     let first: &'static (dyn Any + Send + Sync) = *schemas.entry(key).or_insert(made);
     first.downcast_ref().unwrap_or(made)
+}
+
+/// Whether the text of a failure says that an event needs a newer build. Dead letters and parked effects keep
+/// only that text, so every such error has these words, as it had in earlier releases.
+#[doc(hidden)]
+#[must_use]
+pub fn needs_newer_build(reason: &str) -> bool {
+    reason.contains("a newer build wrote it")
 }
 
 /// The version that snapshots and state hashes of `A` carry: its `STATE_SCHEMA_VERSION`, unless the state has

@@ -138,6 +138,14 @@ impl CodecError {
     }
 }
 
+/// A type's own reason without bincode's wrapping.
+pub(crate) fn describe(error: &bincode::error::DecodeError) -> String {
+    match error {
+        bincode::error::DecodeError::OtherString(reason) => reason.clone(),
+        error => error.to_string(),
+    }
+}
+
 /// Stored little-endian with variable-length integers: bincode's standard configuration.
 const CONFIG: bincode::config::Configuration = bincode::config::standard();
 
@@ -315,6 +323,14 @@ pub fn open(expected: ValueType, bytes: &[u8]) -> Result<(u16, &[u8]), CodecErro
         return Err(CodecError::Type { expected, found });
     }
     Ok((u16::from_le_bytes([v0, v1]), payload))
+}
+
+/// Whether an envelope is as long as its header says.
+pub(crate) fn has_stated_length(bytes: &[u8]) -> bool {
+    let parts = bytes.split_first_chunk::<HEADER_LEN>();
+    parts.is_some_and(|(&[_, _, _, _, _, l0, l1, l2, l3, ..], payload)| {
+        usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])) == Ok(payload.len())
+    })
 }
 
 /// Opens an envelope and deserializes its payload, whatever its schema version.

@@ -95,6 +95,8 @@ pub struct MembershipCache {
     founders: Mutex<BTreeSet<NodeId>>,
     heard: watch::Sender<Option<Arc<MembershipSnapshot>>>,
     lost: BTreeSet<NodeId>,
+    /// The directory held a cluster of one until this start.
+    has_started_over: bool,
     dir: Option<PathBuf>,
     /// Held from the look at what is known until the news are written down and known.
     taking: Mutex<()>,
@@ -115,6 +117,7 @@ impl MembershipCache {
         is_blank: bool,
     ) -> io::Result<Self> {
         let stored = open_and_restore(&dir.join(FILE), Stored::read)?;
+        let was_alone = (stored.as_ref()).is_some_and(|stored| stored.founders == [me].into());
         // Until a log or a membership is stored, the settings may still correct the list of founders.
         let stored = stored.filter(|stored| stored.heard.is_some() || !is_blank);
         let found = stored.is_some();
@@ -123,6 +126,7 @@ impl MembershipCache {
             cache.founders = Mutex::new(stored.founders);
             cache.heard.send_replace(stored.heard.map(Arc::new));
         }
+        cache.has_started_over = was_alone && !found;
         cache.lost = read_lost(dir)?;
         cache.dir = Some(dir.to_owned());
         if !found {
@@ -135,6 +139,13 @@ impl MembershipCache {
     pub(crate) fn cached_in(dir: &Path) -> Option<MembersState> {
         let bytes = read_or_backup(&dir.join(FILE), Stored::read).ok()?;
         Some(Stored::read(&bytes).ok()?.heard?.members)
+    }
+
+    /// Whether a data directory was founded by this node alone, and has heard of no membership.
+    pub(crate) fn has_only_run_alone(dir: &Path, me: NodeId) -> bool {
+        let bytes = read_or_backup(&dir.join(FILE), Stored::read).unwrap_or_default();
+        let is_alone = |stored: Stored| stored.heard.is_none() && stored.founders == [me].into();
+        Stored::read(&bytes).is_ok_and(is_alone) && !dir.join(LOST_FILE).exists()
     }
 
     /// Makes a data directory that of a cluster of one, which never again admits the `lost` members. The cached
@@ -153,6 +164,11 @@ impl MembershipCache {
     /// Whether a data directory was [isolated](Self::isolate) and has heard of no membership since.
     pub(crate) fn is_isolated(dir: &Path) -> bool {
         dir.join(LOST_FILE).exists() && Self::cached_in(dir).is_none()
+    }
+
+    /// Whether this node ran alone until this start, and has stored nothing.
+    pub(crate) fn has_started_over(&self) -> bool {
+        self.has_started_over
     }
 
     /// The members that a recovery gave up.
@@ -188,6 +204,7 @@ impl MembershipCache {
             founders: Mutex::new(founders),
             heard: watch::Sender::new(None),
             lost: BTreeSet::new(),
+            has_started_over: false,
             dir: None,
             taking: Mutex::default(),
         }
@@ -315,10 +332,13 @@ impl MembershipCache {
             })
             .collect();
         let removed = heard.as_ref().map(|heard| heard.members.removed.clone());
+        // Several founders may yet fail to agree, but one has asked nobody.
+        let founders = self.founders().len();
+        let is_founded = heard.is_some() || founders == 1;
         PeerAddresses {
             peers,
             removed: &removed.unwrap_or_default() | &self.lost,
-            founders: heard.map_or(0, |_| self.founders().len()),
+            founders: if is_founded { founders } else { 0 },
         }
     }
 
@@ -489,6 +509,16 @@ mod tests {
         let joined = MembershipCache::in_memory(5, configured(&[1, 2, 5]), false);
         assert!(joined.hear(heard(1, &[1, 5], &[])).unwrap());
         assert!(joined.left_out().is_empty());
+    }
+
+    #[test]
+    fn only_a_cluster_of_one_counts_its_founders_before_it_has_a_membership() {
+        let cache = |ids| MembershipCache::in_memory(1, configured(ids), true);
+        assert_eq!(cache(&[1]).contacts().founders, 1);
+        let three = cache(&[1, 2, 3]);
+        assert_eq!(three.contacts().founders, 0);
+        assert!(three.hear(heard(1, &[1, 2, 3], &[])).unwrap());
+        assert_eq!(three.contacts().founders, 3);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::FeedCursor;
 
+use crate::projection::state::stored::RecordMark;
+
 /// One shard's part in a merge.
 #[derive(Debug)]
 pub(super) struct Input {
@@ -18,6 +20,8 @@ pub(super) struct Input {
     pub(super) records: VecDeque<Record>,
     /// The merge ends at this position. Later records may have causes that other shards do not show yet.
     pub(super) goal: u64,
+    /// The newest record that was read, wanted or not.
+    pub(super) last: Option<RecordMark>,
 }
 
 impl Input {
@@ -26,6 +30,7 @@ impl Input {
             cursor: FeedCursor::after(shard, position),
             records: VecDeque::new(),
             goal: position,
+            last: None,
         }
     }
 
@@ -49,22 +54,28 @@ impl Input {
     }
 }
 
-/// Takes records, oldest first, until a shard must be read or all have reached their goals.
-pub(super) fn take_oldest(inputs: &mut [Input], mut take: impl FnMut(ShardId, Record)) {
+/// Takes records, oldest first, until a shard must be read or all have reached their goals. A record that `take`
+/// refuses stays the next of its shard.
+pub(super) fn take_oldest<E>(
+    inputs: &mut [Input],
+    mut take: impl FnMut(ShardId, &Record) -> Result<(), E>,
+) -> Result<(), E> {
     if inputs.iter().any(Input::needs_read) {
-        return;
+        return Ok(());
     }
     let head = |at: usize, input: &Input| Some(Reverse((input.next_time_us()?, at)));
     let heads = inputs.iter().enumerate();
     let mut heads: BinaryHeap<_> = heads.filter_map(|(at, input)| head(at, input)).collect();
     while let Some(Reverse((_, at))) = heads.pop()
         && let Some(input) = inputs.get_mut(at)
-        && let Some(record) = input.records.pop_front()
+        && let Some(record) = input.records.front()
     {
-        take(input.cursor.shard(), record);
+        take(input.cursor.shard(), record)?;
+        input.records.pop_front();
         if input.needs_read() {
-            return;
+            break;
         }
         heads.extend(head(at, input));
     }
+    Ok(())
 }

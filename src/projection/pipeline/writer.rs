@@ -192,6 +192,7 @@ impl Writer {
                         shard,
                         from,
                         to,
+                        last: None,
                     }],
                     events: Vec::new(),
                     reply,
@@ -290,6 +291,7 @@ impl Writer {
         for moves in moves.chunks(32) {
             self.store.move_offsets(moves).await?;
         }
+        self.store.note_marks(&moves).await?;
         self.seal(touched.iter().map(|build| build.id)).await?;
         crash_point!("projection::before_commit");
         self.store.commit().await?;
@@ -301,8 +303,7 @@ impl Writer {
                     .changes
                     .note(build.id, changes.filter(|c| build.shows(c)), &moves);
                 space.workspace.stored();
-                let parked = space.parked.digest.rows;
-                build.letters.store(parked, Ordering::Relaxed);
+                space.parked.publish(build);
             }
         }
         Ok(())
@@ -352,7 +353,7 @@ impl Writer {
             }
             let letter = StoredDeadLetter::new(event, reason, 1, self.clock.now().as_microsecond());
             self.store.put_letter(batch.build.id, &letter).await?;
-            space.parked.add(&event.stream, letter.sum());
+            space.parked.add(&event.stream, &letter);
             parked.insert(event.stream.clone());
         }
         for moved in &batch.moves {

@@ -52,6 +52,7 @@ fn add_projections(components: &mut Components) {
         "version": count,
         "build": count,
         "state": one_of(&["running", "paused", "failing", "outdated", "checking", "repairing"]),
+        "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
         "aggregate_types": array(string()),
         "lag": reference("Lag"),
         "events_handled": count,
@@ -120,6 +121,7 @@ fn add_effects(components: &mut Components) {
     let schedule = json!({
         "schedule_id": string(),
         "status": one_of(&["pending", "done", "rejected", "cancelled"]),
+        "parked": described(json!({"type": "boolean"}), "Whether it is pending and cannot be delivered for now."),
         "due": string(),
         "aggregate_type": string(),
         "aggregate_id": string(),
