@@ -355,11 +355,16 @@ impl Postgres {
         url(self.address.unwrap_or(own), database)
     }
 
-    /// Runs a statement through `psql`; gives what it prints, rows by lines.
+    /// Runs a statement through `psql`; gives what it prints, rows by lines. One that deadlocks with a node's
+    /// transaction, as `DROP SCHEMA` can, is run again.
     pub fn sql(&self, database: &str, text: &str) -> String {
-        match self.try_sql(database, text, 30) {
-            Ok(out) => out,
-            Err(error) => panic!("{text}: {error}"),
+        let mut retries = 5;
+        loop {
+            match self.try_sql(database, text, 30) {
+                Ok(out) => return out,
+                Err(error) if retries > 0 && error.contains("deadlock detected") => retries -= 1,
+                Err(error) => panic!("{text}: {error}"),
+            }
         }
     }
 
