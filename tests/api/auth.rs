@@ -12,6 +12,7 @@ mod jwt;
 mod providers;
 mod reads;
 mod roles;
+mod searches;
 mod settings;
 mod tenants;
 mod tickets;

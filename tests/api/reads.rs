@@ -6,4 +6,5 @@ mod history;
 mod history_details;
 mod listing;
 mod positions;
+mod search;
 mod what_if;

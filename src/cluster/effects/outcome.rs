@@ -330,7 +330,7 @@ pub(super) async fn inspect(
     })
 }
 
-async fn record_of(
+pub(super) async fn record_of(
     service: &Effects,
     shard: ShardId,
     step: &Step,

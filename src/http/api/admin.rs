@@ -1,5 +1,6 @@
 //! Handlers for operators: health, the cluster and projections.
 
+pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod health;

@@ -211,7 +211,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
 }
 
 /// At least one record, which may have to come from another member first.
-async fn read(
+pub(super) async fn read(
     app: &App,
     cursor: &mut FeedCursor,
     deadline: Instant,

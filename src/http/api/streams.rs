@@ -1,4 +1,6 @@
-//! Handlers for the event stream and for watching one aggregate.
+//! Handlers for the event stream, for the search of past events and for watching one aggregate.
 
 pub(crate) mod events;
+pub(crate) mod scan;
+pub(crate) mod search;
 pub(crate) mod watch;

@@ -278,7 +278,7 @@ fn the_list_has_every_pending_schedule_by_due_time() {
         let path = schedule(&fixture, &at(&account, "Deposit", due, 1));
         expected.push(json!({
             "schedule_id": path.rsplit('/').next(), "status": "pending", "due": due, "principal": null,
-            "parked": false,
+            "parked": false, "body": {"amount_cents": 1},
             "aggregate_type": "account", "aggregate_id": account, "command": "Deposit",
         }));
     }

@@ -20,6 +20,8 @@ use crate::journal::{EffectRange, Journal, queue_key};
 
 /// Rows that are read at once.
 const PAGE_ROWS: usize = 256;
+/// Bytes of bodies after which a leader answers with what it has found.
+const PAGE_BYTES: usize = 256 << 10;
 /// The time after which a leader answers with what it has found.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 
@@ -45,6 +47,8 @@ pub(crate) struct Scheduled {
     pub(crate) schedule: StreamName,
     pub(crate) target: StreamName,
     pub(crate) command: String,
+    /// The command's fields, as JSON text.
+    pub(crate) body: String,
     pub(crate) due_us: i64,
     pub(crate) principal: Option<String>,
     pub(crate) is_parked: bool,
@@ -109,7 +113,7 @@ pub(crate) async fn find(
         ..EffectRange::pending(shard)
     };
     let mut from = [&prefix[..], &search.from[..]].concat();
-    let mut found = Found::default();
+    let (mut found, mut bytes) = (Found::default(), 0);
     loop {
         let range = queues.clone().starting_at(&from);
         let is_other = |id: &EffectId| id.source.aggregate_type() != SCHEDULE_TYPE;
@@ -117,11 +121,12 @@ pub(crate) async fn find(
         let page = page.await.map_err(unreadable)?;
         for effect in page.effects {
             let key = queue_key(shard, &effect);
-            if found.schedules.len() >= search.limit {
+            if found.schedules.len() >= search.limit || bytes >= PAGE_BYTES {
                 found.next = Some(place(&key));
                 return Ok(found);
             }
             let scheduled = matching(journal, shard, &effect, &search.filter).await?;
+            bytes += scheduled.as_ref().map_or(0, |it| it.body.len());
             (found.schedules).extend(scheduled.map(|scheduled| (place(&key), scheduled)));
         }
         match page.next {
@@ -165,6 +170,7 @@ async fn matching(
         schedule: schedule.clone(),
         target: command.target,
         command: command.command,
+        body: command.body,
         due_us: state.due_us,
         principal: command.principal,
         is_parked: effect.parked.is_some(),

@@ -198,7 +198,7 @@ pub(crate) fn not_here(shards: &[ShardId]) -> Problem {
 }
 
 /// Refuses an event that none of the types has, of which nothing would ever be told.
-fn check_events(app: &App, types: &[String], events: &[String]) -> Result<(), Problem> {
+pub(super) fn check_events(app: &App, types: &[String], events: &[String]) -> Result<(), Problem> {
     let wanted = |name: &str| types.is_empty() || types.iter().any(|t| t == name);
     let has = |event: &String| {
         let mut types = app.router.types().iter().filter(|t| wanted(t.name));

@@ -136,6 +136,10 @@ fn add_effects(components: &mut Components) {
         "aggregate_type": string(),
         "aggregate_id": string(),
         "command": string(),
+        "body": {
+            "description": "The command's fields. Only in the list.",
+            "oneOf": [any_object(), {"type": "null"}],
+        },
         "principal": described(nullable_string(), "Who scheduled it."),
         "reply": {
             "description": "The command's reply or problem, once it has one.",

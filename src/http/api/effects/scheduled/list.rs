@@ -5,6 +5,7 @@ use http::request;
 use jiff::Timestamp;
 use phalanx_actors::names::{InvalidId, is_valid_id};
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::auth::Need;
 use crate::cluster::effects::schedule::listing::{self, Filter, Scheduled};
@@ -52,6 +53,7 @@ struct Shown<'a> {
     aggregate_type: &'a str,
     aggregate_id: &'a str,
     command: &'a str,
+    body: Option<&'a RawValue>,
     principal: Option<&'a str>,
 }
 
@@ -113,6 +115,7 @@ fn show(scheduled: &Scheduled) -> Shown<'_> {
         aggregate_type: scheduled.target.aggregate_type(),
         aggregate_id: scheduled.target.id(),
         command: &scheduled.command,
+        body: serde_json::from_str(&scheduled.body).ok(),
         principal: scheduled.principal.as_deref(),
     }
 }

@@ -1,0 +1,280 @@
+//! Lists the steps of a saga as they stand, with those that were rejected or have no outcome yet.
+//!
+//! It takes the way of [`outcome`](super::outcome) from record to record, but waits for nothing.
+
+use futures_util::future::try_join_all;
+use phalanx_actors::format::effects::{self, Change, PendingEffect};
+use phalanx_actors::format::lasting::Refusal;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+use serde::{Deserialize, Serialize};
+
+use super::client::{Call, EffectsClient, internal, unreadable};
+use super::outcome::{Step, record_of};
+use super::service::Effects;
+
+/// Steps of one saga that are followed.
+const MAX_STEPS: usize = 200;
+/// Those that are followed at the same time.
+const CONCURRENT_STEPS: usize = 8;
+
+/// What a leader has of one record. It travels in bincode, like the types below.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Stored {
+    Missing,
+    Receipt {
+        time_us: i64,
+        refusal: Option<Refusal>,
+    },
+    Events(Events),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Events {
+    time_us: i64,
+    first_sequence: u64,
+    last_sequence: u64,
+    /// `None` if the leader cannot read them.
+    last_event: Option<String>,
+    sent: Vec<Sent>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Sent {
+    effect: PendingEffect,
+    /// Whether it is still pending or parked.
+    is_open: bool,
+}
+
+/// What has become of a command that a saga sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum StepState {
+    Pending,
+    Parked,
+    Done,
+    Rejected,
+    Discarded,
+}
+
+/// One command of a saga.
+#[derive(Debug)]
+pub(crate) struct SagaStep {
+    pub(crate) effect: PendingEffect,
+    pub(crate) state: StepState,
+    /// When its target decided it.
+    pub(crate) time_us: Option<i64>,
+    pub(crate) refusal: Option<Refusal>,
+    /// The first event that it stored in its target.
+    pub(crate) target_sequence: Option<u64>,
+    /// The first event that the reply stored in its source.
+    pub(crate) reply_sequence: Option<u64>,
+    /// Why its source did not accept the reply.
+    pub(crate) reply_refusal: Option<Refusal>,
+}
+
+/// All that follows from one command, timers aside.
+#[derive(Debug, Default)]
+pub(crate) struct Saga {
+    /// Each after the one that led to it.
+    pub(crate) steps: Vec<SagaStep>,
+    /// The type of the last event that it has stored in the aggregate where it began.
+    pub(crate) last_event: Option<String>,
+    /// Whether it has more steps than are followed.
+    pub(crate) is_cut: bool,
+}
+
+impl Saga {
+    pub(crate) const STATUSES: [&'static str; 5] =
+        ["running", "parked", "rejected", "done", "unknown"];
+
+    /// One of [`Self::STATUSES`].
+    pub(crate) fn status(&self) -> &'static str {
+        let has = |state| self.steps.iter().any(|step| step.state == state);
+        if has(StepState::Parked) {
+            "parked"
+        } else if has(StepState::Pending) {
+            "running"
+        } else if !self.rejections().is_empty() {
+            "rejected"
+        } else if self.is_cut {
+            "unknown"
+        } else {
+            "done"
+        }
+    }
+
+    /// As in a command's `outcome`: each code once, the earlier steps first.
+    pub(crate) fn rejections(&self) -> Vec<&str> {
+        let mut codes = Vec::new();
+        for step in &self.steps {
+            let refusals = step.refusal.iter().chain(&step.reply_refusal);
+            let discarded = (step.state == StepState::Discarded).then_some("discarded");
+            for code in refusals.map(Refusal::code).chain(discarded) {
+                if !codes.contains(&code) {
+                    codes.push(code);
+                }
+            }
+        }
+        codes
+    }
+}
+
+/// Whether a record begins a saga: it sends a command, and is not itself a later step of an aggregate's saga.
+pub(crate) fn begins_saga(record: &Record) -> bool {
+    if record.stream.aggregate_type().starts_with('_') {
+        return false;
+    }
+    let Ok(section) = effects::section(record) else {
+        // Following it reports the damage.
+        return true;
+    };
+    let sends = section.effects.iter().any(
+        |it| matches!(&it.action, effects::Action::Deliver(delivery) if delivery.timer.is_none()),
+    );
+    // A timer or a schedule begins one as a client does.
+    let is_step = (section.cause)
+        .is_some_and(|cause| cause.timer_due_us.is_none() && !cause.event_id.starts_with('_'));
+    sends && (!is_step || record.first_sequence == 1)
+}
+
+/// The saga that follows from the command which stored this event; `None` if there is no such event.
+pub(crate) async fn follow(
+    client: EffectsClient<'_>,
+    stream: &StreamName,
+    sequence: u64,
+) -> Result<Option<Saga>, Failure> {
+    client.require_format_3().await?;
+    let Stored::Events(first) = ask(client, Step::Event(stream.clone(), sequence)).await? else {
+        return Ok(None);
+    };
+    let (mut last_sequence, mut waiting) = (first.last_sequence, first.sent);
+    let mut saga = Saga {
+        last_event: first.last_event,
+        ..Saga::default()
+    };
+    while !waiting.is_empty() && saga.steps.len() < MAX_STEPS {
+        let count = CONCURRENT_STEPS.min(MAX_STEPS - saga.steps.len());
+        let mut asked = Vec::new();
+        for sent in waiting.drain(..count.min(waiting.len())) {
+            asked.push(look_up(client, sent));
+        }
+        for (step, records) in try_join_all(asked).await? {
+            for (aggregate, events) in records {
+                if aggregate == *stream && events.last_sequence > last_sequence {
+                    (last_sequence, saga.last_event) = (events.last_sequence, events.last_event);
+                }
+                waiting.extend(events.sent);
+            }
+            saga.steps.push(step);
+        }
+    }
+    saga.is_cut = !waiting.is_empty();
+    Ok(Some(saga))
+}
+
+/// A step, and the events that its command and its reply have stored.
+async fn look_up(
+    client: EffectsClient<'_>,
+    Sent { effect, is_open }: Sent,
+) -> Result<(SagaStep, Vec<(StreamName, Events)>), Failure> {
+    let (source, target) = (effect.id.source.clone(), effect.delivery.target.clone());
+    let key = effects::delivery_key(&effect.id, effect.time_us);
+    let mut step = SagaStep {
+        effect,
+        state: StepState::Done,
+        time_us: None,
+        refusal: None,
+        target_sequence: None,
+        reply_sequence: None,
+        reply_refusal: None,
+    };
+    let mut records = Vec::new();
+    match ask(client, Step::Key(target.clone(), key.clone())).await? {
+        Stored::Missing => {}
+        Stored::Receipt { time_us, refusal } => {
+            (step.time_us, step.refusal) = (Some(time_us), refusal);
+        }
+        Stored::Events(events) => {
+            step.time_us = Some(events.time_us);
+            step.target_sequence = Some(events.first_sequence);
+            records.push((target, events));
+        }
+    }
+    let has_reply = match step.refusal {
+        None => step.effect.delivery.done.is_some(),
+        Some(_) => step.effect.delivery.rejected.is_some(),
+    };
+    if step.time_us.is_some() && has_reply {
+        match ask(client, Step::Key(source.clone(), effects::reply_key(&key))).await? {
+            Stored::Missing => {}
+            Stored::Receipt { refusal, .. } => step.reply_refusal = refusal,
+            Stored::Events(events) => {
+                step.reply_sequence = Some(events.first_sequence);
+                records.push((source, events));
+            }
+        }
+    }
+    // It was open or not before its outcome was looked up, so a settled one without any was discarded.
+    step.state = match (is_open, step.time_us, &step.refusal) {
+        (true, ..) if step.effect.parked.is_some() => StepState::Parked,
+        (true, ..) => StepState::Pending,
+        (false, None, _) => StepState::Discarded,
+        (false, Some(_), Some(_)) => StepState::Rejected,
+        (false, Some(_), None) => StepState::Done,
+    };
+    Ok((step, records))
+}
+
+async fn ask(client: EffectsClient<'_>, step: Step) -> Result<Stored, Failure> {
+    let (Step::Event(stream, _) | Step::Key(stream, _)) = &step;
+    let shard = stream.shard(client.router.shards());
+    let call = Call::Steps(step);
+    Box::pin(client.call::<Stored>(shard, &call, client.within)).await
+}
+
+/// Reads a record of a shard that this node leads.
+pub(super) async fn read(
+    service: &Effects,
+    leadership: &Leadership,
+    step: &Step,
+) -> Result<Stored, Failure> {
+    let shard = leadership.shard();
+    leadership.barrier().await?;
+    let Some(record) = record_of(service, shard, step).await.map_err(unreadable)? else {
+        return Ok(Stored::Missing);
+    };
+    let time_us = record.time_us;
+    if let Some(receipt) = effects::section(&record).map_err(internal)?.receipt {
+        let refusal = receipt.refusal;
+        return Ok(Stored::Receipt { time_us, refusal });
+    }
+    let mut sent = Vec::new();
+    for change in effects::changes(&record).map_err(internal)? {
+        let Change::Add(effect) = change else {
+            continue;
+        };
+        if effect.delivery.timer.is_none() {
+            let open = service.journal.fetch_effect(shard, &effect.id).await;
+            let open = open.map_err(unreadable)?;
+            sent.push(Sent {
+                is_open: open.is_some(),
+                effect: PendingEffect {
+                    parked: open.and_then(|it| it.parked),
+                    ..*effect
+                },
+            });
+        }
+    }
+    let events = service.deliverer.router.types().events(shard, &record);
+    let last_event = events.ok().and_then(|mut all| all.pop());
+    Ok(Stored::Events(Events {
+        time_us,
+        first_sequence: record.first_sequence,
+        last_sequence: record.first_sequence + u64::from(record.event_count) - 1,
+        last_event: last_event.map(|it| it.event_type.into_owned()),
+        sent,
+    }))
+}

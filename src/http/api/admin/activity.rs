@@ -1,0 +1,194 @@
+//! `GET /v1/cluster/activity`: the few metrics of every member that the console draws.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use futures_util::future::join_all;
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::cluster::protocol::QueryResponse;
+use crate::cluster::remote::queries::{Query, QueryTarget};
+use crate::http::api::Endpoint;
+use crate::http::api::aggregates::command;
+use crate::http::api::app::App;
+use crate::http::api::extract::{AppState, NoQuery};
+use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::Tag;
+use crate::http::routes::{NodeRole, Permission};
+use crate::net::NodeId;
+
+/// What a member asks for. No route has this path, so no client can.
+const MEMBER_PATH: &str = "/members/activity";
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get("/v1/cluster/activity", answer)
+            .access(Permission::Metrics, NodeRole::Any)
+            .describe(
+                "readClusterActivity",
+                Tag::OPERATION,
+                "Read the command counters of all members",
+            )
+            .reply::<ClusterActivity>(200, "Those of each member that answered.")
+            .problems(&[400]),
+    ]
+}
+
+/// The activity of a cluster's members.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+struct ClusterActivity {
+    nodes: Vec<NodeActivity>,
+    /// Members that did not answer within a second, or run release 0.2.0.
+    missing: Vec<u64>,
+}
+
+/// One member's counters since its start.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+struct NodeActivity {
+    node: u64,
+    /// Commands that it decided.
+    commands: u64,
+    /// Those of them that were rejected.
+    rejections: u64,
+    /// Requests that it answered on the route of commands.
+    requests: u64,
+    /// A cumulative histogram of their durations.
+    latency: Vec<LatencyBucket>,
+    /// The lag of its slowest view; 0 without views.
+    view_lag_seconds: f64,
+}
+
+/// The number of requests that took at most so long.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+struct LatencyBucket {
+    seconds: f64,
+    requests: u64,
+}
+
+async fn answer(State(app): AppState, _: NoQuery) -> Answered {
+    let mut others = app.manager.member_ids();
+    others.retain(|node| *node != app.node_id);
+    let mut asked = Vec::new();
+    for node in &others {
+        asked.push(ask(&app, *node));
+    }
+    let answers = join_all(asked).await;
+    let mut cluster = ClusterActivity::default();
+    cluster.nodes.push(own(&app));
+    for (node, activity) in others.into_iter().zip(answers) {
+        match activity {
+            Some(activity) => cluster.nodes.push(activity),
+            None => cluster.missing.push(node),
+        }
+    }
+    cluster.nodes.sort_by_key(|it| it.node);
+    rendered(&cluster)
+}
+
+async fn ask(app: &App, node: NodeId) -> Option<NodeActivity> {
+    let since = Instant::now();
+    let query = Query {
+        posts: false,
+        target: MEMBER_PATH.to_owned(),
+        headers: Vec::new(),
+        is_large: false,
+        since,
+        deadline: since + MEMBER_TIMEOUT,
+    };
+    let asked = app.queries.as_ref()?.ask(&query, QueryTarget::Only(node));
+    let (_, answer) = Box::pin(asked).await.ok()?;
+    serde_json::from_slice(&answer.body).ok()
+}
+
+/// Answers another member; `None` if `target` is something else.
+pub(crate) fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
+    (target == MEMBER_PATH).then(|| QueryResponse {
+        status: StatusCode::OK.as_u16(),
+        headers: Vec::new(),
+        body: serde_json::to_vec(&own(app)).unwrap_or_default().into(),
+    })
+}
+
+fn own(app: &App) -> NodeActivity {
+    parse(app.node_id, &app.prometheus.render())
+}
+
+/// The recorder gives its values only in Prometheus' text format.
+fn parse(node: NodeId, text: &str) -> NodeActivity {
+    let mut activity = NodeActivity {
+        node,
+        ..NodeActivity::default()
+    };
+    for (series, value) in text.lines().filter_map(|line| line.rsplit_once(' ')) {
+        let Some((name, labels)) = series.split_once('{') else {
+            continue;
+        };
+        let count = || value.parse::<u64>().unwrap_or_default();
+        match name {
+            "phalanx_commands_total" if !label(labels, "aggregate_type=\"").starts_with('_') => {
+                activity.commands += count();
+                if label(labels, "outcome=\"") == "rejected" {
+                    activity.rejections += count();
+                }
+            }
+            "phalanx_http_request_duration_seconds_bucket"
+                if label(labels, "route=\"") == command::PATH =>
+            {
+                let requests = count();
+                match label(labels, "le=\"").parse::<f64>() {
+                    Ok(seconds) if seconds.is_finite() => {
+                        activity.latency.push(LatencyBucket { seconds, requests });
+                    }
+                    _ => activity.requests = requests,
+                }
+            }
+            "phalanx_projection_lag_seconds" => {
+                let lag = value.parse::<f64>().unwrap_or_default();
+                activity.view_lag_seconds = activity.view_lag_seconds.max(lag);
+            }
+            _ => {}
+        }
+    }
+    activity
+}
+
+/// The value that follows `start`, or an empty one.
+fn label<'a>(labels: &'a str, start: &str) -> &'a str {
+    let rest = labels.split_once(start).map_or("", |(_, rest)| rest);
+    rest.split_once('"').map_or("", |(value, _)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hidden_types_and_other_routes_do_not_count() {
+        let text = r#"# TYPE phalanx_commands_total counter
+phalanx_commands_total{aggregate_type="account",outcome="accepted"} 7
+phalanx_commands_total{aggregate_type="account",outcome="rejected"} 2
+phalanx_commands_total{aggregate_type="_claim",outcome="rejected"} 100
+phalanx_http_request_duration_seconds_bucket{route="/v1/aggregates/{type}/{id}/commands/{command}",le="0.5"} 3
+phalanx_http_request_duration_seconds_bucket{route="/v1/aggregates/{type}/{id}/commands/{command}",le="+Inf"} 4
+phalanx_http_request_duration_seconds_bucket{route="/metrics",le="+Inf"} 50
+phalanx_projection_lag_seconds{projection="accounts"} 1.5
+phalanx_projection_lag_seconds{projection="orders"} 0
+"#;
+        let expected = NodeActivity {
+            node: 2,
+            commands: 9,
+            rejections: 2,
+            requests: 4,
+            latency: vec![LatencyBucket {
+                seconds: 0.5,
+                requests: 3,
+            }],
+            view_lag_seconds: 1.5,
+        };
+        assert_eq!(parse(2, text), expected);
+    }
+}

@@ -1,0 +1,272 @@
+//! `GET /v1/sagas`, which finds sagas by status and time, and the steps of one.
+
+use axum::extract::State;
+use futures_util::future::try_join_all;
+use http::request;
+use jiff::Timestamp;
+use phalanx_actors::format::lasting::Refusal;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{ShardId, StreamName};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::client;
+use crate::auth::Need;
+use crate::cluster::effects::steps::{self, Saga, SagaStep, StepState};
+use crate::http::api::app::App;
+use crate::http::api::extract::{AggregatePath, AppState};
+use crate::http::api::streams::scan::{self, Progress, Scan, Scope};
+use crate::http::api::{Endpoint, access};
+use crate::http::request::query;
+use crate::http::response::answers::{not_found, timed_out};
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{
+    Tag, any_object, array, at_least, integer, nullable_string, object, query, string,
+};
+use crate::http::routes::{NodeRole, Permission};
+
+/// Sagas that one request follows at the same time.
+const CONCURRENT_SAGAS: usize = 8;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let status = json!({"type": "string", "enum": Saga::STATUSES});
+    let summary = json!({
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "sequence_number": integer(),
+        "time": string(),
+        "correlationid": nullable_string(),
+        "status": status,
+        "last_event": nullable_string(),
+        "rejections": array(string()),
+    });
+    let required = [
+        "aggregate_type",
+        "aggregate_id",
+        "sequence_number",
+        "status",
+    ];
+    let page = scan::page_schema("sagas", object(&required, summary));
+    let saga =
+        json!({"status": status, "complete": {"type": "boolean"}, "steps": array(step_schema())});
+    let from = "An event of the command that began it; by default the first.";
+    vec![
+        Endpoint::get("/v1/sagas", search)
+            .access(Permission::OperateOnData, NodeRole::Events)
+            .describe("searchSagas", Tag::OPERATION, "Search sagas")
+            .details(
+                "Reads the logs backwards for about a second, so a page may be empty. Only a null \
+                 `next_cursor` ends the search.",
+            )
+            .parameters([query("status", "Only sagas with this status.", status)])
+            .parameters(scan::parameters())
+            .reply_schema(200, "A page of sagas, the last to begin first.", page)
+            .problems(&[400, 409, 503, 504]),
+        Endpoint::get("/v1/aggregates/{type}/{id}/saga", show)
+            .access(Permission::History, NodeRole::Gateway)
+            .describe("readSaga", Tag::AGGREGATES, "List the steps of a saga")
+            .details(
+                "The commands that followed from one, with those that were rejected. A caller without \
+                 `operate` sees the steps of the aggregates whose history it may read.",
+            )
+            .parameters([query("from_sequence", from, at_least(1))])
+            .reply_schema(
+                200,
+                "Its status and steps.",
+                object(&["status", "complete", "steps"], saga),
+            )
+            .problems(&[400, 404, 503, 504]),
+    ]
+}
+
+fn step_schema() -> Value {
+    let states = ["pending", "parked", "done", "rejected", "discarded"];
+    let members = json!({
+        "id": string(),
+        "state": {"type": "string", "enum": states},
+        "source": string(),
+        "sequence_number": integer(),
+        "target": string(),
+        "command": string(),
+        "body": any_object(),
+        "time": nullable_string(),
+        "rejection": nullable_string(),
+        "reason": nullable_string(),
+        "target_sequence_number": {"type": ["integer", "null"]},
+        "reply_sequence_number": {"type": ["integer", "null"]},
+        "reply_rejection": nullable_string(),
+    });
+    object(&["id", "state", "source", "target", "command"], members)
+}
+
+#[derive(Serialize)]
+struct Page<'a> {
+    sagas: Vec<Summary<'a>>,
+    #[serde(flatten)]
+    progress: Progress,
+}
+
+#[derive(Serialize)]
+struct Summary<'a> {
+    aggregate_type: &'a str,
+    aggregate_id: &'a str,
+    sequence_number: u64,
+    time: Option<Timestamp>,
+    correlationid: Option<&'a str>,
+    status: &'static str,
+    last_event: Option<&'a str>,
+    rejections: Vec<&'a str>,
+}
+
+#[derive(Serialize)]
+struct Steps<'a> {
+    status: &'static str,
+    /// Whether all of its steps are shown.
+    complete: bool,
+    steps: Vec<Shown<'a>>,
+}
+
+#[derive(Serialize)]
+struct Shown<'a> {
+    id: String,
+    state: StepState,
+    source: String,
+    sequence_number: u64,
+    target: String,
+    command: &'a str,
+    body: Option<&'a RawValue>,
+    time: Option<Timestamp>,
+    rejection: Option<&'a str>,
+    /// Why it is parked, or was rejected.
+    reason: Option<&'a str>,
+    target_sequence_number: Option<u64>,
+    reply_sequence_number: Option<u64>,
+    reply_rejection: Option<&'a str>,
+}
+
+/// `GET /v1/sagas`.
+async fn search(State(app): AppState, head: request::Parts) -> Answered {
+    let names = [
+        "aggregate_type",
+        "status",
+        "since",
+        "until",
+        "limit",
+        "cursor",
+    ];
+    let [kind, status, since, until, limit, cursor] = query::parse(head.uri.query(), names)?;
+    let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
+    let (status, limit) = (
+        scan::given(status.as_deref()),
+        scan::limit(limit.as_deref())?,
+    );
+    if status.is_some_and(|status| !Saga::STATUSES.contains(&status)) {
+        let detail = format!("`status` is one of {}", Saga::STATUSES.join(", "));
+        return Err(Problem::query("status", detail).into());
+    }
+    let wanted = |_: ShardId, record: &Record| scope.contains(record) && steps::begins_saga(record);
+    let mut scan = Scan::open(&app, cursor.as_deref(), &wanted).await?;
+    let mut found: Vec<(Record, Saga)> = Vec::new();
+    loop {
+        let mut starts = Vec::new();
+        while starts.len() < CONCURRENT_SAGAS.min(limit - found.len()) {
+            let Some((_, record)) = scan.next_match().await? else {
+                break;
+            };
+            starts.push(record);
+        }
+        if starts.is_empty() {
+            break;
+        }
+        let mut walks = Vec::new();
+        for start in &starts {
+            walks.push(follow(&app, &start.stream, start.first_sequence));
+        }
+        let sagas = try_join_all(walks).await?;
+        for (start, saga) in starts.into_iter().zip(sagas) {
+            if status.is_none_or(|status| status == saga.status()) {
+                found.push((start, saga));
+            }
+        }
+    }
+    rendered(&Page {
+        sagas: found.iter().map(summarize).collect(),
+        progress: scan.finish(),
+    })
+}
+
+/// `GET /v1/aggregates/{type}/{id}/saga`.
+async fn show(
+    State(app): AppState,
+    AggregatePath(stream): AggregatePath,
+    head: request::Parts,
+) -> Answered {
+    let [from] = query::parse(head.uri.query(), ["from_sequence"])?;
+    let from = from.map_or(Ok(1), |it| {
+        query::number("from_sequence", &it, 1..=u64::MAX)
+    })?;
+    let saga = follow(&app, &stream, from).await?;
+    let may_read = |stream: &StreamName| {
+        let history = Need::History(stream.aggregate_type(), Some(stream.id()));
+        access::may(&app, &head, Need::Operate) || access::may(&app, &head, history)
+    };
+    let mut steps = Vec::new();
+    for step in &saga.steps {
+        if may_read(&step.effect.id.source) {
+            steps.push(show_step(step, may_read(&step.effect.delivery.target)));
+        }
+    }
+    rendered(&Steps {
+        status: saga.status(),
+        complete: !saga.is_cut && steps.len() == saga.steps.len(),
+        steps,
+    })
+}
+
+async fn follow(app: &App, stream: &StreamName, sequence: u64) -> Result<Saga, Problem> {
+    let limit = app.limits.request_timeout();
+    let walk = Box::pin(steps::follow(client(app), stream, sequence));
+    let saga = tokio::time::timeout(limit, walk).await;
+    let saga = saga.map_err(|_| timed_out(false, limit))?;
+    saga.map_err(Problem::from)?.ok_or_else(not_found)
+}
+
+fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
+    let first = saga.steps.first();
+    Summary {
+        aggregate_type: start.stream.aggregate_type(),
+        aggregate_id: start.stream.id(),
+        sequence_number: start.first_sequence,
+        time: Timestamp::from_microsecond(start.time_us).ok(),
+        correlationid: first.map(|step| step.effect.correlation_id.as_str()),
+        status: saga.status(),
+        last_event: saga.last_event.as_deref(),
+        rejections: saga.rejections(),
+    }
+}
+
+/// The source is told a rejection's code. Its text and the sequence number are the target's data.
+fn show_step(step: &SagaStep, shows_target: bool) -> Shown<'_> {
+    let (effect, delivery) = (&step.effect, &step.effect.delivery);
+    let detail = match &step.refusal {
+        Some(Refusal::Rejected { detail, .. }) if shows_target => Some(detail.as_str()),
+        _ => None,
+    };
+    Shown {
+        id: effect.id.to_string(),
+        state: step.state,
+        source: effect.id.source.to_string(),
+        sequence_number: effect.id.sequence,
+        target: delivery.target.to_string(),
+        command: &delivery.command.name,
+        body: serde_json::from_str(&delivery.command.body).ok(),
+        time: (step.time_us).and_then(|us| Timestamp::from_microsecond(us).ok()),
+        rejection: step.refusal.as_ref().map(Refusal::code),
+        reason: effect.parked.as_deref().or(detail),
+        target_sequence_number: step.target_sequence.filter(|_| shows_target),
+        reply_sequence_number: step.reply_sequence,
+        reply_rejection: step.reply_refusal.as_ref().map(Refusal::code),
+    }
+}

@@ -1,0 +1,301 @@
+//! Reads the logs of all shards backwards, for the searches of past events and of sagas.
+//!
+//! There is no index by time, and an import or a change of leader can put a log out of time order. So a search
+//! skips nothing: it reads for a while, and hands out a cursor with its position in every shard.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::replay::ports::FeedCursor;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::events::{not_here, nothing_to_read, unreadable};
+use crate::http::api::app::App;
+use crate::http::api::export;
+use crate::http::api::positions::require_resumable;
+use crate::http::request::{query, time};
+use crate::http::response::problem::Problem;
+use crate::http::routes::operation::{self, array, nullable_string, object, string};
+
+const DEFAULT_LIMIT: u64 = 50;
+const MAX_LIMIT: u64 = 1000;
+/// The time after which a page ends with what was found.
+const SEARCH_TIME: Duration = Duration::from_secs(1);
+/// Positions that are read of a shard at first. They double while nothing matches.
+const MIN_WINDOW: u64 = 128;
+const MAX_WINDOW: u64 = 8192;
+/// Matches that are held for one shard.
+const MAX_FOUND_BYTES: usize = 256 << 10;
+
+/// Whether a search wants a record of a shard.
+pub(crate) type Wanted<'a> = &'a (dyn Fn(ShardId, &Record) -> bool + Sync);
+
+/// The parameters that all searches have.
+pub(crate) fn parameters() -> [Value; 5] {
+    let moment = || json!({"type": "string", "format": "date-time"});
+    [
+        operation::query("aggregate_type", "Only this type.", string()),
+        operation::query("since", "Only from this time on.", moment()),
+        operation::query("until", "Only before this time.", moment()),
+        operation::limit(DEFAULT_LIMIT),
+        operation::cursor(),
+    ]
+}
+
+/// The schema of a page whose results are in the member `name`.
+pub(crate) fn page_schema(name: &str, result: Value) -> Value {
+    let mut members = json!({"next_cursor": nullable_string(), "searched_to": nullable_string()});
+    members[name] = array(result);
+    object(&[name, "next_cursor", "searched_to"], members)
+}
+
+/// A parameter without the space around it. As in a form, an empty one asks for nothing.
+pub(crate) fn given(value: Option<&str>) -> Option<&str> {
+    value.map(str::trim).filter(|it| !it.is_empty())
+}
+
+/// The parameter `limit`.
+pub(crate) fn limit(value: Option<&str>) -> Result<usize, Problem> {
+    let read = |text| query::number("limit", text, 1..=MAX_LIMIT);
+    let limit = given(value).map_or(Ok(DEFAULT_LIMIT), read)?;
+    Ok(usize::try_from(limit).unwrap_or_default())
+}
+
+/// The aggregate type and the times that a search is limited to. Hidden types are never in it.
+#[derive(Debug)]
+pub(crate) struct Scope<'a> {
+    pub(crate) aggregate_type: Option<&'a str>,
+    time_us: Range<i64>,
+}
+
+impl<'a> Scope<'a> {
+    pub(crate) fn read(
+        app: &App,
+        aggregate_type: Option<&'a str>,
+        since: Option<&str>,
+        until: Option<&str>,
+    ) -> Result<Self, Problem> {
+        let aggregate_type = given(aggregate_type);
+        if aggregate_type.is_some_and(|kind| app.router.types().get(kind).is_none()) {
+            let detail = "this node has no such aggregate type; /v1/types lists them";
+            return Err(Problem::query("aggregate_type", detail));
+        }
+        let since = moment_us("since", since)?.unwrap_or(i64::MIN);
+        let until = moment_us("until", until)?.unwrap_or(i64::MAX);
+        if since > until {
+            return Err(Problem::query("until", "`until` is before `since`"));
+        }
+        Ok(Self {
+            aggregate_type,
+            time_us: since..until,
+        })
+    }
+
+    pub(crate) fn contains(&self, record: &Record) -> bool {
+        let kind = record.stream.aggregate_type();
+        !is_hidden(record)
+            && self.aggregate_type.is_none_or(|wanted| wanted == kind)
+            && self.time_us.contains(&record.time_us)
+    }
+}
+
+fn moment_us(name: &str, value: Option<&str>) -> Result<Option<i64>, Problem> {
+    let Some(text) = given(value) else {
+        return Ok(None);
+    };
+    let moment = time::rfc3339(text).ok_or_else(|| {
+        let detail = format!("`{name}` is a time of RFC 3339, such as 2030-01-01T08:30:00Z");
+        Problem::query(name, detail)
+    })?;
+    Ok(Some(moment.as_microsecond()))
+}
+
+fn is_hidden(record: &Record) -> bool {
+    record.stream.aggregate_type().starts_with('_')
+}
+
+/// The members with which a page ends.
+#[derive(Debug, Serialize)]
+pub(crate) struct Progress {
+    next_cursor: Option<String>,
+    /// How far back every shard has been read.
+    searched_to: Option<Timestamp>,
+}
+
+/// One page's way through the logs, newest record first.
+pub(crate) struct Scan<'a> {
+    app: &'a App,
+    wanted: Wanted<'a>,
+    tails: Vec<Tail>,
+    stop_at: Instant,
+    deadline: Instant,
+    /// A page never ends before it has moved the cursor.
+    has_moved: bool,
+}
+
+/// What is left of one shard.
+struct Tail {
+    shard: ShardId,
+    /// The last position that has not been read.
+    unread: u64,
+    /// Matches after that, oldest first.
+    found: VecDeque<Record>,
+    /// The time of the oldest record that was read.
+    read_to_us: i64,
+    window: u64,
+    is_new: bool,
+}
+
+impl<'a> Scan<'a> {
+    /// From a page's `next_cursor`, or else from the newest records.
+    pub(crate) async fn open(
+        app: &'a App,
+        cursor: Option<&str>,
+        wanted: Wanted<'a>,
+    ) -> Result<Scan<'a>, Problem> {
+        let feed = app.feed.as_deref().ok_or_else(nothing_to_read)?;
+        let (shards, within) = (app.router.shards(), app.limits.answer_within());
+        let deadline = Instant::now() + within;
+        let resumed = given(cursor).map(|text| read_cursor(text, shards));
+        let resumed = resumed.transpose()?;
+        let missing = unreadable(feed, |_| true).await;
+        if !missing.is_empty() {
+            return Err(not_here(&missing));
+        }
+        let mut tails = Vec::new();
+        if let Some(numbers) = resumed {
+            for (shard, number) in (0..shards).zip(numbers) {
+                Box::pin(require_resumable(app, Position { shard, number }, deadline)).await?;
+                tails.push(Tail::new(shard, number));
+            }
+        } else {
+            feed.look_around().await;
+            for shard in 0..shards {
+                let released = app.router.released_position(shard);
+                let newest = feed.committed_position(shard).max(released);
+                tails.push(Tail::new(shard, newest));
+            }
+        }
+        Ok(Self {
+            app,
+            wanted,
+            tails,
+            stop_at: Instant::now() + SEARCH_TIME.min(within / 2),
+            deadline,
+            has_moved: false,
+        })
+    }
+
+    /// The next match; `None` when there is none, or the page's time is up.
+    pub(crate) async fn next_match(&mut self) -> Result<Option<(ShardId, Record)>, Problem> {
+        loop {
+            let Some(tail) = newest(&mut self.tails) else {
+                return Ok(None);
+            };
+            if !tail.is_new {
+                if self.has_moved && Instant::now() >= self.stop_at {
+                    return Ok(None);
+                }
+                self.has_moved = true;
+            }
+            if let Some(record) = tail.found.pop_back() {
+                return Ok(Some((tail.shard, record)));
+            }
+            Box::pin(tail.read(self.app, self.wanted, self.deadline)).await?;
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> Progress {
+        let time_us = newest(&mut self.tails).map(|tail| tail.time_us());
+        let positions = self.tails.iter().map(|tail| tail.position().to_string());
+        let positions: Vec<String> = positions.collect();
+        Progress {
+            next_cursor: time_us.is_some().then(|| positions.join(".")),
+            searched_to: time_us.and_then(|us| Timestamp::from_microsecond(us).ok()),
+        }
+    }
+}
+
+/// The shard that may have the newest match.
+fn newest(tails: &mut [Tail]) -> Option<&mut Tail> {
+    let unfinished = tails.iter_mut().filter(|tail| tail.position() > 0);
+    unfinished.max_by_key(|tail| tail.time_us())
+}
+
+fn read_cursor(text: &str, shards: u32) -> Result<Vec<u64>, Problem> {
+    let numbers: Option<Vec<u64>> = text.split('.').map(|it| it.parse().ok()).collect();
+    let numbers = numbers.filter(|all| u32::try_from(all.len()) == Ok(shards));
+    numbers.ok_or_else(|| Problem::query("cursor", "`cursor` is the `next_cursor` of a page"))
+}
+
+impl Tail {
+    fn new(shard: ShardId, unread: u64) -> Self {
+        Self {
+            shard,
+            unread,
+            found: VecDeque::new(),
+            read_to_us: i64::MAX,
+            window: MIN_WINDOW,
+            is_new: true,
+        }
+    }
+
+    /// The last position that the next page has to look at.
+    fn position(&self) -> u64 {
+        self.found.back().map_or(self.unread, Record::last_position)
+    }
+
+    fn time_us(&self) -> i64 {
+        self.found.back().map_or(self.read_to_us, |it| it.time_us)
+    }
+
+    /// Reads the window that ends at `unread`. A log can only be read forwards.
+    async fn read(
+        &mut self,
+        app: &App,
+        wanted: Wanted<'_>,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
+        let end = self.unread;
+        self.unread = end.saturating_sub(self.window);
+        let mut cursor = FeedCursor::after(self.shard, self.unread);
+        let (mut bytes, mut oldest_us, mut dropped_to) = (0, None, None);
+        while cursor.position() < end {
+            for record in export::read(app, &mut cursor, deadline, false).await? {
+                if record.first_position > end {
+                    break;
+                }
+                // It may begin before the window, and the gap of a restore long before.
+                self.unread = self.unread.min(record.first_position.saturating_sub(1));
+                if !is_hidden(&record) {
+                    oldest_us = oldest_us.or(Some(record.time_us));
+                }
+                if wanted(self.shard, &record) {
+                    bytes += record.bytes.len();
+                    self.found.push_back(record);
+                }
+                while bytes > MAX_FOUND_BYTES
+                    && self.found.len() > 1
+                    && let Some(dropped) = self.found.pop_front()
+                {
+                    bytes -= dropped.bytes.len();
+                    dropped_to = Some((dropped.last_position(), dropped.time_us));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        let read_to = (self.unread, oldest_us.unwrap_or(self.read_to_us));
+        (self.unread, self.read_to_us) = dropped_to.unwrap_or(read_to);
+        if self.found.is_empty() {
+            self.window = MAX_WINDOW.min(self.window * 2);
+        }
+        self.is_new = false;
+        Ok(())
+    }
+}

@@ -1,0 +1,148 @@
+//! `GET /v1/events/search`: past events by type, time and correlation id, newest first.
+
+use axum::extract::State;
+use bytes::BytesMut;
+use http::request;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::history::{RecordedEvent, parts};
+use serde::Serialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+
+use super::events::check_events;
+use super::scan::{self, Progress, Scan, Scope};
+use crate::auth::Need;
+use crate::http::api::aggregates::history::put_event;
+use crate::http::api::app::App;
+use crate::http::api::extract::AppState;
+use crate::http::api::{Endpoint, access};
+use crate::http::request::query;
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, rendered};
+use crate::http::routes::operation::{Tag, array, object, query, reference, string};
+use crate::http::routes::{NodeRole, Permission};
+
+/// Stored bytes after which a page ends.
+const PAGE_BYTES: usize = 1 << 20;
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let mut page = scan::page_schema("events", reference("CloudEvent"));
+    let unreadable =
+        json!({"aggregate": string(), "sequence_number": {"type": "integer"}, "reason": string()});
+    page["properties"]["unreadable"] = array(object(&["aggregate", "reason"], unreadable));
+    vec![
+        Endpoint::get("/v1/events/search", answer)
+            .access(Permission::OperateOnData, NodeRole::Events)
+            .describe("searchEvents", Tag::EVENTS, "Search past events")
+            .details(
+                "Reads the logs backwards for about a second, so a page may be empty. Only a null \
+                 `next_cursor` ends the search. It needs `events:` for the type, or for all, too.",
+            )
+            .parameters([
+                query("event_type", "Only this event.", string()),
+                query(
+                    "correlation_id",
+                    "Only with this `correlationid`.",
+                    string(),
+                ),
+            ])
+            .parameters(scan::parameters())
+            .reply_schema(200, "A page of events, newest first.", page)
+            .problems(&[400, 409, 503]),
+    ]
+}
+
+#[derive(Serialize)]
+struct Page {
+    events: Vec<Box<RawValue>>,
+    /// Records that may match, and that this node cannot decode.
+    unreadable: Vec<Unreadable>,
+    #[serde(flatten)]
+    progress: Progress,
+}
+
+#[derive(Serialize)]
+struct Unreadable {
+    aggregate: String,
+    sequence_number: u64,
+    reason: String,
+}
+
+async fn answer(State(app): AppState, head: request::Parts) -> Answered {
+    let names = [
+        "aggregate_type",
+        "event_type",
+        "correlation_id",
+        "since",
+        "until",
+        "limit",
+        "cursor",
+    ];
+    let [kind, name, correlation, since, until, limit, cursor] =
+        query::parse(head.uri.query(), names)?;
+    let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
+    access::require(&app, &head, Need::Events(scope.aggregate_type))?;
+    let limit = scan::limit(limit.as_deref())?;
+    let name = scan::given(name.as_deref());
+    let correlation = scan::given(correlation.as_deref());
+    let list = |one: Option<&str>| Vec::from_iter(one.map(str::to_owned));
+    check_events(&app, &list(scope.aggregate_type), &list(name))?;
+    let matches = |event: &RecordedEvent| {
+        name.is_none_or(|it| it == &*event.event_type)
+            && correlation.is_none_or(|it| it == event.correlation_id.as_str())
+    };
+    let wanted = |shard: ShardId, record: &Record| {
+        scope.contains(record)
+            && (decode(&app, shard, record).ok()).is_none_or(|all| all.iter().any(matches))
+    };
+    let mut scan = Scan::open(&app, cursor.as_deref(), &wanted).await?;
+    let (mut events, mut unreadable, mut bytes) = (Vec::new(), Vec::new(), 0);
+    while events.len() + unreadable.len() < limit && bytes < PAGE_BYTES {
+        let Some((shard, record)) = scan.next_match().await? else {
+            break;
+        };
+        bytes += record.bytes.len();
+        match decode(&app, shard, &record) {
+            Ok(all) => {
+                let all: Vec<(usize, &RecordedEvent)> = parts(&all).collect();
+                for (part, event) in all.into_iter().rev() {
+                    if matches(event) {
+                        events.push(render(&app, &record, event, part)?);
+                    }
+                }
+            }
+            Err(failure) => unreadable.push(failure),
+        }
+    }
+    rendered(&Page {
+        events,
+        unreadable,
+        progress: scan.finish(),
+    })
+}
+
+fn decode(app: &App, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, Unreadable> {
+    let types = app.router.types();
+    let failure = |reason| Unreadable {
+        aggregate: record.stream.to_string(),
+        sequence_number: record.first_sequence,
+        reason,
+    };
+    if types.get(record.stream.aggregate_type()).is_none() {
+        return Err(failure("this node has no such aggregate type".to_owned()));
+    }
+    types.events(shard, record).map_err(failure)
+}
+
+fn render(
+    app: &App,
+    record: &Record,
+    event: &RecordedEvent,
+    part: usize,
+) -> Result<Box<RawValue>, Problem> {
+    let (mut json, url) = (BytesMut::new(), app.public_url.as_str());
+    put_event(&mut json, url, &record.stream, event, part);
+    serde_json::from_slice(&json).map_err(|error| Problem::new(Code::Internal, error.to_string()))
+}
