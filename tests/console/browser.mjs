@@ -54,7 +54,7 @@ export async function inBrowser(scenario) {
     executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim(),
     args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
   });
-  const page = await browser.newPage({ viewport: { width: 1200, height: 760 } });
+  const page = await browser.newPage({ viewport: { width: 1200, height: 760 }, timezoneId: "Europe/Berlin" });
   page.setDefaultTimeout(TIMEOUT_MS);
   const errors = [];
   const tolerated = new Set();

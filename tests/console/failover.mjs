@@ -18,6 +18,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
       await command("account/a", "Deposit", { amount_cents: 1 });
       return /\d/.test(await page.getByRole("figure", { name: "Latency, p99" }).locator("strong").innerText());
     });
+    await see("whole cluster", page.getByRole("figure", { name: "Commands" }));
     await look("overview");
 
     await open("backup");
@@ -78,6 +79,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await see("moved from node 3", card("Leader changes"));
     await see("Degraded", card("Health"));
     assert.match(await page.title(), /^(Degraded|Unavailable)/);
+    await see("without node 3", page.getByRole("figure", { name: "Commands" }));
     await look("killed");
 
     // Node 1 still takes itself for the leader of some shards, but can serve none.
@@ -91,7 +93,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
       process.kill(first, "SIGKILL");
       await see("No connection", card("Health"));
       await look("failing-overview");
-      for (const address of ["aggregates", "aggregates/account/a", "events", "views/accounts", "effects", "subscriptions", "backup", "audit"]) {
+      for (const address of ["aggregates", "aggregates/account/a", "events", "events/past", "sagas", "views/accounts", "effects", "subscriptions", "backup", "audit"]) {
         await open(address);
         await see("status 502", page.getByRole("alert"));
         await look(`failing-${address.replaceAll("/", "-")}`);

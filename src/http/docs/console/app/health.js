@@ -82,6 +82,16 @@ function* ofDelivery({ effects, subscriptions, backup }) {
   }
 }
 
+/** @param {Status} status @returns {Generator<Reason>} */
+function* ofCalls({ calls }) {
+  const link = href(["effects"], { state: "calls" });
+  for (const { name, has_handler: hasHandler, breaker, last_error: error } of calls?.calls ?? []) {
+    if (!hasHandler) yield { tone: "warn", text: `Call ${name} has no handler.`, link };
+    else if (breaker !== "closed") yield { tone: "warn", text: `Call ${name} is failing${error ? `: ${error}` : "."}`, link };
+  }
+  if (calls?.calls.length && !calls.complete) yield { tone: "warn", text: "Could not check the calls of every shard.", link };
+}
+
 /** @returns {{tone: Tone, title: string, reasons: Reason[]}} */
 export function verdict() {
   const { status, errors } = monitor;
@@ -90,7 +100,7 @@ export function verdict() {
     return { tone: "bad", title: "No connection", reasons: [{ tone: "bad", text }] };
   }
   if (!status.readiness) return { tone: "quiet", title: "Checking", reasons: [] };
-  const reasons = [...ofCluster(status), ...ofViews(status), ...ofDelivery(status)];
+  const reasons = [...ofCluster(status), ...ofViews(status), ...ofDelivery(status), ...ofCalls(status)];
   for (const [part, error] of errors) reasons.push({ tone: "warn", text: `Could not check the ${part}. ${error}` });
   if (reasons.some((reason) => reason.tone === "bad")) return { tone: "bad", title: "Unavailable", reasons };
   if (reasons.some((reason) => reason.tone === "warn")) return { tone: "warn", title: "Degraded", reasons };

@@ -3,13 +3,15 @@
 import { authentication, describe, hasToken, setToken } from "../lib/api.js";
 import { h, patch, replace, svg } from "../lib/dom.js";
 import { toasts } from "../lib/feedback.js";
+import { zone } from "../lib/format.js";
 import { empty, failure } from "../lib/widgets.js";
 import { aggregatesView } from "../views/aggregates.js";
 import { auditView } from "../views/audit.js";
 import { backupView } from "../views/backup.js";
-import { effectsView } from "../views/effects.js";
+import { effectsView } from "../effects/effects.js";
 import { eventsView } from "../views/events.js";
 import { overviewView } from "../views/overview.js";
+import { sagasView } from "../effects/sagas.js";
 import { signInView } from "../views/sign-in.js";
 import { subscriptionsView } from "../views/subscriptions.js";
 import { viewsView } from "../views/views.js";
@@ -38,6 +40,7 @@ const SECTIONS = [
   },
   { title: "Events", icon: "M13 3L5 14h6l-1 7 8-11h-6z", view: eventsView, isOffered: () => may("events", null) },
   { title: "Views", icon: "M4 5h16v14H4zM4 10h16M10 10v9", view: viewsView, isOffered: () => viewNames().length > 0 },
+  { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates("/v1/sagas") },
   { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates("/v1/effects") },
   { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates("/v1/subscriptions") },
   { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates("/v1/backup") },
@@ -106,6 +109,7 @@ function frame() {
     h("aside", {}, h("a", { class: "brand", href: "#/" }, icon(LOGO), "Phalanx"), health, navigation,
       h("footer", {},
         h("span", { title: roles.join(", ") }, principal && [h("strong", {}, principal), " on "], `node ${session.node}`),
+        h("span", {}, `Times in ${zone(new Date())}`),
         // A link cannot carry a token.
         session.needsToken ? leave : h("a", { href: "docs" }, "API reference"))),
     main, toasts);

@@ -1,45 +1,38 @@
-// Turns two scrapes of /metrics into rates and a latency.
+// Turns two readings of the members' counters into the rates and the latency of the cluster.
 
-const COMMAND_ROUTE = 'route="/v1/aggregates/{type}/{id}/commands/{command}"';
+/** @import { Activity, NodeActivity } from "../lib/types.js" */
+/** @typedef {Activity & {time: number}} Reading */
 
-/** @typedef {{time: number, commands: number, rejections: number, buckets: Map<number, number>}} Scrape */
-
-/** @param {string} text Prometheus' text format. @returns {Scrape} */
-export function scrape(text) {
-  const found = { time: Date.now(), commands: 0, rejections: 0, buckets: new Map() };
-  for (const line of text.split("\n")) {
-    const value = Number(line.slice(line.lastIndexOf(" ") + 1));
-    if (line.startsWith("phalanx_commands_total{") && !line.includes('aggregate_type="_')) {
-      found.commands += value;
-      if (line.includes('outcome="rejected"')) found.rejections += value;
-    } else if (line.startsWith("phalanx_http_request_duration_seconds_bucket{") && line.includes(COMMAND_ROUTE)) {
-      found.buckets.set(Number(/le="([^"]+)"/.exec(line)?.[1]?.replace("+Inf", "Infinity")), value);
-    }
-  }
-  return found;
-}
-
-/** Interpolates within a bucket, as Prometheus does. @param {Scrape} before @param {Scrape} now @param {number} share */
-function quantile(before, now, share) {
-  const added = (/** @type {number} */ bound) => (now.buckets.get(bound) ?? 0) - (before.buckets.get(bound) ?? 0);
-  const rank = added(Infinity) * share;
+/** Interpolates within a bucket, as Prometheus does. @param {[NodeActivity, NodeActivity][]} pairs @param {number} share */
+function quantile(pairs, share) {
+  const upTo = (/** @type {number} */ bound) => added(pairs, (node) => node.latency.findLast(({ seconds }) => seconds <= bound)?.requests ?? 0);
+  const rank = added(pairs, (node) => node.requests) * share;
   if (rank <= 0) return null;
   let lower = 0;
-  for (const upper of now.buckets.keys()) {
-    if (upper === Infinity) break;
-    if (added(upper) >= rank) return lower + ((upper - lower) * (rank - added(lower))) / (added(upper) - added(lower));
+  for (const upper of new Set(pairs.flatMap(([, now]) => now.latency.map(({ seconds }) => seconds)).toSorted((a, b) => a - b))) {
+    if (upTo(upper) >= rank) return lower + ((upper - lower) * (rank - upTo(lower))) / (upTo(upper) - upTo(lower));
     lower = upper;
   }
   return lower;
 }
 
-/** Null if the node has restarted in between. @param {Scrape} before @param {Scrape} now */
+/** @param {[NodeActivity, NodeActivity][]} pairs @param {(node: NodeActivity) => number} counter */
+function added(pairs, counter) {
+  return pairs.reduce((sum, [before, now]) => sum + counter(now) - counter(before), 0);
+}
+
+/** Over the members that are in both readings and have not restarted; null if there is none. @param {Reading} before @param {Reading} now */
 export function rates(before, now) {
   const seconds = (now.time - before.time) / 1000;
-  if (seconds <= 0 || now.commands < before.commands) return null;
+  /** @type {[NodeActivity, NodeActivity][]} */
+  const pairs = now.nodes.flatMap((node) => {
+    const earlier = before.nodes.find((one) => one.node === node.node);
+    return earlier && earlier.commands <= node.commands && earlier.requests <= node.requests ? [[earlier, node]] : [];
+  });
+  if (seconds <= 0 || !pairs.length) return null;
   return {
-    commands: (now.commands - before.commands) / seconds,
-    rejections: (now.rejections - before.rejections) / seconds,
-    latency: quantile(before, now, 0.99),
+    commands: added(pairs, (node) => node.commands) / seconds,
+    rejections: added(pairs, (node) => node.rejections) / seconds,
+    latency: quantile(pairs, 0.99),
   };
 }

@@ -4,11 +4,11 @@ import { ApiError, describe, send } from "../lib/api.js";
 import { WINDOW_MS } from "../lib/chart.js";
 import { parse } from "../lib/json.js";
 import { poll } from "../lib/live.js";
-import { rates, scrape } from "./metrics.js";
+import { rates } from "./metrics.js";
 import { may, serves } from "./session.js";
 
-/** @import { Backup, Cluster, Effects, Projections, Shard, Subscription } from "../lib/types.js" */
-/** @import { Scrape } from "./metrics.js" */
+/** @import { Activity, Backup, Calls, Cluster, Effects, Projections, Shard, Subscription } from "../lib/types.js" */
+/** @import { Reading } from "./metrics.js" */
 
 /** For routes that ask every shard's leader. */
 const SLOW_INTERVAL_MS = 5000;
@@ -22,6 +22,7 @@ const MAX_MOVES = 8;
  * @property {{shards: Shard[]}} [shards]
  * @property {Projections} [projections]
  * @property {Effects} [effects]
+ * @property {Calls} [calls]
  * @property {{subscriptions: Subscription[]}} [subscriptions]
  * @property {Backup} [backup]
  */
@@ -34,7 +35,9 @@ export const monitor = Object.assign(new EventTarget(), {
   errors: new Map(),
   /** @type {{time: number, commands: number | null, rejections: number | null, latency: number | null, lag: number | null}[]} */
   samples: [],
-  /** Committed in the whole cluster, unlike the samples. @type {number | null} */
+  /** The members that the last sample lacks. @type {number[]} */
+  missing: [],
+  /** @type {number | null} */
   eventsPerSecond: null,
   /** The sum of all shards' positions at the last sample. @type {number | null} */
   committed: null,
@@ -45,6 +48,13 @@ export const monitor = Object.assign(new EventTarget(), {
 /** @param {string} target */
 async function read(target) {
   return (await send(target, { signal: AbortSignal.timeout(TIMEOUT_MS) })).text();
+}
+
+/** @returns {Promise<Reading>} */
+async function readActivity() {
+  // The time of asking: a member that hangs delays the answer, but not the others' counters.
+  const time = Date.now();
+  return { time, .../** @type {Activity} */ (parse(await read("/v1/cluster/activity"))) };
 }
 
 /** @param {keyof Status} part @param {string} target */
@@ -72,10 +82,12 @@ function recordMoves(leaders) {
   monitor.moves.splice(MAX_MOVES);
 }
 
-/** @param {Scrape | null} before @param {Scrape | null} now */
+/** @param {Reading | null} before @param {Reading | null} now */
 function recordSample(before, now) {
   const views = monitor.errors.has("projections") ? undefined : monitor.status.projections?.projections;
-  const lag = views ? Math.max(0, ...views.map((view) => view.lag.seconds)) : null;
+  const lags = [...(views ?? []).map((view) => view.lag.seconds), ...(now?.nodes ?? []).map((node) => node.view_lag_seconds)];
+  const lag = lags.length ? Math.max(...lags) : null;
+  monitor.missing = now?.missing ?? [];
   const time = Date.now();
   const committed = views?.[0]?.shards.reduce((sum, shard) => sum + shard.committed, 0) ?? null;
   const seconds = (time - (monitor.samples.at(-1)?.time ?? time)) / 1000;
@@ -89,11 +101,11 @@ function recordSample(before, now) {
 export function startMonitor(signal) {
   Object.assign(monitor, { status: {}, errors: new Map(), samples: [], moves: [] });
   const leaders = new Map();
-  /** @type {Scrape | null} */
+  /** @type {Reading | null} */
   let before = null;
   poll(signal, async () => {
     const [now] = await Promise.all([
-      may("metrics") ? read("/metrics").then(scrape, () => null) : null,
+      may("metrics") ? readActivity().catch(() => null) : null,
       update("readiness", "/readyz?verbose"),
       may("operate") && Promise.all([
         update("cluster", "/v1/cluster"),
@@ -113,6 +125,7 @@ export function startMonitor(signal) {
   poll(signal, async () => {
     // One at a time: without a quorum each waits, and a browser has six connections.
     if (serves("/v1/effects")) await update("effects", "/v1/effects?state=parked&limit=1");
+    if (serves("/v1/calls")) await update("calls", "/v1/calls");
     if (serves("/v1/subscriptions")) await update("subscriptions", "/v1/subscriptions");
     if (serves("/v1/backup")) await update("backup", "/v1/backup");
     monitor.dispatchEvent(new Event("update"));

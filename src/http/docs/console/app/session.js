@@ -9,7 +9,7 @@ import { href } from "./router.js";
  * @typedef {{principal: string | null, roles: string[], permissions: string[],
  *   claims?: Record<string, string[]>, unbound?: {permission: string}[]}} Caller
  */
-/** @typedef {{paths: Record<string, unknown>, components: {schemas: Record<string, Schema>}}} OpenApi */
+/** @typedef {{paths: Record<string, {get?: {parameters?: {name?: string}[]}}>, components: {schemas: Record<string, Schema>}}} OpenApi */
 
 export const session = {
   node: document.documentElement.dataset.node ?? "",
@@ -89,6 +89,11 @@ export function serves(template) {
   return template in session.api.paths;
 }
 
+/** Whether the user may search the past events of a type. @param {string | null} type As for `may`. */
+export function maySearch(type) {
+  return may("operate") && may("events", type, "*") && serves("/v1/events/search");
+}
+
 /** @param {string} name */
 export function typeNamed(name) {
   return session.types.find((type) => type.name === name);
@@ -100,9 +105,17 @@ export function viewNames() {
   return names.filter((name) => may("operate") || may("view", name));
 }
 
+/** What to call an aggregate. The node's own have ids that say nothing to a user. @param {string} name `type/id` */
+export function nameOf(name) {
+  const [type, id = ""] = name.split("/");
+  if (type === "_call") return `call ${id.replace(/\.[^.]*$/, "")}`;
+  if (type === "_claim") return "a unique value";
+  return type === "_schedule" ? "a schedule" : name;
+}
+
 /** A link to an aggregate, or its name if the user cannot open it. @param {string} name `type/id` @param {number} [at] */
-export function aggregateLink(name, at, text = name) {
+export function aggregateLink(name, at, text = nameOf(name)) {
   const [type = "", id = ""] = name.split("/");
-  if (!typeNamed(type) || !mayOpen(type, id)) return h("span", { class: "id" }, text);
+  if (!typeNamed(type) || !mayOpen(type, id)) return h("span", { class: "id", title: name }, text);
   return h("a", { class: "id", href: href(["aggregates", type, id], { at }) }, text);
 }

@@ -20,11 +20,11 @@ export function toast(tone, text) {
   setTimeout(() => element.remove(), tone === "bad" ? ERROR_TOAST_MS : TOAST_MS);
 }
 
-/** @typedef {{title: string, text: Child, verb: string}} Question */
+/** @typedef {{title: string, text: Child, verb: string, refusal?: string}} Question */
 
 /** @param {Question} question @returns {Promise<boolean>} */
-export function confirm({ title, text, verb }) {
-  const cancel = h("button", { type: "button", autofocus: true }, "Cancel");
+export function confirm({ title, text, verb, refusal = "Cancel" }) {
+  const cancel = h("button", { type: "button", autofocus: true }, refusal);
   const dialog = h("dialog", { "aria-label": title });
   dialog.append(form("stack", () => dialog.close("yes"), h("h2", {}, title), h("p", {}, text),
     h("div", { class: "actions" }, cancel, h("button", { class: "primary" }, verb))));

@@ -42,3 +42,22 @@ export function clock(time) {
   // Swedish notation is ISO 8601.
   return isToday ? date.toLocaleTimeString("sv") : date.toLocaleString("sv");
 }
+
+/** The browser's offset from UTC at a time, such as "UTC+02:00". @param {Date} date */
+export function zone(date) {
+  const minutes = -Math.round(date.getTimezoneOffset());
+  const [hours, rest] = [Math.floor(Math.abs(minutes) / 60), Math.abs(minutes) % 60].map((part) => String(part).padStart(2, "0"));
+  return minutes ? `UTC${minutes < 0 ? "-" : "+"}${hours}:${rest}` : "UTC";
+}
+
+/** Local time with its date and zone, for a time that somebody may have given in another zone. @param {string} time RFC 3339 */
+export function zoned(time) {
+  const date = new Date(time);
+  return `${date.toLocaleString("sv")} ${zone(date)}`;
+}
+
+/** "in 2 h" or "5 s ago". @param {string} time RFC 3339 */
+export function relative(time) {
+  const seconds = Math.round((Date.parse(time) - Date.now()) / 1000);
+  return seconds < 0 ? `${duration(-seconds)} ago` : `in ${duration(seconds)}`;
+}

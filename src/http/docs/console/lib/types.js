@@ -46,8 +46,19 @@
  *   body: Json, timer: string | null, due: string | null, time: string | null, reason: string | null}} Effect
  * @typedef {{effects: Effect[], next_cursor: string | null}} EffectPage
  * @typedef {EffectPage & {totals: {commands: number, timers: number, parked: number}, paused: boolean}} Effects
- * @typedef {{due: string, aggregate_type: string, aggregate_id: string, command: string, principal: string | null, parked: boolean}} Schedule
+ * @typedef {{schedule_id: string, due: string, aggregate_type: string, aggregate_id: string, command: string, body: Json,
+ *   principal: string | null, parked: boolean}} Schedule
  * @typedef {{schedules: Schedule[], next_cursor: string | null}} Schedules
+ * @typedef {{id: string, state: "pending" | "parked" | "done" | "rejected" | "discarded", source: string, sequence_number: number,
+ *   target: string, command: string, body: Json, time: string | null, rejection: string | null, reason: string | null,
+ *   target_sequence_number: number | null, reply_sequence_number: number | null, reply_rejection: string | null}} SagaStep
+ * @typedef {{aggregate_type: string, aggregate_id: string, sequence_number: number, time: string, status: string,
+ *   last_event: string | null, rejections: string[]}} SagaSummary
+ * @typedef {{name: string, has_handler: boolean, breaker: string, in_flight: number, waiting: number, last_error: string | null}} Call
+ * @typedef {{calls: Call[], complete: boolean}} Calls
+ * @typedef {{node: number, commands: number, rejections: number, requests: number,
+ *   latency: {seconds: number, requests: number}[], view_lag_seconds: number}} NodeActivity
+ * @typedef {{nodes: NodeActivity[], missing: number[]}} Activity
  * @typedef {{state: string, url: string | null, interval_s: number, lag: Lag | null,
  *   shards: {shard: number, leader: number, committed: number, stored: number | null, lag: Lag, error: string | null}[]}} Backup
  *

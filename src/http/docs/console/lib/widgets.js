@@ -2,7 +2,7 @@
 
 import { ApiError, describe } from "./api.js";
 import { h } from "./dom.js";
-import { clock } from "./format.js";
+import { clock, relative, zoned } from "./format.js";
 
 /** @import { Child, Children } from "./dom.js" */
 /** @import { Tone } from "./types.js" */
@@ -74,6 +74,11 @@ export function pager(...links) {
 /** @param {string | null} value RFC 3339 */
 export function time(value) {
   return value ? h("time", { datetime: value, title: value }, clock(value)) : null;
+}
+
+/** When something is due. @param {string} value RFC 3339 */
+export function due(value) {
+  return [h("time", { class: "due", datetime: value, title: value }, zoned(value)), h("div", {}, h("small", {}, relative(value)))];
 }
 
 /** @param {string} label @param {HTMLElement} control @param {string} [hint] */

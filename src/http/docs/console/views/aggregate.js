@@ -5,12 +5,14 @@ import { may, serves } from "../app/session.js";
 import { ApiError, call, path } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { live } from "../lib/live.js";
+import { rawButton } from "../lib/raw.js";
 import { follow } from "../lib/stream.js";
 import { fields } from "../lib/values.js";
 import { card, empty, failure, heading, pager, tabs } from "../lib/widgets.js";
-import { causesTab } from "./causes.js";
+import { causesTab } from "../effects/causes.js";
 import { commandCard } from "./command.js";
-import { effectTable } from "./effects.js";
+import { effectTable } from "../effects/effects.js";
+import { readSchedules, scheduleTable } from "../effects/schedules.js";
 import { timelineTab } from "./timeline.js";
 import { whatIfTab } from "./what-if.js";
 
@@ -18,13 +20,15 @@ import { whatIfTab } from "./what-if.js";
 /** @import { AggregateType, EffectPage, Json, Page } from "../lib/types.js" */
 /** @typedef {Page & {type: AggregateType, id: string, target: string}} AggregatePage `target` is its path in the API. */
 
+const SCHEDULES_REFRESH_MS = 10_000;
+
 /** The present state, from the watch stream. @param {AggregatePage} page */
 function stateCard({ target, signal }) {
   const [status, content] = [h("div"), h("div")];
   follow(`${target}/watch`, {
     signal,
     onMessage: (/** @type {{sequence_number: number, state: Json}} */ now) =>
-      patch(content, fields(now.state), h("small", {}, `After event ${now.sequence_number}`)),
+      patch(content, fields(now.state), h("div", { class: "heading" }, h("small", {}, `After event ${now.sequence_number}`), rawButton("the state", now.state))),
     onStatus: (error) =>
       patch(status, error instanceof ApiError && error.status === 404 ? empty("It does not exist yet") : error !== null && failure(error)),
   });
@@ -37,8 +41,22 @@ function commandsTab(page) {
   return h("div", { class: "columns even" }, commandCard(page), may("read", type.name, id) && stateCard(page));
 }
 
+/** Without `operate`, the node lists only the user's own. @param {AggregatePage} page */
+function schedulesCard({ type, id, signal }) {
+  return card("Scheduled commands", null, live(signal, async () => {
+    const { schedules, next_cursor: next } = await readSchedules(path`aggregate_type=${type.name}&aggregate_id=${id}`);
+    const more = next && h("small", {}, "There may be more.");
+    return schedules.length ? [scheduleTable(schedules), more] : empty(next ? "None found so far" : "Nothing is scheduled");
+  }, SCHEDULES_REFRESH_MS).element);
+}
+
 /** @param {AggregatePage} page */
-function effectsTab({ type, id, target, query, signal }) {
+function effectsTab(page) {
+  return [effectsCard(page), (may("operate") || may("command", page.type.name, page.id, null)) && schedulesCard(page)];
+}
+
+/** @param {AggregatePage} page */
+function effectsCard({ type, id, target, query, signal }) {
   const cursor = query.get("cursor");
   return card("Pending effects and timers", null, live(signal, async () => {
     /** @type {EffectPage} */

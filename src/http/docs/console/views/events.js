@@ -1,17 +1,19 @@
-// A live tail of committed events.
+// A live tail of committed events, and the search of past ones.
 
 import { go, href, remember } from "../app/router.js";
-import { aggregateLink, may, session } from "../app/session.js";
+import { aggregateLink, may, maySearch, session } from "../app/session.js";
 import { ApiError, call, path } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { stringify } from "../lib/json.js";
+import { rawButton } from "../lib/raw.js";
 import { follow } from "../lib/stream.js";
 import { inline } from "../lib/values.js";
-import { badge, card, empty, failure, field, heading, select, table, time } from "../lib/widgets.js";
-import { aggregateOf } from "./causes.js";
+import { badge, card, empty, failure, field, heading, select, table, tabs, time } from "../lib/widgets.js";
+import { aggregateOf } from "../effects/chain.js";
+import { searchCard } from "./search.js";
 
-/** @import { CloudEvent, Page, Projections } from "../lib/types.js" */
+/** @import { AggregateType, CloudEvent, Page, Projections } from "../lib/types.js" */
 
 const MAX_KEPT = 1000;
 const MAX_SHOWN = 100;
@@ -32,15 +34,48 @@ function sortKey(event) {
   return event.time.slice(0, -1);
 }
 
+/** @param {AggregateType[]} types */
+function eventNames(types) {
+  return [...new Set(types.flatMap(({ events }) => events.map(({ name }) => name)))].toSorted();
+}
+
+/** @param {CloudEvent[]} events */
+function eventTable(events) {
+  const related = (/** @type {CloudEvent} */ { correlationid: id }) => id && maySearch("*")
+    && h("a", { href: href(["events", "past"], { correlation_id: id }), title: `Events with the correlation id ${id}` }, "Related");
+  return h("div", { class: "tail" }, table(["Time", "Event", "Aggregate", "By", "Data", ""], events.map((event) => [
+    time(event.time), h("strong", {}, event.type), aggregateLink(aggregateOf(event), Number(event.sequence)), event.authid, inline(event.data),
+    h("div", { class: "actions end" }, related(event), rawButton(event.id, event))])));
+}
+
 /** @param {Page} page */
-export function eventsView({ query, signal }) {
+function pastCard(page) {
+  const types = session.types.filter(({ name }) => maySearch(name));
+  /** @type {[string, string][]} */
+  const all = maySearch("*") ? [["", "All types"]] : [];
+  const typeChoice = select([...all, ...types.map(({ name }) => name)], page.query.get("aggregate_type"));
+  const choices = (/** @type {string | null} */ chosen) =>
+    select([["", "All events"], ...eventNames(types.filter(({ name }) => !typeChoice.value || name === typeChoice.value))], chosen);
+  const eventChoice = choices(page.query.get("event_type"));
+  typeChoice.addEventListener("change", () => eventChoice.replaceChildren(...choices(eventChoice.value).children));
+  const correlation = h("input", { type: "search", value: page.query.get("correlation_id"), autocomplete: "off", spellcheck: "false" });
+  return searchCard(page, {
+    title: "Past events",
+    route: "/v1/events/search",
+    member: "events",
+    filters: [["aggregate_type", "Aggregate type", typeChoice], ["event_type", "Event type", eventChoice], ["correlation_id", "Correlation id", correlation]],
+    draw: eventTable,
+  });
+}
+
+/** @param {Page} page */
+function tailCard({ query, signal }) {
   const types = session.types.filter(({ name }) => may("events", name));
   const type = types.find(({ name }) => name === query.get("type"));
-  const eventNames = [...new Set((type ? [type] : types).flatMap(({ events }) => events.map(({ name }) => name)))].toSorted();
   const typeChoice = select([["", "All types"], ...types.map(({ name }) => name)], type?.name);
-  const eventChoice = select([["", "All events"], ...eventNames], query.get("event"));
+  const eventChoice = select([["", "All events"], ...eventNames(type ? [type] : types)], query.get("event"));
   const search = h("input", { type: "search", value: query.get("text"), placeholder: "Id, principal or data" });
-  const [toggle, status, error, rows] = [h("button", {}, "Pause"), h("span", { class: "actions" }), h("div"), h("div", { class: "tail" })];
+  const [toggle, status, error, rows] = [h("button", {}, "Pause"), h("span", { class: "actions" }), h("div"), h("div")];
 
   const named = type?.name ?? (may("events", "*") ? "" : types.map(({ name }) => name).join(","));
   const filter = `${named && path`&aggregate_type=${named}`}${eventChoice.value && path`&event_type=${eventChoice.value}`}`;
@@ -62,10 +97,7 @@ export function eventsView({ query, signal }) {
     patch(toggle, isPaused ? "Resume" : "Pause");
     patch(status, `${count(received, "event")} received`,
       isPaused ? badge("quiet", "paused") : badge(isConnected ? "good" : "warn", isConnected ? "live" : "not connected"));
-    patch(rows, shown.length
-      ? table(["Time", "Event", "Aggregate", "By", "Data"], shown.map((event) => [
-        time(event.time), h("strong", {}, event.type), aggregateLink(aggregateOf(event), Number(event.sequence)), event.authid, inline(event.data)]))
-      : empty("Waiting for events", "Those that match appear here as they are committed."));
+    patch(rows, shown.length ? eventTable(shown) : empty("Waiting for events", "Those that match appear here as they are committed."));
   };
   // A pause closes the stream, and resuming goes on from its position.
   const connect = async () => {
@@ -100,7 +132,7 @@ export function eventsView({ query, signal }) {
   };
 
   // Rows stand still under the pointer and the focus, or a click would open another aggregate than the one it aimed at.
-  const isInUse = () => rows.querySelector("a:hover, a:focus") !== null;
+  const isInUse = () => rows.querySelector("a:hover, a:focus, button:hover") !== null;
   const timer = setInterval(() => isDirty && !document.hidden && !isInUse() && draw(), REDRAW_MS);
   signal.addEventListener("abort", () => {
     clearInterval(timer);
@@ -119,10 +151,17 @@ export function eventsView({ query, signal }) {
   });
   connect();
   draw();
+  return card("Live tail", status,
+    h("div", { class: "toolbar" }, field("Aggregate type", typeChoice), field("Event type", eventChoice), field("Contains", search), toggle),
+    error, rows);
+}
+
+/** @param {Page} page */
+export function eventsView(page) {
+  const isPast = page.path[0] === "past" && maySearch(null);
   return [
-    heading("Events", "What is committed anywhere in the cluster, as it happens."),
-    card("Live tail", status,
-      h("div", { class: "toolbar" }, field("Aggregate type", typeChoice), field("Event type", eventChoice), field("Contains", search), toggle),
-      error, rows),
+    heading("Events", "What is committed anywhere in the cluster."),
+    maySearch(null) && tabs([["Live", href(["events"]), !isPast], ["Past", href(["events", "past"]), isPast]]),
+    isPast ? pastCard(page) : tailCard(page),
   ];
 }

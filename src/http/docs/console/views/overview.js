@@ -2,7 +2,7 @@
 
 import { verdict } from "../app/health.js";
 import { monitor } from "../app/monitor.js";
-import { may, session } from "../app/session.js";
+import { may } from "../app/session.js";
 import { chart } from "../lib/chart.js";
 import { h, patch } from "../lib/dom.js";
 import { compact, count, duration } from "../lib/format.js";
@@ -23,14 +23,14 @@ function charts() {
   /** @param {"commands" | "latency" | "rejections" | "lag"} name @returns {Points} */
   const points = (name) => monitor.samples.map((sample) => [sample.time, sample[name]]);
   const rate = (/** @type {number} */ value) => `${compact(value)}/s`;
-  const scope = `decided on node ${session.node}`;
+  const scope = monitor.missing.length ? `without node ${monitor.missing.join(", ")}` : "whole cluster";
   return h("div", { class: "charts" },
     may("metrics") && [
       chart({ title: "Commands", scope, tone: "info", points: points("commands"), format: rate }),
-      chart({ title: "Latency, p99", scope: `sent to node ${session.node}`, tone: "good", points: points("latency"), format: duration }),
+      chart({ title: "Latency, p99", scope, tone: "good", points: points("latency"), format: duration }),
       chart({ title: "Rejections", scope, tone: "warn", points: points("rejections"), format: rate }),
     ],
-    may("operate") && chart({ title: "View lag", scope: "slowest view", tone: "info", points: points("lag"), format: duration }));
+    (may("metrics") || may("operate")) && chart({ title: "View lag", scope: "slowest view", tone: "info", points: points("lag"), format: duration }));
 }
 
 /** @param {Page} page */

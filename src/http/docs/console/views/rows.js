@@ -1,11 +1,12 @@
-// A view's rows, with filters, sorting and paging. The address holds the query as the API takes it.
+// A view's rows, with search, filters, sorting and paging. The address holds the query as the API takes it.
 
 import { go, href, withQuery } from "../app/router.js";
 import { aggregateLink, session, typeNamed } from "../app/session.js";
 import { call, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { lag } from "../lib/format.js";
+import { count, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { rawButton } from "../lib/raw.js";
 import { scalar } from "../lib/values.js";
 import { card, empty, field, form, pager, select, table } from "../lib/widgets.js";
 
@@ -14,7 +15,8 @@ import { card, empty, field, form, pager, select, table } from "../lib/widgets.j
 const PAGE_SIZE = "25";
 const REFRESH_MS = 5000;
 /** @type {[suffix: string, text: string][]} */
-const OPERATORS = [["", "="], ["[ne]", "≠"], ["[gt]", ">"], ["[gte]", "≥"], ["[lt]", "<"], ["[lte]", "≤"], ["[in]", "one of"], ["[is]", "is"]];
+const OPERATORS = [["", "="], ["[ne]", "≠"], ["[gt]", ">"], ["[gte]", "≥"], ["[lt]", "<"], ["[lte]", "≤"], ["[in]", "one of"], ["[is]", "is"],
+  ["[prefix]", "begins with"], ["[has]", "has"], ["[search]", "has the words"]];
 
 /** The aggregate type whose ids a column holds, by convention: one named after a type, or else `id`. @param {string} view @param {string[]} columns */
 function linkedColumns(view, columns) {
@@ -28,16 +30,41 @@ function linkedColumns(view, columns) {
   return linked;
 }
 
+/** The query parameters that a view takes. @param {string} view */
+function parametersOf(view) {
+  return new Set(session.api.paths[`/v1/views/${view}`]?.get?.parameters?.flatMap(({ name }) => name ?? []));
+}
+
+/** A field for each searchable column. @param {string} view @param {URLSearchParams} query */
+function searchForm(view, query) {
+  const inputs = [...parametersOf(view)].filter((name) => name.endsWith("[search]")).map((name) =>
+    ({ name, input: h("input", { type: "search", value: query.get(name), placeholder: "Whole words, in any case" }) }));
+  const submit = () => go(withQuery({ ...Object.fromEntries(inputs.map(({ name, input }) => [name, input.value.trim()])), cursor: null }));
+  return inputs.length > 0 && form("toolbar", submit,
+    inputs.map(({ name, input }) => field(`Search ${name.replace("[search]", "")}`, input)), h("button", {}, "Search"));
+}
+
+/** @param {URLSearchParams} query */
+function activeFilters(query) {
+  return [...query].filter(([name]) => !["sort", "cursor", "limit"].includes(name));
+}
+
 /** @param {string} view @param {URLSearchParams} query */
 function filters(view, query) {
-  const properties = session.api.components.schemas[`${view}.Row`]?.properties ?? {};
-  const columns = Object.keys(properties).filter((name) => !properties[name]?.$ref);
-  const [column, operator, value] = [select(columns, "id"), select(OPERATORS), h("input", { autocomplete: "off" })];
+  const parameters = parametersOf(view);
+  const operatorsOf = (/** @type {string} */ name) => OPERATORS.filter(([suffix]) => parameters.has(name + suffix));
+  const columns = Object.keys(session.api.components.schemas[`${view}.Row`]?.properties ?? {}).filter((name) => operatorsOf(name).length > 0);
+  const column = select(columns, "id");
+  const [operator, value] = [select(operatorsOf(column.value)), h("input", { autocomplete: "off" })];
+  column.addEventListener("change", () => {
+    operator.replaceChildren(...select(operatorsOf(column.value), operator.value).children);
+    operator.dispatchEvent(new Event("change"));
+  });
   operator.addEventListener("change", () => {
     value.placeholder = { "[in]": "a,b,c", "[is]": "null or notnull" }[operator.value] ?? "";
   });
   const add = () => go(withQuery({ [column.value + operator.value]: value.value.trim(), cursor: null }));
-  const active = [...query].filter(([name]) => !["sort", "cursor", "limit"].includes(name));
+  const active = activeFilters(query);
   return [
     form("toolbar", add, field("Column", column), field("Operator", operator), field("Value", value), h("button", {}, "Filter")),
     active.length > 0 && h("div", { class: "chips" }, active.map(([name, text]) => {
@@ -52,11 +79,13 @@ function filters(view, query) {
 export function rowsCard(view, { query, signal }) {
   const request = new URLSearchParams(query);
   if (!request.has("limit")) request.set("limit", PAGE_SIZE);
+  // Of a whole view, a count at each refresh would cost too much.
+  if (activeFilters(query).length && parametersOf(view).has("page[count]")) request.set("page[count]", "true");
   const sort = query.get("sort");
   const header = (/** @type {string} */ column) => h("a", { href: withQuery({ sort: sort === column ? `-${column}` : column, cursor: null }) },
     column, sort === column && " ↑", sort === `-${column}` && " ↓");
   const rows = live(signal, async () => {
-    /** @type {{rows: JsonObject[], next_cursor: string | null, lag: Lag}} */
+    /** @type {{rows: JsonObject[], next_cursor: string | null, lag: Lag, total?: number, total_capped?: boolean}} */
     const found = await call(`${path`/v1/views/${view}`}?${request}`);
     const columns = Object.keys(found.rows[0] ?? {});
     if (!columns.length) return empty("No rows", query.size > 0 && h("a", { href: href(["views", view]) }, "Clear the filters"));
@@ -65,9 +94,11 @@ export function rowsCard(view, { query, signal }) {
       (linked.has(column) && typeof value === "string" ? aggregateLink(`${linked.get(column)}/${value}`, undefined, value) : scalar(value, column));
     return [
       table(columns.map(header), found.rows.map((row) => columns.map((column) => cell(column, row[column])))),
-      h("div", { class: "heading" }, h("small", {}, `Lag: ${lag(found.lag)}`),
+      h("div", { class: "heading" },
+        h("div", { class: "actions" }, rawButton("these rows", found),
+          h("small", {}, found.total !== undefined && `${found.total_capped ? "Over " : ""}${count(found.total, "row")} · `, `Lag: ${lag(found.lag)}`)),
         pager(["First page", query.has("cursor") && withQuery({ cursor: null })], ["Next page", found.next_cursor && withQuery({ cursor: found.next_cursor })])),
     ];
   }, REFRESH_MS);
-  return card("Rows", null, filters(view, query), rows.element);
+  return card("Rows", null, searchForm(view, query), filters(view, query), rows.element);
 }

@@ -5,9 +5,10 @@ import { aggregateLink, may } from "../app/session.js";
 import { ApiError, call } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { live } from "../lib/live.js";
+import { rawButton } from "../lib/raw.js";
 import { difference, fields, inline } from "../lib/values.js";
 import { card, empty, failure, time } from "../lib/widgets.js";
-import { causeOf } from "./causes.js";
+import { causeOf } from "../effects/chain.js";
 
 /** @import { CloudEvent, Json } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
@@ -67,7 +68,8 @@ function entry({ type, id }, event, states, isChosen, choose) {
       event.command && ` · ${event.command}`, event.authid && [" by ", h("span", { class: "text" }, event.authid)],
       event.occurredat && [" · occurred ", time(event.occurredat)],
       cause && [" · caused by ", aggregateLink(cause.name, cause.sequence), " · ",
-        h("a", { href: href(["aggregates", type.name, id, "causes"], { at: sequence }) }, "chain")])),
+        h("a", { href: href(["aggregates", type.name, id, "causes"], { at: sequence }) }, "chain")]),
+      rawButton(`event ${sequence}`, event)),
     inline(event.data),
     after !== undefined && (before !== undefined || sequence === 1) && difference(before, after)));
 }
@@ -86,7 +88,7 @@ export function timelineTab(page) {
   let lastRead = 0;
 
   const slider = h("input", { type: "range", min: 1, "aria-label": "Sequence number" });
-  const [caption, state] = [h("span"), h("div")];
+  const [caption, state] = [h("span", { class: "actions" }), h("div")];
   const panel = card("State", caption, slider, state);
   panel.classList.add("sticky");
   panel.hidden = true;
@@ -128,7 +130,7 @@ export function timelineTab(page) {
     panel.hidden = false;
     slider.max = String(last);
     slider.value = String(chosen || last);
-    patch(caption, at === last ? `now, after event ${at}` : `after event ${at} of ${last}`);
+    patch(caption, at === last ? `now, after event ${at}` : `after event ${at} of ${last}`, after !== undefined && rawButton("the state", after));
     patch(state, after === undefined ? failure(states.error) : fields(after, states.known.get(at - 1)));
   }
 

@@ -1,0 +1,133 @@
+// Finds the steps of a saga: its events, and the commands that stored none.
+//
+// There is no index by correlation id. The chain is found by following causation ids, by reading on in each
+// aggregate that they name, and by asking for the commands that its events sent.
+
+import { may, typeNamed } from "../app/session.js";
+import { call, path } from "../lib/api.js";
+
+/** @import { CloudEvent, SagaStep } from "../lib/types.js" */
+/**
+ * @typedef {{id: string, aggregate: string, cause: string, time: string | null}
+ *   & ({event: CloudEvent, step?: undefined} | {event?: undefined, step: SagaStep})} Link
+ */
+
+const MAX_READS = 30;
+const MAX_SAGAS = 10;
+const MAX_EVENTS = 100;
+
+/** The event that caused one, unless a client did. @param {CloudEvent} event */
+export function causeOf({ causationid = "" }) {
+  const [, type = "", id = "", sequence] = /^([^/ ]+)\/([^/ ]+)\/(\d+)$/.exec(causationid) ?? [];
+  return typeNamed(type) ? { type, id, name: `${type}/${id}`, sequence: Number(sequence) } : null;
+}
+
+/** @param {CloudEvent} event */
+export function aggregateOf(event) {
+  return event.id.slice(0, event.id.lastIndexOf("/"));
+}
+
+/** In the order of time, each after its cause. @param {Link[]} links */
+function ordered(links) {
+  const left = new Map(links.map((link) => [link.id, link]));
+  /** @type {Link[]} */
+  const placed = [];
+  const place = (/** @type {Link | undefined} */ link) => {
+    if (!link || !left.delete(link.id)) return;
+    place(left.get(link.cause));
+    placed.push(link);
+  };
+  const moment = (/** @type {Link} */ link) => (link.time ? Date.parse(link.time) : Number.MAX_VALUE);
+  links.toSorted((a, b) => moment(a) - moment(b) || (a.event?.sequence ?? "").localeCompare(b.event?.sequence ?? "")).forEach(place);
+  return placed;
+}
+
+class Chain {
+  /** @type {Map<string, CloudEvent>} */
+  events = new Map();
+  /** @type {Map<string, SagaStep>} */
+  steps = new Map();
+  /** The ids of events that are still to be read. @type {Set<string>} */
+  wanted = new Set();
+  /** Those that were asked for. @type {Set<string>} */
+  asked = new Set();
+  isPartial = false;
+
+  /** @param {CloudEvent} start */
+  constructor(start) {
+    this.correlation = start.correlationid;
+    this.wanted.add(`${aggregateOf(start)}/${Number(start.sequence)}`);
+  }
+
+  async readEvents() {
+    // A Set's iterator also visits what is added meanwhile.
+    for (const eventId of this.wanted) {
+      const [type = "", id = "", sequence] = eventId.split("/");
+      if (this.events.has(eventId) || this.asked.has(eventId) || !typeNamed(type)) continue;
+      if (!may("history", type, id) || this.asked.size >= MAX_READS || this.events.size >= MAX_EVENTS) {
+        this.isPartial = true;
+        continue;
+      }
+      this.asked.add(eventId);
+      /** @type {CloudEvent[]} */
+      const events = await call(path`/v1/aggregates/${type}/${id}/events?from_sequence=${sequence}&limit=${MAX_EVENTS}`).catch((error) =>
+        // A client's idempotency key may look like an event's id.
+        (error.status === 404 || error.status === 400 ? [] : Promise.reject(error)));
+      this.isPartial ||= events.length >= MAX_EVENTS && events.at(-1)?.correlationid === this.correlation;
+      for (const event of events.filter((one) => one.correlationid === this.correlation)) {
+        this.events.set(event.id, event);
+        if (causeOf(event)) this.wanted.add(event.causationid ?? "");
+      }
+    }
+  }
+
+  /** One answer covers all that follows from an event, up to a timer. */
+  async readSteps() {
+    const covered = new Set();
+    let sagas = 0;
+    for (const { id, aggregate, event } of this.links()) {
+      if (!event || covered.has(id)) continue;
+      const [type, name] = aggregate.split("/");
+      /** @type {{steps: SagaStep[], complete: boolean} | null} */
+      const saga = ++sagas > MAX_SAGAS ? null : await call(path`/v1/aggregates/${type}/${name}/saga?from_sequence=${Number(event.sequence)}`).catch(() => null);
+      this.isPartial ||= !saga?.complete;
+      for (const step of saga?.steps ?? []) {
+        this.steps.set(step.id, step);
+        for (const stored of [eventOf(step), replyOf(step)].filter(Boolean)) {
+          covered.add(stored);
+          this.wanted.add(stored);
+        }
+      }
+    }
+  }
+
+  links() {
+    const silent = [...this.steps.values()].filter((step) => !this.events.has(eventOf(step)));
+    const replies = new Map(silent.map((step) => [replyOf(step), step.id]));
+    return ordered([
+      ...[...this.events.values()].map((event) =>
+        ({ id: event.id, aggregate: aggregateOf(event), cause: replies.get(event.id) ?? event.causationid ?? "", time: event.time, event })),
+      ...silent.map((step) => ({ id: step.id, aggregate: step.target, cause: `${step.source}/${step.sequence_number}`, time: step.time, step })),
+    ]);
+  }
+}
+
+/** The id of the event that a step stored, or "". @param {SagaStep} step */
+function eventOf(step) {
+  return step.target_sequence_number ? `${step.target}/${step.target_sequence_number}` : "";
+}
+
+/** The same for its reply. @param {SagaStep} step */
+function replyOf(step) {
+  return step.reply_sequence_number ? `${step.source}/${step.reply_sequence_number}` : "";
+}
+
+/** @param {CloudEvent} start */
+export async function chainOf(start) {
+  const chain = new Chain(start);
+  await chain.readEvents();
+  await chain.readSteps();
+  await chain.readEvents();
+  const refusals = [...chain.steps.values()].filter((step) => step.reply_rejection);
+  return { links: chain.links(), isPartial: chain.isPartial, refusals };
+}

@@ -1,0 +1,123 @@
+// Effects and timers that are not delivered yet, with retry, reject and discard for parked ones; schedules and calls.
+
+import { href, withQuery } from "../app/router.js";
+import { aggregateLink, may, serves } from "../app/session.js";
+import { call, path, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { action } from "../lib/feedback.js";
+import { count } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { rawButton } from "../lib/raw.js";
+import { inline } from "../lib/values.js";
+import { alarm, badge, card, due, empty, heading, pager, stats, table, tabs, time } from "../lib/widgets.js";
+import { callsCard } from "./calls.js";
+import { cancelButton, readSchedules, scheduleTable, targetOf } from "./schedules.js";
+
+/** @import { Effect, Effects, Page, Schedule } from "../lib/types.js" */
+
+const PAGE_SIZE = 50;
+/** The schedules among which those of a page of effects are looked for. */
+const MAX_SCHEDULES = 200;
+const SCHEDULE = "_schedule/";
+
+/** @param {Effect} effect */
+function buttons({ id, command, target }) {
+  const text = `${command} is never sent to ${target}, and a saga that waits for it gets no reply.`;
+  const compensates = `${target} rejects ${command} as given-up, and a saga that waits for it starts its compensation.`;
+  const reject = async () => {
+    const { rejection } = await post(path`/v1/effects/${id}/reject`);
+    return rejection ? `${command} is rejected as ${rejection}.` : `${command} is done: ${target} had accepted it already.`;
+  };
+  return h("div", { class: "actions end" },
+    action("Retry", () => post(path`/v1/effects/${id}/retry`).then(() => `${command} is attempted again.`)),
+    action("Reject", reject, { ask: { title: "Reject this effect?", text: compensates, verb: "Reject" } }),
+    action("Discard", () => post(path`/v1/effects/${id}/discard`).then(() => `${command} is discarded.`),
+      { ask: { title: "Discard this effect?", text, verb: "Discard" } }));
+}
+
+function buttonsForAll() {
+  const resolve = (/** @type {string} */ verb, /** @type {string} */ done) => async () => {
+    /** @type {{count: number}} */
+    const answer = await post(`/v1/effects/${verb}`);
+    return `${count(answer.count, "effect")} ${done}.`;
+  };
+  const text = "No parked effect is ever sent, including those that only wait behind another. Sagas that wait for them get no reply.";
+  return [
+    action("Retry all", resolve("retry", "attempted again")),
+    action("Discard all", resolve("discard", "discarded"), { ask: { title: "Discard all parked effects?", text, verb: "Discard all" } }),
+  ];
+}
+
+/** The id of the schedule whose timer an effect is. @param {Effect} effect */
+function scheduleIdOf({ source, timer }) {
+  return timer && source.startsWith(SCHEDULE) ? source.slice(SCHEDULE.length) : null;
+}
+
+/** A schedule's timer says nothing of its command. @param {Effect} effect @param {Schedule | undefined} schedule */
+function scheduleRow(effect, schedule) {
+  const state = [badge("info", "scheduled"), effect.due && h("div", {}, due(effect.due))];
+  if (!schedule) return [aggregateLink(effect.source), h("a", { href: href(["effects"], { state: "scheduled" }) }, "See the scheduled commands"), null, state, null];
+  return [aggregateLink(effect.source), [h("strong", {}, schedule.command), inline(schedule.body)], aggregateLink(targetOf(schedule)), state, cancelButton(schedule)];
+}
+
+/** @param {Effect[]} effects @param {Schedule[]} [schedules] */
+export function effectTable(effects, schedules = []) {
+  return table(["From", "Command", "To", "State", ""], effects.map((effect) => {
+    const scheduleId = effect.state !== "parked" && scheduleIdOf(effect);
+    if (scheduleId) return scheduleRow(effect, schedules.find((one) => one.schedule_id === scheduleId));
+    return [
+      aggregateLink(effect.source, effect.sequence_number),
+      [h("strong", {}, effect.command), inline(effect.body)],
+      aggregateLink(effect.target),
+      effect.state === "parked"
+        ? [badge("bad", "parked"), h("div", { class: "reason" }, effect.reason)]
+        : [badge("info", effect.timer ? `timer ${effect.timer}` : "pending"), h("div", {}, effect.due ? due(effect.due) : h("small", {}, "since ", time(effect.time)))],
+      effect.state === "parked" && may("operate") && buttons(effect)];
+  }));
+}
+
+/** @param {string | null} cursor @param {string | null} next */
+function pages(cursor, next) {
+  return pager(["First page", cursor && withQuery({ cursor: null })], ["Next page", next && withQuery({ cursor: next })]);
+}
+
+/** @param {string} paging @param {string | null} cursor */
+async function schedulesCard(paging, cursor) {
+  const { schedules, next_cursor: next } = await readSchedules(paging);
+  return card("Scheduled commands", schedules.length > 0 && rawButton("these schedules", schedules),
+    schedules.length ? scheduleTable(schedules) : empty("Nothing is scheduled"), pages(cursor, next));
+}
+
+/** @param {"pending" | "parked"} state @param {Effects} page @param {string | null} cursor */
+async function effectsCard(state, { effects, next_cursor: next, totals }, cursor) {
+  const known = effects.some(scheduleIdOf) ? await readSchedules(`limit=${MAX_SCHEDULES}`).catch(() => null) : null;
+  return card(state === "parked" ? "Parked effects" : "Pending effects and timers",
+    [state === "parked" && totals.parked > 0 && buttonsForAll(), effects.length > 0 && rawButton("these effects", effects)],
+    effects.length ? effectTable(effects, known?.schedules) : empty(`Nothing is ${state}`, state === "parked" && "An effect that cannot be delivered waits here for you."),
+    pages(cursor, next));
+}
+
+/** @param {Page} page */
+export function effectsView({ query, signal }) {
+  const offered = ["Pending", "Parked", "Scheduled", ...(serves("/v1/calls") ? ["Calls"] : [])].map((title) => ({ title, name: title.toLowerCase() }));
+  const state = offered.find(({ name }) => name === query.get("state"))?.name ?? "pending";
+  const cursor = query.get("cursor");
+  const draw = async () => {
+    const paging = `limit=${PAGE_SIZE}${cursor ? path`&cursor=${cursor}` : ""}`;
+    const listsEffects = state === "pending" || state === "parked";
+    /** @type {Effects} */
+    const page = await call(listsEffects ? `/v1/effects?state=${state}&${paging}` : "/v1/effects?limit=1");
+    const { totals, paused } = page;
+    const ask = { title: "Pause all effects?", text: "Sagas and timers stand still in the whole cluster until you resume them. Nothing is lost.", verb: "Pause" };
+    return [
+      card("Delivery",
+        paused
+          ? action("Resume", () => post("/v1/effects/resume").then(() => "Effects are running."))
+          : action("Pause", () => post("/v1/effects/pause").then(() => "Effects are paused."), { ask }),
+        stats([["State", paused ? badge("warn", "paused") : badge("good", "running")], ["Commands", totals.commands], ["Timers", totals.timers], ["Parked", alarm(totals.parked)]])),
+      tabs(offered.map(({ title, name }) => [title, href(["effects"], { state: name === "pending" ? null : name }), name === state])),
+      await (listsEffects ? effectsCard(state, page, cursor) : state === "calls" ? callsCard() : schedulesCard(paging, cursor)),
+    ];
+  };
+  return [heading("Effects", "Commands that aggregates send to each other, their timers, and their calls to other systems."), live(signal, draw).element];
+}
