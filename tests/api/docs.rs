@@ -2,3 +2,4 @@
 
 pub(crate) mod history_page;
 pub(crate) mod readme_tour;
+mod tutorial;

@@ -16,6 +16,7 @@ mod own_aggregate;
 mod public_paths;
 mod releases;
 mod schemas;
+mod tutorial;
 mod validation;
 mod view_links;
 mod view_order;

@@ -9,13 +9,15 @@ use std::str::FromStr;
 /// The script that installs a prebuilt RocksDB. Phalanx's own build uses the same one.
 pub(super) const SETUP_SCRIPT: &str = "setup-rocksdb";
 
-const TEMPLATE: [(&str, &str); 13] = [
+const TEMPLATE: [(&str, &str); 15] = [
     (
         ".cargo/config.toml",
         include_str!("template/cargo-config.toml.in"),
     ),
+    (".dockerignore", include_str!("template/dockerignore.in")),
     (".gitignore", include_str!("template/gitignore.in")),
     ("Cargo.toml", include_str!("template/Cargo.toml.in")),
+    ("Dockerfile", include_str!("template/Dockerfile.in")),
     ("README.md", include_str!("template/README.md.in")),
     ("build.rs", include_str!("template/build.rs.in")),
     ("node.toml", include_str!("template/node.toml.in")),

@@ -28,7 +28,7 @@ pub struct ProjectionSettings {
     /// Where read models are stored: `sqlite` for a file in the data directory, or the URL of a PostgreSQL
     /// database (12 or newer), `postgres://user:password@host:port/database`. The nodes of a cluster share
     /// that database, in the schema `phalanx`: one writes at a time, and all answer queries. The password is
-    /// never shown. See `docs/projections.md`.
+    /// never shown. See `docs/projections/postgresql.md`.
     ///
     /// Default `"sqlite"`.
     pub store: StoreText,

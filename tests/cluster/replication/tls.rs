@@ -232,7 +232,7 @@ fn the_commands_of_the_manual_make_certificates_that_members_accept() {
     if !fault::is_there("openssl") {
         return skipped("the commands of the manual", "openssl is not installed");
     }
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations/cluster.md");
     let manual = fs::read_to_string(manual).expect("the manual is there");
     let mut blocks = manual.split("```sh\n").skip(1);
     let block = blocks.find(|block| block.contains("openssl req -x509"));

@@ -1,0 +1,18 @@
+// The server, with the whole command line of Phalanx: `serve`, `check-config`, `verify` and more.
+
+use std::process::ExitCode;
+
+use phalanx::prelude::*;
+
+use guest_list::{Evenings, GuestList, Guests, Invitations};
+
+fn main() -> ExitCode {
+    phalanx::cli::run(std::env::args_os(), || {
+        Node::builder()
+            .aggregate::<GuestList>()
+            .projection::<Guests>()
+            .projection::<Evenings>()
+            .publication::<Invitations>()
+            .validate_commands()
+    })
+}
