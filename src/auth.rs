@@ -38,7 +38,7 @@ pub(crate) use self::catalog::Catalog;
 pub(crate) use self::denial::Denial;
 pub(crate) use self::fields::Fields;
 use self::issuer::{Issuer, KeysError};
-pub(crate) use self::permission::Need;
+pub(crate) use self::permission::{Need, route_prefix};
 use self::policy::{Digest, Policy, PolicyError};
 pub(crate) use self::scope::{Match, Scope};
 use self::usage::Usage;

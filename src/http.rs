@@ -23,6 +23,7 @@ pub(crate) use self::api::app::App;
 pub use self::api::app::HttpApp;
 pub(crate) use self::api::export::{ExportError, Exporter, Omitted, OmittedCounter};
 pub(crate) use self::api::inbox::{InboxSetupError, Inboxes};
+pub use self::request::caller::Caller;
 pub use self::request::callers::Callers;
 pub(crate) use self::request::headers::{check_idempotency_key, read_idempotency_key};
 pub use self::request::limits::HttpLimits;
@@ -32,6 +33,7 @@ pub(crate) use self::response::problem::Problem;
 pub use self::server::accept::serve;
 pub(crate) use self::server::accept::serve_app;
 pub(crate) use self::server::local::LocalApi;
+pub(crate) use self::server::mounts::{Mounts, OwnRoutes};
 #[doc(hidden)]
 pub use crate::compat::http::PublicUrl;
 

@@ -89,11 +89,14 @@ mod timeline;
 mod util;
 pub mod verify;
 
+pub use axum;
 pub use phalanx_actors::{jiff, schemars};
 
 pub use crate::client::Client;
 #[doc(hidden)]
 pub use crate::compat::bench;
+#[doc(inline)]
+pub use crate::http::Caller;
 
 /// Everything needed to write, test and serve aggregates and projections: the
 /// [prelude of `phalanx-actors`](phalanx_actors::prelude), and the node.
@@ -103,6 +106,7 @@ pub mod prelude {
 
     #[doc(no_inline)]
     pub use crate::{
+        Caller,
         client::Client,
         node::{Node, NodeBuilder},
         settings::Settings,

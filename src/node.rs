@@ -38,6 +38,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub use self::builder::NodeBuilder;
+pub use self::builder::application::IntoRoutes;
+use self::builder::application::RunningApplication;
+pub use self::builder::task::Stop;
 pub use self::error::NodeError;
 pub(crate) use self::error::NodeFailure;
 pub(crate) use self::process::reload::SettingsFile;
@@ -64,6 +67,7 @@ pub struct Node {
     model: CommandModel,
     router: Router,
     client: Client,
+    application: RunningApplication,
     manager: Arc<ClusterManager>,
     peers: Arc<dyn Peers>,
     http_address: SocketAddr,
@@ -166,6 +170,7 @@ impl Node {
         let end = Instant::now() + self.grace;
         let deadline = end - CLOSE_TIMEOUT.min(self.grace / 4);
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
+        self.application.request_stop();
         // While this node still leads. If there is no time for it, the cost is duplicates.
         let stopped = self.outbox.stop_delivery();
         let _late = tokio::time::timeout(CLOSE_TIMEOUT.min(self.grace / 4), stopped).await;
@@ -191,6 +196,9 @@ impl Node {
         let mut http = self.http;
         let lingered = deadline.min(Instant::now() + self.linger);
         let _ended = tokio::time::timeout_at(lingered, &mut http).await;
+        // The application's handlers and tasks may have further commands to send.
+        let until = deadline.min(Instant::now() + self.grace / 2);
+        self.application.finish(until).await;
         self.model.stop_admitting();
         if !finished_by(&self.model, deadline).await {
             let count = self.model.in_flight();

@@ -6,6 +6,7 @@
 //! Invariant: a [`Settings`] returned by [`Settings::load`] passes [`Settings::validate`], so no
 //! other code checks ranges again.
 
+mod app;
 mod check;
 mod environment;
 mod error;
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::app::{AppSettings, AppSettingsError};
 pub use self::error::{Problem, ProblemKind, SettingsError};
 pub use self::extra::ExtraSettings;
 pub use self::load::{Entry, LoadedSettings};
@@ -40,7 +42,7 @@ pub use self::sections::backup::BackupSettings;
 pub use self::sections::calls::CallSettings;
 pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode};
 pub use self::sections::effects::EffectSettings;
-pub use self::sections::http::{HttpSettings, HttpTlsSettings};
+pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};
 pub use self::sections::inboxes::InboxSettings;
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};

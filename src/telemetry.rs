@@ -14,6 +14,7 @@ mod logging;
 pub mod metrics;
 mod panics;
 pub(crate) mod trace;
+pub(crate) mod user_code;
 pub(crate) mod variables;
 
 pub(crate) use self::logging::set_level;

@@ -14,13 +14,15 @@ use super::policy::{Policy, Role};
 
 type Names = BTreeMap<&'static str, Vec<String>>;
 
-/// The aggregate types with their commands, the views with their visible columns, and the inboxes.
+/// The aggregate types with their commands, the views with their visible columns, the inboxes, and the prefixes of
+/// own routes.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     commands: Names,
     fields: Vec<CommandFields>,
     columns: Names,
     inboxes: Names,
+    routes: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -47,6 +49,7 @@ impl Catalog {
         types: &TypeRegistry,
         projections: &ProjectionRegistry,
         inboxes: &InboxRegistry,
+        routes: Vec<String>,
     ) -> Self {
         let commands = |described: &TypeDescription| -> Vec<String> {
             let commands = described.commands.iter();
@@ -73,6 +76,7 @@ impl Catalog {
             fields,
             columns: projections.iter().map(|p| (p.name, columns(p))).collect(),
             inboxes: inboxes.iter().map(|i| (i.name, Vec::new())).collect(),
+            routes,
         }
     }
 
@@ -110,6 +114,11 @@ impl Catalog {
             }
             Grant::View(view) => (&self.columns, "view", view, None),
             Grant::Inbox(inbox) => (&self.inboxes, "inbox", inbox, None),
+            Grant::Route(prefix) => {
+                let unknown = prefix.as_ref().filter(|it| !self.routes.contains(*it));
+                return unknown
+                    .map(|prefix| format!("protected routes with the prefix `{prefix}`"));
+            }
             Grant::Everything | Grant::Subscription(_) | Grant::Metrics | Grant::Operate => {
                 return None;
             }

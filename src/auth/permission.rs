@@ -45,6 +45,8 @@ pub(crate) enum Need<'a> {
     Subscription(&'a str),
     /// To send events to an inbox.
     Inbox(&'a str),
+    /// To call an application's own routes under a prefix.
+    Route(&'a str),
     Metrics,
     Operate,
 }
@@ -63,6 +65,7 @@ impl fmt::Display for Need<'_> {
             Self::Events(kind) => write!(f, "events:{}", kind.unwrap_or("*")),
             Self::Subscription(name) => write!(f, "subscription:{name}"),
             Self::Inbox(name) => write!(f, "inbox:{name}"),
+            Self::Route(prefix) => write!(f, "route:{prefix}"),
             Self::Metrics => f.write_str("metrics"),
             Self::Operate => f.write_str("operate"),
         }
@@ -90,6 +93,8 @@ pub(super) enum Grant<P = Pattern> {
     Rows(P, Condition<P>),
     Subscription(P),
     Inbox(P),
+    /// The own routes under one prefix, or with `None` all.
+    Route(Option<String>),
     Metrics,
     Operate,
 }
@@ -115,6 +120,7 @@ impl fmt::Display for Grant {
             Self::Rows(view, Condition { name, value }) => write!(f, "view:{view}?{name}={value}"),
             Self::Subscription(name) => write!(f, "subscription:{name}"),
             Self::Inbox(name) => write!(f, "inbox:{name}"),
+            Self::Route(prefix) => write!(f, "route:{}", prefix.as_deref().unwrap_or("*")),
             Self::Metrics => f.write_str("metrics"),
             Self::Operate => f.write_str("operate"),
         }
@@ -126,7 +132,7 @@ impl fmt::Display for Grant {
 pub(super) enum GrantError {
     #[error(
         "expected *, metrics, operate, or one of command:, read:, history:, view:, events:, \
-         subscription: and inbox:"
+         subscription:, inbox: and route:"
     )]
     Kind,
     #[error("expected {0}")]
@@ -139,6 +145,15 @@ pub(super) enum GrantError {
     RowFilter,
     #[error("only command: and view: take a condition after `?`")]
     NoConditions,
+}
+
+/// A prefix of own routes without the slash at its end; `None` if the text is no such prefix.
+pub(crate) fn route_prefix(text: &str) -> Option<&str> {
+    let prefix = text.strip_suffix('/').unwrap_or(text);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte);
+    let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.bytes().all(is_allowed);
+    let mut segments = prefix.strip_prefix('/')?.split('/');
+    segments.all(is_segment).then_some(prefix)
 }
 
 fn parts<const N: usize>(
@@ -229,6 +244,12 @@ impl Grant {
             "events" => Self::Events(parts(path, [Name, Id], "events:TYPE or events:TYPE/ID")?),
             "subscription" => Self::Subscription(part(path, Id, "subscription:NAME")?),
             "inbox" => Self::Inbox(part(path, Name, "inbox:NAME")?),
+            "route" if path.trim() == "*" => Self::Route(None),
+            "route" => {
+                let prefix = route_prefix(path.trim());
+                let prefix = prefix.ok_or(GrantError::Form("route:/PREFIX or route:*"))?;
+                Self::Route(Some(prefix.to_owned()))
+            }
             _ => return Err(GrantError::Kind),
         };
         match query {
@@ -239,7 +260,7 @@ impl Grant {
 
     pub(super) fn patterns(&self) -> Vec<&Pattern> {
         match self {
-            Self::Everything | Self::Metrics | Self::Operate => Vec::new(),
+            Self::Everything | Self::Route(_) | Self::Metrics | Self::Operate => Vec::new(),
             Self::Command(parts, conditions) => {
                 let values = conditions.iter().map(|condition| &condition.value);
                 parts.iter().chain(values).collect()
@@ -273,6 +294,7 @@ impl Grant {
             Self::Rows(view, filter) => Grant::Rows(bind(view)?, bind_condition(filter)?),
             Self::Subscription(name) => Grant::Subscription(bind(name)?),
             Self::Inbox(name) => Grant::Inbox(bind(name)?),
+            Self::Route(prefix) => Grant::Route(prefix.clone()),
             Self::Metrics => Grant::Metrics,
             Self::Operate => Grant::Operate,
         })
@@ -298,6 +320,7 @@ impl Grant<Scope> {
             (Self::View(names), Need::View(name))
             | (Self::Inbox(names), Need::Inbox(name))
             | (Self::Subscription(names), Need::Subscription(name)) => names.contains(name),
+            (Self::Route(own), Need::Route(prefix)) => own.as_ref().is_none_or(|own| own == prefix),
             _ => false,
         }
     }

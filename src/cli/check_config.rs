@@ -3,7 +3,7 @@
 //! It reads the certificates and the policy, but does not open the data directory, listen or connect.
 //!
 //! Invariant: the plain output is valid TOML with the same values, so it can be saved, compared and
-//! used as a configuration file.
+//! used as a configuration file. The keys of `[app]` are comments, without their values.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -74,6 +74,8 @@ fn load(file: Option<&Path>, node: &NodeBuilder) -> Result<LoadedSettings, Setti
     }
     let of_calls = node.check_calls(&loaded.extra).err();
     loaded.refuse_for_key(of_calls.map(|error| ("calls".to_owned(), error.to_string())))?;
+    let exposed = node.application.check_exposure(&loaded.settings).err();
+    loaded.refuse_for(exposed.map(|error| ("http.listen", error.to_string())))?;
     let of_inboxes = Inboxes::new(&node.inboxes, &loaded.extra.inboxes).err();
     loaded.refuse_for_key(of_inboxes.map(|error| (error.key(), error.to_string())))?;
     let Settings {
@@ -106,8 +108,13 @@ fn as_lines(loaded: &LoadedSettings) -> String {
         .max()
         .unwrap_or(0)
         .min(MAX_ALIGNED);
+    let hidden = loaded.app_origins().iter().map(|(key, origin)| {
+        let text = format!("# {} is set", key.escape_debug());
+        (text, origin)
+    });
     settings
-        .iter()
+        .into_iter()
+        .chain(hidden)
         .map(|(text, origin)| format!("{text:width$}  # {origin}\n"))
         .collect()
 }
@@ -121,7 +128,14 @@ fn as_json(file: Option<&Path>, loaded: &LoadedSettings) -> Value {
             json!({ "key": entry.key, "value": entry.value, "origin": origin })
         })
         .collect();
-    json!({ "file": file.map(|path| path.display().to_string()), "keys": keys })
+    let mut report = json!({ "file": file.map(|path| path.display().to_string()), "keys": keys });
+    if !loaded.app_origins().is_empty() {
+        let hidden = loaded.app_origins().iter();
+        report["app"] = hidden
+            .map(|(key, origin)| json!({ "key": key, "origin": origin_as_json(origin) }))
+            .collect();
+    }
+    report
 }
 
 fn origin_as_json(origin: &Origin) -> Value {

@@ -2,6 +2,7 @@
 
 mod browsers;
 pub(super) mod buffers;
+pub(super) mod caller;
 pub(super) mod callers;
 pub(super) mod conditions;
 pub(super) mod connection_state;

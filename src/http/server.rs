@@ -8,6 +8,7 @@ pub(super) mod frames;
 pub(super) mod guard;
 mod layer;
 pub(super) mod local;
+pub(super) mod mounts;
 mod pieces;
 pub(super) mod query_handler;
 mod router;

@@ -1,5 +1,8 @@
 //! Builds a node from settings and aggregate types.
 
+pub(super) mod application;
+pub(super) mod task;
+
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -20,6 +23,7 @@ use phalanx_actors::runtime::types::{CallSetupError, RegistrationError, TypeRegi
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 
+use self::application::{Application, RunningApplication};
 use super::access::Access;
 use super::care::scrub::Scrubber;
 use super::care::{ballast, reclaim, restart};
@@ -84,6 +88,7 @@ pub struct NodeBuilder {
     pub(crate) inboxes: InboxRegistry,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
+    pub(crate) application: Application,
     pub(crate) extra: ExtraSettings,
     settings_file: Option<Box<SettingsFile>>,
 }
@@ -226,7 +231,8 @@ impl NodeBuilder {
 
     /// The names that a policy can refer to.
     pub(crate) fn catalog(&self) -> Catalog {
-        Catalog::new(&self.types, &self.projections, &self.inboxes)
+        let routes = self.application.protected_prefixes();
+        Catalog::new(&self.types, &self.projections, &self.inboxes, routes)
     }
 
     /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
@@ -368,6 +374,7 @@ impl NodeBuilder {
         if let Some(error) = self.refused_inbox {
             return Err(error.into());
         }
+        self.application.check()?;
         if self.validates_commands {
             self.types.validate_commands()?;
         }
@@ -394,16 +401,20 @@ impl NodeBuilder {
             projections,
             publications,
             inboxes,
+            application,
             extra,
             ..
         } = self.checked()?;
         extra.validate()?;
+        application.check_exposure(&settings)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
         crate::cluster::metrics::describe_replica_repairs();
         let tracer = otlp::tracer(&settings)?;
-        let access = Access::load(&settings, Catalog::new(&types, &projections, &inboxes))?;
+        let routes = application.protected_prefixes();
+        let catalog = Catalog::new(&types, &projections, &inboxes, routes);
+        let access = Access::load(&settings, catalog)?;
         let inboxes = Inboxes::new(&inboxes, &extra.inboxes)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let backup_store = Store::configured(&settings.backup)?;
@@ -517,17 +528,25 @@ impl NodeBuilder {
         app.pools = Pools::new(&settings);
         let app = Arc::new(app);
         let client = Client::new(Arc::clone(&app), extra.app.clone());
-        let http = tasks.spawn("http", http::serve_app(listener, app, stopped(stopping)));
+        let route_timeout = Duration::from_millis(extra.http.route_timeout_ms);
+        let (application, failure) = match application.start(&app, &client, route_timeout) {
+            Ok(application) => (application, None),
+            Err(failure) => (RunningApplication::default(), Some(failure)),
+        };
+        let mounts = application.mounts.clone();
+        let serving = http::serve_app(listener, app, mounts, stopped(stopping));
+        let http = tasks.spawn("http", serving);
         tracing::info!(
             node = settings.node.id,
             shards = settings.cluster.shards,
             data_dir = %settings.node.data_dir.display(),
             "listening on {scheme}://{http_address}, its documentation is at {scheme}://{http_address}/docs"
         );
-        Ok(Node {
+        let node = Node {
             model: core.model,
             router: core.router,
             client,
+            application,
             manager: core.steward,
             peers,
             http_address,
@@ -545,7 +564,13 @@ impl NodeBuilder {
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
             _shapes: shapes,
             refusals,
-        })
+        };
+        let Some(failure) = failure else {
+            return Ok(node);
+        };
+        // The factories needed a running node, so it is stopped in order.
+        let _secondary = Box::pin(node.stop()).await;
+        Err(failure.into())
     }
 }
 

@@ -9,6 +9,7 @@ use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::types::{RegistrationError, SchemaError};
 
+use super::builder::application::ApplicationError;
 use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
 use crate::auth::AuthError;
@@ -135,6 +136,8 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     InboxSetup(#[from] InboxSetupError),
     #[error(transparent)]
+    Application(#[from] ApplicationError),
+    #[error(transparent)]
     Schema(#[from] SchemaError),
     #[error(transparent)]
     Sink(#[from] SinkError),
@@ -170,6 +173,7 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Inbox(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Call(error) => io::Error::new(InvalidInput, error),
             NodeFailure::InboxSetup(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Application(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Schema(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Sink(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),

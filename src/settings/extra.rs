@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use figment::value::{Dict, Value};
 use serde::{Deserialize, Serialize};
 
-use super::{CallSettings, InboxSettings, Settings};
+use super::{AppSettings, CallSettings, ExtraHttpSettings, InboxSettings, Settings};
 
 /// The settings that [`Settings`] has no field for.
 ///
@@ -20,6 +20,11 @@ use super::{CallSettings, InboxSettings, Settings};
 #[serde(default)]
 #[non_exhaustive]
 pub struct ExtraSettings {
+    /// `[app]`: the application's own settings. They are not serialized, since any may be a secret.
+    #[serde(skip)]
+    pub app: AppSettings,
+    /// Further keys of `[http]`.
+    pub http: ExtraHttpSettings,
     /// `[inboxes.NAME]`: the secrets of inboxes, by name.
     pub inboxes: BTreeMap<String, InboxSettings>,
     /// `[calls.NAME]`: the limits of calls, by name.

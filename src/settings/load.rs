@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use figment::value::{Dict, Value};
 
+use super::app::AppLayer;
 use super::check::{self, Layer};
 use super::error::{Problem, ProblemKind, SettingsError};
 use super::origin::Origin;
@@ -26,6 +27,7 @@ pub struct LoadedSettings {
     /// The keys that [`Settings`] has no field for.
     pub extra: ExtraSettings,
     origins: BTreeMap<String, Origin>,
+    app_origins: BTreeMap<String, Origin>,
     values: Dict,
     warnings: Vec<String>,
     memory_note: Option<String>,
@@ -76,10 +78,14 @@ impl LoadedSettings {
     ) -> Result<Self, SettingsError> {
         let schema = Schema::new()?;
         let mut from_file = Layer::default();
+        let mut app = AppLayer::default();
         if let Some(path) = path {
-            from_file.add(file::read(path)?, &schema);
+            let mut entries = file::read(path)?;
+            app.take_section(&mut entries, &mut from_file);
+            from_file.add(entries, &schema);
         }
-        let variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
+        let mut variables: Vec<(OsString, OsString)> = variables.into_iter().collect();
+        app.take_variables(&mut variables, &mut from_file);
         let mut from_environment = environment::read(variables.iter().cloned(), &schema);
         protections::check(&variables, &mut from_file, &mut from_environment);
         let home = variables.iter().find(|(name, _)| name == "HOME");
@@ -87,6 +93,7 @@ impl LoadedSettings {
         merge(
             from_file,
             from_environment,
+            app,
             home.filter(|home| home.is_absolute()),
         )
     }
@@ -106,6 +113,11 @@ impl LoadedSettings {
     /// One line on the defaults that were lowered to fit the memory limit, if any were.
     pub(crate) fn memory_note(&self) -> Option<&str> {
         self.memory_note.as_deref()
+    }
+
+    /// The keys of `[app]`, which [`Self::entries`] leaves out, and where each came from.
+    pub(crate) fn app_origins(&self) -> &BTreeMap<String, Origin> {
+        &self.app_origins
     }
 
     /// Where the value of a key came from; [`Origin::Default`] for a key that nothing set.
@@ -149,7 +161,7 @@ impl LoadedSettings {
         refuse_if_any(found.into_iter().map(problem).collect())
     }
 
-    /// Every key with its value and origin, sorted by key; a list is one entry.
+    /// Every key with its value and origin, sorted by key; a list is one entry. `[app]` is left out.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
         let mut entries = Vec::new();
@@ -184,16 +196,22 @@ impl Settings {
         let loaded = LoadedSettings::load_with(path, variables)?;
         let wanted = schema::to_dict(&loaded.settings, &loaded.extra)?;
         let passed_on = schema::to_dict(&loaded.settings, &ExtraSettings::default())?;
-        let mut problems = Vec::new();
+        let mut ignored = loaded.app_origins.clone();
         schema::collect_values(&wanted, "", &mut |key, value| {
             if schema::value_at(&passed_on, &key) != Some(value) {
-                let rule = format!(
-                    "`{key}` would be ignored: the program must call `LoadedSettings::load` and \
-                     `NodeBuilder::extra_settings`"
-                );
-                problems.push(Violation::new(&[&key], rule).into_problem(|key| loaded.origin(key)));
+                let origin = loaded.origin(&key);
+                ignored.insert(key, origin);
             }
         });
+        let problem = |(key, origin): (String, Origin)| {
+            let rule = format!(
+                "`{key}` would be ignored: the program must call `LoadedSettings::load` and \
+                 `NodeBuilder::extra_settings`"
+            );
+            let kind = ProblemKind::BrokenRule { rule };
+            Problem { key, origin, kind }
+        };
+        let mut problems: Vec<Problem> = ignored.into_iter().map(problem).collect();
         in_order(&mut problems);
         refuse_if_any(problems)?;
         Ok(loaded)
@@ -223,6 +241,7 @@ fn refuse_in_program(violations: Vec<Violation>) -> Result<(), SettingsError> {
 fn merge(
     file: Layer,
     environment: Layer,
+    app: AppLayer,
     home: Option<&Path>,
 ) -> Result<LoadedSettings, SettingsError> {
     let mut values = schema::to_dict(&Settings::default(), &ExtraSettings::default())?;
@@ -230,6 +249,7 @@ fn merge(
     check::merge(&mut values, environment.values);
     let (mut settings, mut extra) =
         extra::from_values(values).map_err(SettingsError::BrokenDefaults)?;
+    extra.app = app.settings;
 
     let mut origins = file.origins;
     for key in environment.origins.keys() {
@@ -294,6 +314,7 @@ fn merge(
         settings,
         extra,
         origins,
+        app_origins: app.origins,
         values,
         warnings,
         memory_note: None,

@@ -60,6 +60,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("http.body_timeout_ms", 10, 600_000),
     ("http.idle_timeout_ms", 10, 3_600_000),
     ("http.request_timeout_ms", 10, 600_000),
+    ("http.route_timeout_ms", 10, 3_600_000),
     ("http.shutdown_linger_ms", 0, 60_000),
     ("http.max_body_bytes", 1024, 67_108_864),
     ("http.max_history_bytes", 1024, 67_108_864),

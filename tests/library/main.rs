@@ -15,6 +15,7 @@ mod openraft_storage;
 mod own_aggregate;
 mod public_paths;
 mod releases;
+mod routes;
 mod schemas;
 mod tutorial;
 mod validation;

@@ -67,7 +67,7 @@ fn allowed_in_0_2(kind: &str, parts: &[String], subject: &str, need: Need<'_>) -
         Need::View(a) => ("view", vec![Some(a)]),
         Need::Events(a) => ("events", vec![a]),
         Need::Subscription(a) => ("subscription", vec![Some(a)]),
-        Need::Inbox(_) | Need::Metrics | Need::Operate => return false,
+        Need::Inbox(_) | Need::Route(_) | Need::Metrics | Need::Operate => return false,
     };
     let mut pairs = parts.iter().zip(values);
     kind == needed

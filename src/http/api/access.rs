@@ -209,6 +209,7 @@ fn authorize(
         Permission::Events => return ids::check_events(app, caller, parts),
         Permission::Subscription => Need::Subscription(&first),
         Permission::Inbox => Need::Inbox(&first),
+        Permission::Route(prefix) => Need::Route(prefix),
         Permission::Metrics => Need::Metrics,
         Permission::Operate | Permission::OperateOnData => Need::Operate,
     };

@@ -319,7 +319,7 @@ codes! {
     Internal "internal" INTERNAL_SERVER_ERROR false NotApplied
         "The node failed"
         "An internal error occurred that the caller did not cause. The node's log has the details."
-        "Report it, with the log lines from that time. Nothing was stored.";
+        "Report it, with the log lines from that time. Nothing was stored, unless `outcome` is `unknown`.";
     AggregateQuarantined "aggregate-quarantined" INTERNAL_SERVER_ERROR false NotApplied
         "The aggregate is quarantined"
         "The aggregate type's code panicked for this aggregate, or a newer build stored an event that this \

@@ -74,6 +74,8 @@ pub(crate) enum Permission {
     Subscription,
     /// `inbox:` for the first parameter of the path, or a signature, which the handler must check.
     Inbox,
+    /// `route:` for this prefix of an application's own routes.
+    Route(&'static str),
     /// `metrics`.
     Metrics,
     /// `operate`. Requests that change something are audited.
@@ -106,6 +108,7 @@ impl Permission {
             | Self::Events
             | Self::Subscription
             | Self::Inbox
+            | Self::Route(_)
             | Self::OperateOnData => true,
         }
     }

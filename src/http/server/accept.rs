@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use super::admission::too_many_connections;
 use super::connection::serve_connection;
 use super::guard::Socket;
+use super::mounts::Mounts;
 use super::query_handler::SiteQueryHandler;
 use super::service::Site;
 use super::tls::{self, Spoken};
@@ -55,13 +56,15 @@ pub async fn serve(
     limits: HttpLimits,
     shutdown: impl Future<Output = ()>,
 ) {
-    serve_app(listener, Arc::new(App::new(app, limits)), shutdown).await;
+    let app = Arc::new(App::new(app, limits));
+    serve_app(listener, app, Mounts::default(), shutdown).await;
 }
 
 /// [`serve`] for a node, which has more to offer than an [`HttpApp`] can hold.
 pub(crate) async fn serve_app(
     listener: TcpListener,
     app: Arc<App>,
+    mounts: Mounts,
     shutdown: impl Future<Output = ()>,
 ) {
     let limits = app.limits.clone();
@@ -69,7 +72,7 @@ pub(crate) async fn serve_app(
         limits.max_connections.min(Semaphore::MAX_PERMITS),
     ));
     let mut surplus = VecDeque::new();
-    let site = Site::new(app);
+    let site = Site::new(app, mounts);
     let app = &site.app;
     // Other members are answered as long as clients are.
     let _desk = SiteQueryHandler::open(&site);

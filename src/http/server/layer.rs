@@ -50,7 +50,7 @@ pub(super) struct Route {
     pub(super) metrics: Arc<RouteMetrics>,
 }
 
-enum Handled {
+pub(super) enum Handled {
     Complete(Reply),
     Stream(Response),
 }
@@ -264,11 +264,14 @@ impl Route {
     }
 }
 
-/// Runs the handler. A body of unknown length is a stream.
+/// Runs the handler.
 async fn call(next: Next, parts: &Parts, content: Bytes) -> Result<Handled, Box<Problem>> {
-    let mut response = next
-        .run(Request::from_parts(parts.clone(), content.into()))
-        .await;
+    let request = Request::from_parts(parts.clone(), content.into());
+    collect(next.run(request).await).await
+}
+
+/// Reads a handler's response. A body of unknown length is a stream.
+pub(super) async fn collect(mut response: Response) -> Result<Handled, Box<Problem>> {
     if let Some(problem) = response.extensions_mut().remove::<Box<Problem>>() {
         return Err(problem);
     }

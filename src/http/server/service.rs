@@ -16,6 +16,7 @@ use tower_service::Service as _;
 
 use super::admission::admit;
 use super::layer::Route;
+use super::mounts::Mounts;
 use super::{router, spans};
 use crate::http::api::aggregates::{command, state};
 use crate::http::api::app::App;
@@ -36,13 +37,14 @@ pub(crate) struct Site {
 #[derive(Debug)]
 struct Routes {
     router: axum::Router,
+    mounts: Mounts,
     command: Option<Arc<Route>>,
     state: Option<Arc<Route>>,
 }
 
 impl Site {
-    /// Every route of the node.
-    pub(crate) fn new(app: Arc<App>) -> Self {
+    /// Every route of the node, and the application's.
+    pub(crate) fn new(app: Arc<App>, mounts: Mounts) -> Self {
         let (router, routes) = router::build(&app, crate::http::endpoints());
         let find = |template| {
             routes
@@ -52,6 +54,7 @@ impl Site {
         };
         let routes = Arc::new(Routes {
             router,
+            mounts,
             command: find(command::PATH),
             state: find(state::PATH),
         });
@@ -93,7 +96,12 @@ impl Site {
         } else {
             parts.extensions.insert(Arc::clone(connection));
             let request = Request::from_parts(parts, Body::new(body));
-            self.route(request).await.map(Either::Right)
+            let mount = self.routes.mounts.find(request.uri().path());
+            let response = match mount {
+                Some(mount) => mount.answer(request).await,
+                None => self.route(request).await,
+            };
+            response.map(Either::Right)
         };
         timeline::announce(&self.app, response.headers_mut());
         if let Some(cors) = cors {

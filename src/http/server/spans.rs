@@ -22,8 +22,17 @@ static KNOWN_METHODS: [(Method, &str); 7] = [
 /// Starts the span of a request to the API, and makes it the request's `traceparent`, so that commands,
 /// forwarded queries and problems refer to it. Probes, metrics and pages get none.
 pub(super) fn start(app: &App, template: &'static str, parts: &mut request::Parts) -> Option<Span> {
-    let tracer = app.router.tracer()?;
     let template = Some(template).filter(|template| template.starts_with("/v1/"))?;
+    start_always(app, template, parts)
+}
+
+/// The same for any path, such as an application's own.
+pub(super) fn start_always(
+    app: &App,
+    template: &'static str,
+    parts: &mut request::Parts,
+) -> Option<Span> {
+    let tracer = app.router.tracer()?;
     let parent = headers::trace(&parts.headers).and_then(|it| TraceContext::parse(it.as_str()));
     let known = KNOWN_METHODS.iter().find(|(it, _)| *it == parts.method);
     let method = known.map(|(_, name)| *name);

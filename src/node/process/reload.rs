@@ -50,6 +50,9 @@ impl SettingsFile {
         if self.loaded.settings.projections.store != new.settings.projections.store {
             keys.insert("projections.store".to_owned());
         }
+        if self.loaded.extra.app != new.extra.app {
+            keys.insert("app".to_owned());
+        }
         keys.remove(LOG_LEVEL);
         keys
     }

@@ -171,3 +171,20 @@ impl Default for HttpSettings {
         }
     }
 }
+
+/// The keys of `[http]` that [`HttpSettings`] has no field for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtraHttpSettings {
+    /// How long a handler of the application's own routes may take, in milliseconds.
+    pub route_timeout_ms: u64,
+}
+
+impl Default for ExtraHttpSettings {
+    fn default() -> Self {
+        Self {
+            route_timeout_ms: 30_000,
+        }
+    }
+}

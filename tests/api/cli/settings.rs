@@ -53,6 +53,23 @@ fn shipped() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("config/node.toml")
 }
 
+#[test]
+fn the_applications_keys_are_listed_without_their_values() {
+    let file = File::with("[app]\nsecret = \"hunter2\"\n");
+    let path = file.path();
+
+    for format in [&[][..], &["--json"]] {
+        let mut check = phalanx(&["check-config", path.to_str().unwrap()]);
+        check.args(format).env("PHALANX__APP__MAIL__KEY", "hunter3");
+        let output = check.output().unwrap();
+
+        let report = stdout(&output);
+        assert!(output.status.success(), "{}", stderr(&output));
+        assert!(report.contains("app.secret") && report.contains("app.mail.key"));
+        assert!(!report.contains("hunter"), "{report}");
+    }
+}
+
 /// The exit code 2, nothing on standard output, and every one of the texts on standard error.
 #[track_caller]
 fn assert_refused(output: &Output, texts: &[&str]) {

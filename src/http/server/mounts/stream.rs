@@ -1,0 +1,93 @@
+//! Holds a handler's streamed response to the limits of the node's own streams.
+//!
+//! Invariant: a stream that is cut off ends in an error, so that no client takes half of a download for all of it.
+
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::body::{Body, BodyDataStream};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::{once, unfold};
+use http::request::Parts;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+use super::gate::Gate;
+use crate::http::api::access;
+use crate::http::request::connection_state::{Answering, ConnectionState};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::routes::Rules;
+
+type Piece = Result<Bytes, axum::Error>;
+
+struct Source {
+    gate: Arc<Gate>,
+    template: &'static str,
+    pieces: BodyDataStream,
+    farewell: watch::Receiver<bool>,
+    answering: Answering,
+    is_complete: Arc<AtomicBool>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Source {
+    async fn next_piece(mut self) -> Option<(Piece, Self)> {
+        self.answering.taken();
+        let piece = tokio::select! {
+            biased;
+            _ = self.farewell.wait_for(|over| *over) => None,
+            piece = self.gate.monitor.run(self.template, self.pieces.next()) => piece,
+        }?;
+        self.is_complete.store(piece.is_none(), Ordering::Relaxed);
+        self.answering.given();
+        Some((piece?, self))
+    }
+}
+
+/// The response with a body that is cut off when it panics, the node stops, or the caller's token is revoked.
+///
+/// # Errors
+/// 503 `overloaded` when too many streams are open.
+pub(super) fn guard(
+    gate: &Arc<Gate>,
+    rules: &Rules,
+    connection: &ConnectionState,
+    parts: &Parts,
+    response: Response,
+) -> Result<Response, Box<Problem>> {
+    let app = &*gate.app;
+    let slot = Arc::clone(&app.streams).try_acquire_owned().map_err(|_| {
+        let detail = "too many open streams (http.max_event_streams)";
+        let problem = Problem::new(Code::Overloaded, detail);
+        match rules.is_read_only {
+            true => problem,
+            false => problem.outcome_unknown(),
+        }
+    })?;
+    let is_complete = Arc::new(AtomicBool::new(false));
+    let response = response.map(|body| {
+        let source = Source {
+            gate: Arc::clone(gate),
+            template: rules.template,
+            pieces: body.into_data_stream(),
+            farewell: app.farewell.subscribe(),
+            answering: connection.answering(),
+            is_complete: Arc::clone(&is_complete),
+            _slot: slot,
+        };
+        Body::from_stream(unfold(source, Source::next_piece).fuse())
+    });
+    let end = once(async move {
+        let cut_off = || Piece::Err(axum::Error::new(io::Error::other("the stream was cut off")));
+        (!is_complete.load(Ordering::Relaxed)).then(cut_off)
+    });
+    let response = access::until_revoked(app, parts, response);
+    Ok(
+        response
+            .map(|body| Body::from_stream(body.into_data_stream().chain(end.filter_map(ready)))),
+    )
+}

@@ -1,0 +1,249 @@
+//! An application's own routes and tasks: how they are declared, started and stopped.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fmt;
+use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::NodeBuilder;
+use super::task::{RunningTasks, Stop, Task};
+use crate::auth::route_prefix;
+use crate::client::Client;
+use crate::http::{App, Mounts, OwnRoutes};
+use crate::settings::Settings;
+
+pub(super) type AnyError = Box<dyn Error + Send + Sync>;
+type Factory = Box<dyn FnOnce(Client) -> Result<axum::Router, AnyError> + Send>;
+
+/// What the factory of [`NodeBuilder::routes`] may return: an [`axum::Router`], or a `Result` with one.
+pub trait IntoRoutes {
+    /// The router.
+    ///
+    /// # Errors
+    /// Why there is none. The node then does not start.
+    fn into_routes(self) -> Result<axum::Router, Box<dyn Error + Send + Sync>>;
+}
+
+impl IntoRoutes for axum::Router {
+    fn into_routes(self) -> Result<axum::Router, AnyError> {
+        Ok(self)
+    }
+}
+
+impl<E: Into<Box<dyn Error + Send + Sync>>> IntoRoutes for Result<axum::Router, E> {
+    fn into_routes(self) -> Result<axum::Router, AnyError> {
+        self.map_err(Into::into)
+    }
+}
+
+impl NodeBuilder {
+    /// Serves a router of the application under `prefix`, such as `/shop`, with the node's TLS, CORS, limits,
+    /// traces and shutdown. Under `[auth]`, a request needs a token with the permission `route:/shop`; the
+    /// extractor [`Caller`](crate::Caller) says whose it is.
+    ///
+    /// `build` runs once, when the node starts. The router's paths are relative to the prefix. The node does not
+    /// start if the prefix is malformed, taken or one of its own, such as `/v1`.
+    #[must_use]
+    pub fn routes<R: IntoRoutes>(
+        self,
+        prefix: &str,
+        build: impl FnOnce(Client) -> R + Send + 'static,
+    ) -> Self {
+        self.mount(
+            prefix,
+            false,
+            Box::new(|client| build(client).into_routes()),
+        )
+    }
+
+    /// Like [`Self::routes`], for routes that need no token. The application authenticates its callers, and
+    /// `Authorization` is its own to read.
+    ///
+    /// Without `[auth]`, the node then starts only on loopback: `/v1` would be as public as these routes.
+    #[must_use]
+    pub fn public_routes<R: IntoRoutes>(
+        self,
+        prefix: &str,
+        build: impl FnOnce(Client) -> R + Send + 'static,
+    ) -> Self {
+        self.mount(prefix, true, Box::new(|client| build(client).into_routes()))
+    }
+
+    /// Runs a task on every node, from when the node is first ready. After an error or a panic it is started
+    /// again, with a pause that doubles from a second to a minute; `Ok(())` ends it.
+    ///
+    /// When [`Stop`] is requested, it has half of `node.shutdown_grace_ms` to return, and may still send commands.
+    #[must_use]
+    pub fn task<F>(
+        mut self,
+        name: &'static str,
+        run: impl Fn(Client, Stop) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
+    {
+        self.application.tasks.push(Task {
+            name,
+            run: Box::new(move |client, stop| Box::pin(run(client, stop))),
+        });
+        self
+    }
+
+    fn mount(mut self, prefix: &str, is_public: bool, build: Factory) -> Self {
+        self.application.routes.push(Declared {
+            prefix: route_prefix(prefix).unwrap_or(prefix).to_owned(),
+            is_public,
+            build: Mutex::new(build),
+        });
+        self
+    }
+}
+
+/// Why an application's routes or tasks cannot be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApplicationError {
+    #[error(
+        "{0:?} is no prefix for routes: write one such as \"/shop\", with segments out of A-Z a-z 0-9 . _ ~ -"
+    )]
+    Malformed(String),
+    #[error("the prefix {0} belongs to the node's own routes; choose another")]
+    Reserved(String),
+    #[error("the prefix {0} is given twice; merge the two routers")]
+    RepeatedPrefix(String),
+    #[error("there are two tasks named {0:?}")]
+    RepeatedTask(&'static str),
+    #[error(
+        "the public routes under {prefix} share http.listen = {address} with /v1, where anybody could read \
+         and change everything; set auth.policy_file, or listen on loopback"
+    )]
+    Exposed { prefix: String, address: SocketAddr },
+    #[error("failed to build the routes under {prefix}: {source}")]
+    Factory { prefix: String, source: AnyError },
+}
+
+struct Declared {
+    prefix: String,
+    is_public: bool,
+    /// The lock keeps [`NodeBuilder`] `Sync`.
+    build: Mutex<Factory>,
+}
+
+impl Declared {
+    fn build(self, client: Client) -> Result<OwnRoutes, ApplicationError> {
+        let (prefix, build) = (self.prefix, self.build.into_inner());
+        // axum reports a bad path or a repeated route by panicking.
+        let built = catch_unwind(AssertUnwindSafe(|| build(client))).unwrap_or_else(|payload| {
+            let text = payload.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| payload.downcast_ref::<&str>().copied());
+            Err(text.unwrap_or("it panicked").into())
+        });
+        match built {
+            Ok(router) => Ok(OwnRoutes {
+                prefix,
+                is_public: self.is_public,
+                router,
+            }),
+            Err(source) => Err(ApplicationError::Factory { prefix, source }),
+        }
+    }
+}
+
+/// The routes and tasks that a program has declared.
+#[derive(Default)]
+pub(crate) struct Application {
+    routes: Vec<Declared>,
+    tasks: Vec<Task>,
+}
+
+impl fmt::Debug for Application {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let routes: Vec<&str> = self.routes.iter().map(|it| it.prefix.as_str()).collect();
+        let tasks: Vec<&str> = self.tasks.iter().map(|it| it.name).collect();
+        f.debug_struct("Application")
+            .field("routes", &routes)
+            .field("tasks", &tasks)
+            .finish()
+    }
+}
+
+impl Application {
+    /// The prefixes that a `route:` permission can name.
+    pub(super) fn protected_prefixes(&self) -> Vec<String> {
+        let protected = self.routes.iter().filter(|it| !it.is_public);
+        protected.map(|it| it.prefix.clone()).collect()
+    }
+
+    /// Checks the names. It runs none of the application's code.
+    pub(super) fn check(&self) -> Result<(), ApplicationError> {
+        let mut prefixes = BTreeSet::new();
+        for Declared { prefix, .. } in &self.routes {
+            if route_prefix(prefix).is_none() {
+                return Err(ApplicationError::Malformed(prefix.clone()));
+            }
+            if Mounts::is_reserved(prefix) {
+                return Err(ApplicationError::Reserved(prefix.clone()));
+            }
+            if !prefixes.insert(prefix) {
+                return Err(ApplicationError::RepeatedPrefix(prefix.clone()));
+            }
+        }
+        let mut names = BTreeSet::new();
+        match self.tasks.iter().find(|task| !names.insert(task.name)) {
+            Some(task) => Err(ApplicationError::RepeatedTask(task.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses public routes on a port where strangers would find `/v1` open too.
+    pub(crate) fn check_exposure(&self, settings: &Settings) -> Result<(), ApplicationError> {
+        let address = settings.http.listen;
+        let is_open = !settings.auth.is_on() && !address.ip().to_canonical().is_loopback();
+        match self.routes.iter().find(|it| it.is_public && is_open) {
+            Some(public) => Err(ApplicationError::Exposed {
+                prefix: public.prefix.clone(),
+                address,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Builds the routers, and then starts the tasks.
+    pub(super) fn start(
+        self,
+        app: &Arc<App>,
+        client: &Client,
+        route_timeout: Duration,
+    ) -> Result<RunningApplication, ApplicationError> {
+        let routes = self.routes.into_iter().map(|it| it.build(client.clone()));
+        let routes = routes.collect::<Result<Vec<_>, _>>()?;
+        Ok(RunningApplication {
+            mounts: Mounts::new(app, routes, route_timeout),
+            tasks: RunningTasks::start(self.tasks, app, client),
+        })
+    }
+}
+
+/// The routes and tasks of a running node.
+#[derive(Debug, Default)]
+pub(crate) struct RunningApplication {
+    pub(super) mounts: Mounts,
+    tasks: RunningTasks,
+}
+
+impl RunningApplication {
+    pub(crate) fn request_stop(&self) {
+        self.tasks.request_stop();
+    }
+
+    /// Waits for handlers and tasks, and cancels those that are left at the deadline.
+    pub(crate) async fn finish(self, deadline: Instant) {
+        self.mounts.drain(deadline).await;
+        self.tasks.finish(deadline).await;
+    }
+}

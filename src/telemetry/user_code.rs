@@ -1,0 +1,95 @@
+//! Runs an application's futures, and reports how they fail.
+//!
+//! Invariant: a panic ends the future that raised it, and nothing else.
+
+use std::fmt::Display;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use metrics::{counter, describe_counter};
+
+use crate::util::log_throttle::LogThrottle;
+
+const FAILURES: &str = "phalanx_app_failures_total";
+
+/// A longer poll is reported: the node's own work, heartbeats included, shares the threads.
+const MAX_POLL_TIME: Duration = Duration::from_millis(500);
+
+/// What went wrong in an application's code.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Failure {
+    Panic,
+    Error,
+    Timeout,
+    Blocked,
+}
+
+impl Failure {
+    const ALL: [Self; 4] = [Self::Panic, Self::Error, Self::Timeout, Self::Blocked];
+
+    fn label(self) -> &'static str {
+        match self {
+            Self::Panic => "panic",
+            Self::Error => "error",
+            Self::Timeout => "timeout",
+            Self::Blocked => "blocked",
+        }
+    }
+}
+
+/// Watches one task, or the routes under one prefix.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    name: &'static str,
+    log: LogThrottle,
+}
+
+impl Monitor {
+    pub(crate) fn new(name: &'static str) -> Self {
+        describe_counter!(
+            FAILURES,
+            "Failures of the application's own routes and tasks"
+        );
+        for failure in Failure::ALL {
+            counter!(FAILURES, "name" => name, "reason" => failure.label()).increment(0);
+        }
+        let log = LogThrottle::default();
+        Self { name, log }
+    }
+
+    /// The output of `future`; `None` if it panicked. `place` names it in the log.
+    pub(crate) fn run<F: Future + Unpin>(
+        &self,
+        place: &'static str,
+        mut future: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        poll_fn(move |context| {
+            let started = Instant::now();
+            let polled = catch_unwind(AssertUnwindSafe(|| Pin::new(&mut future).poll(context)));
+            if started.elapsed() > MAX_POLL_TIME {
+                let detail = "it held a thread of the node; use tokio::task::spawn_blocking";
+                self.report(Failure::Blocked, place, &detail);
+            }
+            polled.map_or_else(
+                |_| {
+                    self.report(Failure::Panic, place, &"see the line `panicked`");
+                    Poll::Ready(None)
+                },
+                |polled| polled.map(Some),
+            )
+        })
+    }
+
+    /// Counts a failure, and logs it once a minute for each place and reason.
+    pub(crate) fn report(&self, failure: Failure, place: &str, detail: &dyn Display) {
+        let reason = failure.label();
+        counter!(FAILURES, "name" => self.name, "reason" => reason).increment(1);
+        if self.log.is_news(&format!("{reason} {place}")) {
+            let detail = detail.to_string();
+            tracing::warn!(place, reason, detail, "the application's code failed");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! An application's tasks: their start, their failures and their end.
+
+use std::future::pending;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, mpsc};
+
+use super::*;
+
+#[test]
+fn a_task_is_started_again_after_an_error_and_a_panic() {
+    let (done, is_done) = mpsc::channel();
+    let attempts = Arc::new(AtomicU32::new(0));
+    let builder = program().task("flaky", move |client, _| {
+        let (attempt, done) = (attempts.fetch_add(1, Ordering::Relaxed), done.clone());
+        async move {
+            assert_ne!(attempt, 0, "the first attempt panics");
+            if attempt == 1 {
+                return Err("the second attempt fails".into());
+            }
+            client.send::<Account>("a-1", open_account()).await?;
+            done.send(attempt)?;
+            Ok(())
+        }
+    });
+    let node = TestNode::start(builder);
+
+    assert_eq!(is_done.recv_timeout(SOON), Ok(2));
+
+    // The task has ended for good, which drops its sender.
+    let ended = is_done.recv_timeout(SOON);
+    assert_eq!(ended, Err(mpsc::RecvTimeoutError::Disconnected));
+    assert_eq!(failures(&node, "flaky", "panic"), Some(1));
+    assert_eq!(failures(&node, "flaky", "error"), Some(1));
+    assert_eq!(node.get("/livez").send().status, 200);
+}
+
+#[test]
+fn a_task_may_send_commands_after_stop_and_one_that_ignores_it_is_cancelled() {
+    let (step, steps) = mpsc::channel();
+    let (begun, has_begun) = mpsc::channel();
+    let builder = program()
+        .task("polite", move |client, stop| {
+            let step = step.clone();
+            async move {
+                step.send((stop.is_requested(), 0))?;
+                stop.requested().await;
+                let sent = client.send::<Account>("a-1", open_account()).await?;
+                step.send((stop.is_requested(), sent.sequence_number()))?;
+                Ok(())
+            }
+        })
+        .task("deaf", move |_, _| {
+            begun.send(()).unwrap();
+            pending()
+        });
+    let node = TestNode::start_with(builder, |settings| settings.node.shutdown_grace_ms = 6000);
+    assert_eq!(steps.recv_timeout(SOON), Ok((false, 0)));
+    has_begun.recv_timeout(SOON).unwrap();
+
+    drop(node);
+
+    assert_eq!(steps.try_recv(), Ok((true, 1)));
+    let other = TestNode::start(program());
+    assert_eq!(failures(&other, "deaf", "timeout"), Some(1));
+    assert_eq!(failures(&other, "polite", "timeout"), Some(0));
+}
