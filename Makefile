@@ -112,11 +112,12 @@ audit: ## Check the dependencies against today's RustSec advisories; needs a net
 # NEW_ARGS chooses the source of the crates, e.g. NEW_ARGS="--git file://$PWD".
 NEW_ARGS ?= --path $(CURDIR)
 .PHONY: example
-example: build ## Write a project with `phalanx new` and run its domain and HTTP tests
+example: build ## Write a project with `phalanx new` and run its domain and HTTP tests; build examples/conduit
 	dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && cd "$$dir" && \
 		$(abspath $(PHALANX)) new guest-list $(NEW_ARGS) && cd guest-list && \
 		export CARGO_TARGET_DIR=$(abspath $(TARGET))/example && \
 		$(CARGO) test && $(CARGO) test --features server
+	CARGO_TARGET_DIR=$(abspath $(TARGET))/example $(CARGO) build --manifest-path examples/conduit/Cargo.toml
 
 .PHONY: cluster
 cluster: build ## Start three nodes, use them, kill a leader, go on, stop them again

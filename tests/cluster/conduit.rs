@@ -1,0 +1,184 @@
+//! `examples/conduit`, compiled into this binary, which starts itself as the nodes.
+
+mod endpoints;
+#[expect(
+    unreachable_pub,
+    dead_code,
+    reason = "it is the root of a program, whose `main` is not called"
+)]
+#[path = "../../examples/conduit/src/main.rs"]
+mod example;
+mod failover;
+mod feed;
+mod hs256;
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::ExitCode;
+
+use harness::cluster::{Cluster, SOON};
+use harness::http::{Client, Request, Response};
+use harness::node::NodeSetup;
+use harness::wait;
+use serde_json::{Value, json};
+
+const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
+const PASSWORD: &str = "correct horse";
+
+/// The test runner takes the command line, so the node's arguments go through a variable.
+const WRAPPER: [&str; 3] = [
+    "sh",
+    "-c",
+    r#"CONDUIT_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact conduit::program --ignored --nocapture"#,
+];
+
+#[test]
+#[ignore = "not a test: the program that the tests of this module start"]
+fn program() {
+    let Ok(arguments) = std::env::var("CONDUIT_ARGUMENTS") else {
+        return;
+    };
+    hs256::install();
+    let arguments = ["conduit"].into_iter().chain(arguments.lines());
+    let code = phalanx::cli::run(arguments, example::node);
+    std::process::exit(i32::from(code != ExitCode::SUCCESS));
+}
+
+fn as_conduit(setup: NodeSetup) -> NodeSetup {
+    let binary = std::env::current_exe().expect("the test binary has a path");
+    let setup = setup.built_as(&binary.display().to_string());
+    setup.wrapped_by(&WRAPPER).set("APP__JWT_SECRET", SECRET)
+}
+
+fn three_nodes(directory: &Path) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(as_conduit);
+    cluster.start_ready();
+    cluster
+}
+
+/// A front end behind a round-robin balancer: each request, and each retry, goes to the next node.
+#[derive(Clone)]
+struct Visitor {
+    addresses: Vec<SocketAddr>,
+    next: Cell<usize>,
+    token: Option<String>,
+}
+
+impl Visitor {
+    fn new(addresses: &[SocketAddr]) -> Self {
+        Self {
+            addresses: addresses.to_vec(),
+            next: Cell::new(0),
+            token: None,
+        }
+    }
+
+    fn with_token(&self, token: &str) -> Self {
+        Self {
+            token: Some(token.to_owned()),
+            ..self.clone()
+        }
+    }
+
+    fn register(&self, name: &str) -> Self {
+        let reply = self.call("POST", "/users", &registration(name), 201);
+        self.with_token(text(&reply["user"]["token"]))
+    }
+
+    /// Returns the slug.
+    fn publish(&self, title: &str, tags: &[&str]) -> String {
+        let reply = self.call("POST", "/articles", &article(title, tags), 201);
+        text(&reply["article"]["slug"]).to_owned()
+    }
+
+    /// Retries under `key` until a node gives a final answer. A null `body` is none.
+    fn send(&self, method: &str, path: &str, body: &Value, key: &str) -> Response {
+        let mut request = Request::new(method, &format!("/api{path}")).key(key);
+        if !body.is_null() {
+            let typed = request.header("Content-Type", "application/json");
+            request = typed.body(body.to_string());
+        }
+        if let Some(token) = &self.token {
+            request = request.header("Authorization", &format!("Token {token}"));
+        }
+        let mut last = String::new();
+        let answer = wait::poll(SOON, || {
+            let turn = self.next.replace(self.next.get() + 1);
+            let address = self.addresses[turn % self.addresses.len()];
+            match Client::new(address).try_send(&request) {
+                Ok(answer) if !matches!(answer.status, 429 | 503 | 504) => return Some(answer),
+                Ok(answer) => last = answer.text(),
+                Err(error) => last = error.to_string(),
+            }
+            None
+        });
+        answer.unwrap_or_else(|| panic!("{method} {path} gets no final answer: {last}"))
+    }
+
+    #[track_caller]
+    fn call(&self, method: &str, path: &str, body: &Value, status: u16) -> Value {
+        let answer = self.send(method, path, body, &uuid::Uuid::new_v4().to_string());
+        assert_eq!(answer.status, status, "{method} {path}: {}", answer.text());
+        if answer.body.is_empty() {
+            return Value::Null;
+        }
+        answer.json()
+    }
+
+    #[track_caller]
+    fn get(&self, path: &str) -> Value {
+        self.call("GET", path, &Value::Null, 200)
+    }
+
+    /// The titles on a page, and the total.
+    #[track_caller]
+    fn titles(&self, path: &str) -> (Vec<String>, u64) {
+        let page = self.get(path);
+        let articles = page["articles"].as_array().expect("a list");
+        let titles = articles.iter().map(|it| text(&it["title"]).to_owned());
+        let total = page["articlesCount"].as_u64().expect("a count");
+        (titles.collect(), total)
+    }
+}
+
+#[track_caller]
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
+
+fn registration(name: &str) -> Value {
+    let email = format!("{name}@example.com");
+    json!({"user": {"username": name, "email": email, "password": PASSWORD}})
+}
+
+fn article(title: &str, tags: &[&str]) -> Value {
+    json!({"article": {"title": title, "description": "About", "body": "Text", "tagList": tags}})
+}
+
+#[test]
+fn the_example_has_under_800_lines_of_code() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/conduit/src");
+    let mut lines = 0;
+    for file in directory.read_dir().expect("the example is there") {
+        let source = std::fs::read_to_string(file.expect("an entry").path()).expect("text");
+        let code = source.lines().map(str::trim);
+        lines += code
+            .filter(|line| !line.is_empty() && !line.starts_with("//"))
+            .count();
+    }
+    assert!((1..800).contains(&lines), "{lines}: see its README");
+}
+
+#[test]
+fn a_short_secret_stops_the_start() {
+    let directory = harness::temp_dir();
+    let setup = as_conduit(NodeSetup::new(directory.path()));
+    let mut node = setup.set("APP__JWT_SECRET", "guessable").spawn();
+    let status = node.wait_end(SOON).expect("it ends");
+    assert!(!status.success());
+    let log = node.log();
+    assert!(log.contains("app.jwt_secret must have"), "{log}");
+    assert!(!log.contains("guessable"), "{log}");
+}
