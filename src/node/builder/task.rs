@@ -13,7 +13,7 @@ use super::application::AnyError;
 use crate::client::Client;
 use crate::http::{App, readiness_checks};
 use crate::telemetry::user_code::{Failure, Monitor};
-use crate::util::backoff::Backoff;
+use crate::util::Backoff;
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_PAUSE: Duration = Duration::from_secs(1);
