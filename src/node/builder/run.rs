@@ -1,0 +1,154 @@
+//! Runs a node as a process: the runtime, signals and the exit code.
+
+use std::io::{self, Write as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use phalanx_actors::runtime::tasks::Tasks;
+use tokio::sync::mpsc;
+
+use super::NodeBuilder;
+use crate::node::care::restart;
+use crate::node::process::notify::{Newcomer, Notifier};
+use crate::node::process::prerequisites;
+use crate::node::process::signals::Signals;
+use crate::node::{NodeError, NodeFailure};
+use crate::settings::Settings;
+
+/// The exit code after a background task has panicked: the one that Rust gives a panic of the main thread.
+const EXIT_PANICKED: u8 = 101;
+/// How much longer than the grace period a stop may take after a panic. It may wait for the dead task.
+const PANIC_STOP_MARGIN: Duration = Duration::from_secs(5);
+
+/// How a node ended that was asked to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stopped {
+    /// Everything is answered and on disk.
+    InOrder,
+    /// It was asked twice, or could not stop in order after a panic.
+    AtOnce,
+    /// In order and unasked, because its index must be rebuilt.
+    ToRestart,
+}
+
+impl NodeBuilder {
+    /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
+    /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
+    ///
+    /// It first waits for a listen address that the machine lacks, and for a volume of `/etc/fstab` that would
+    /// hold the data directory. SIGHUP does not end it. Under systemd it sends what `Type=notify` expects.
+    #[must_use]
+    pub fn run(self, settings: Settings) -> ExitCode {
+        restart::allow();
+        let outcome = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .on_thread_start(crate::journal::mark_runtime_thread)
+            .build()
+            .map_err(|error| NodeError::Runtime(error).into())
+            .and_then(|runtime| {
+                let stopped = runtime.block_on(self.run_supervised(settings));
+                // Dropped, it would wait for whatever blocks a thread, as a look-up of a name may for long.
+                if matches!(stopped, Ok(Stopped::AtOnce)) {
+                    runtime.shutdown_background();
+                } else {
+                    runtime.shutdown_timeout(Duration::from_secs(1));
+                }
+                match stopped {
+                    Ok(Stopped::ToRestart) => {
+                        Err(NodeError::Runtime(restart::replace_process()).into())
+                    }
+                    stopped => stopped,
+                }
+            });
+        match outcome {
+            Ok(_) => ExitCode::SUCCESS,
+            Err(error) => {
+                tracing::error!(%error, "the node stops");
+                if !tracing::enabled!(tracing::Level::ERROR) {
+                    // With `log.level = "off"` there is no other word of it.
+                    writeln!(io::stderr().lock(), "phalanx: the node stops: {error}").ok();
+                }
+                match error {
+                    NodeFailure::Panic(_) => ExitCode::from(EXIT_PANICKED),
+                    _ => ExitCode::FAILURE,
+                }
+            }
+        }
+    }
+
+    /// A panic decides the outcome and limits the time that is left, also during the start or the stop.
+    async fn run_supervised(self, settings: Settings) -> Result<Stopped, NodeFailure> {
+        let tasks = Tasks::default();
+        let limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
+        let overdue = async {
+            tasks.panicked().await;
+            tokio::time::sleep(limit).await;
+        };
+        let stopped = tokio::select! {
+            stopped = tasks.scope(self.run_until_stopped(settings)) => stopped,
+            () = overdue => Ok(Stopped::AtOnce),
+        };
+        tasks
+            .first_panic()
+            .map_or(stopped, |panic| Err(panic.into()))
+    }
+
+    async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeFailure> {
+        // First of all: what has begun to start may be serving before it is there as a whole.
+        let mut signals = Signals::listen(self.settings_file.take()).map_err(NodeError::Runtime)?;
+        let notifier = Notifier::from_environment();
+        let stop_limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
+        tokio::select! {
+            () = prerequisites::wait(&settings, &notifier) => notifier.status("starting"),
+            signal = signals.next() => {
+                tracing::info!(signal, "asked to stop");
+                return Ok(Stopped::InOrder);
+            }
+        }
+        let newcomer = Newcomer::of(&settings);
+        let data_dir = settings.node.data_dir.clone();
+        let mut restarts = false;
+        let mut starting = Box::pin(self.launch(settings));
+        let mut started = tokio::select! {
+            node = &mut starting => Some(node?),
+            signal = signals.next() => {
+                tracing::info!(signal, "asked to stop while starting; will stop once it has started");
+                None
+            }
+        };
+        let mut refused = None;
+        if let Some(node) = &mut started {
+            let mut refusals = std::mem::replace(&mut node.refusals, mpsc::unbounded_channel().1);
+            tokio::select! {
+                Some(failure) = refusals.recv() => refused = Some(failure),
+                signal = signals.next() => {
+                    tracing::info!(signal, "asked to stop");
+                    notifier.stopping(stop_limit);
+                }
+                never = notifier.follow(node, newcomer) => match never {},
+                displaced = node.displaced() => return Err(displaced.into()),
+                _ = node.panicked() => {}
+                () = restart::needed(&data_dir) => restarts = true,
+            }
+        }
+        let stopping = async {
+            let node = match started {
+                Some(node) => node,
+                None => starting.await?,
+            };
+            let stopped = node.stop().await;
+            refused.map_or(stopped, Err)
+        };
+        tokio::select! {
+            stopped = stopping => match stopped {
+                _ if restarts => Ok(Stopped::ToRestart),
+                stopped => stopped.map(|()| Stopped::InOrder),
+            },
+            // Asked twice: somebody does not want to wait.
+            _ = signals.next() => {
+                tracing::warn!("asked again; stopping at once");
+                Ok(Stopped::AtOnce)
+            }
+        }
+    }
+}
