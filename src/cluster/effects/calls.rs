@@ -130,7 +130,7 @@ impl Calls {
         }
         let left = self.time_left(provider, effect);
         if left.is_zero() {
-            return Err(Undeliverable::Overdue(provider.last_error()));
+            return Err(Undeliverable::Overdue);
         }
         let Ok(slot) = tokio::time::timeout(left, provider.admit()).await else {
             return Ok(None);

@@ -62,12 +62,12 @@ pub(super) enum Undeliverable {
     Reply(RequestError),
     #[error("an earlier effect for the same target is parked")]
     Behind,
+    /// Whoever may read the source's history sees a reason, so it quotes no error of a handler.
     #[error(
         "the call has no outcome: it is older than its give_up_after_s. Ask its provider whether it took \
-         effect (last error here: {})",
-        .0.as_deref().unwrap_or("none")
+         effect; the log has the handler's errors"
     )]
-    Overdue(Option<String>),
+    Overdue,
     #[error("the handler of the call has returned what cannot be stored: {0}")]
     Unstorable(String),
 }

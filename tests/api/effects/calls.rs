@@ -199,14 +199,16 @@ fn pausing_does_not_repeat_a_running_call() {
 #[test]
 fn an_old_call_is_parked_until_an_operator_retries_or_rejects_it() {
     let provider = Provider::default();
-    let builder = with_settings("charge", |it| it.give_up_after_s = 3);
+    let builder = with_settings("charge", |it| it.give_up_after_s = 5);
     let node = TestNode::start(provider.serve(builder));
     for id in ["a", "b"] {
         send(&node, id, "Pay", &json!({"cents": 5}));
     }
     let reason = parked(&node, 2)[0]["reason"].to_string();
     assert!(reason.contains("give_up_after_s"), "{reason}");
-    assert!(reason.contains("the bank is down"), "{reason}");
+    // The error may be about another customer's call, and `history:` shows the reason.
+    assert!(!reason.contains("the bank is down"), "{reason}");
+    assert_eq!(charge_status(&node)["last_error"], "the bank is down");
 
     provider.is_up.store(true, Ordering::SeqCst);
     post(&node, "/v1/effects/cart:a:1:0/reject");

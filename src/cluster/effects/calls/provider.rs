@@ -93,10 +93,6 @@ impl Provider {
         Duration::from_secs(self.settings.give_up_after_s)
     }
 
-    pub(super) fn last_error(&self) -> Option<String> {
-        self.state.borrow().last_error.clone()
-    }
-
     pub(super) fn status(&self) -> CallStatus {
         let state = self.state.borrow();
         CallStatus {
@@ -288,7 +284,7 @@ mod tests {
         }
         provider.passed();
         assert_eq!(wait_for_slot(&provider).await, 0);
-        assert_eq!(provider.last_error(), None);
+        assert_eq!(provider.status().last_error, None);
 
         (0..FAILURES_TO_OPEN).for_each(|_| provider.failed("down"));
         drop(pending);
