@@ -4,6 +4,7 @@ mod cart;
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use harness::wait;
 use phalanx::axum::Router;
 use phalanx::axum::extract::State;
@@ -303,4 +304,22 @@ fn a_handlers_error_is_a_problem_that_denies_no_stored_command() {
     let history = node.get(&format!("/v1/aggregates/cart/{id}/events")).send();
     assert_eq!(history.json().as_array().map(Vec::len), Some(1));
     assert_eq!(both("two words").send().json()["code"], "invalid-header");
+}
+
+/// Drops one command in flight, as `try_join!` does when another fails.
+async fn abandon_and_add(State(client): State<Client>) -> Result<(), SendError<Cart>> {
+    let opening = client.send::<Cart>("c-2", open("Ada")).into_future();
+    drop(opening.now_or_never());
+    add(State(client)).await
+}
+
+#[test]
+fn a_handlers_error_does_not_deny_a_command_that_it_dropped() {
+    let node = TestNode::start(program().public_routes("/shop", |client: Client| {
+        let router = Router::new().route("/abandon", post(abandon_and_add));
+        router.with_state(client)
+    }));
+    let refused = node.request("POST", "/shop/abandon").send().json();
+    assert_eq!(refused["rejection"], "too-dear", "{refused}");
+    assert_eq!(refused["outcome"], "unknown");
 }

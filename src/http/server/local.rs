@@ -51,6 +51,25 @@ fn note_stored() {
     let _untracked = HAS_STORED.try_with(|has_stored| has_stored.set(true));
 }
 
+/// A command in flight. A handler that drops it, as `try_join!` does, has not undone it.
+struct InFlight {
+    is_answered: bool,
+}
+
+impl InFlight {
+    fn answered(mut self) {
+        self.is_answered = true;
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            note_stored();
+        }
+    }
+}
+
 /// Serves trusted code on any node, whatever its roles.
 #[derive(Debug)]
 pub(crate) struct LocalApi {
@@ -92,7 +111,9 @@ impl LocalApi {
         envelope.request.traceparent = current_traceparent();
         let (limit, within) = (app.limits.request_timeout(), app.limits.answer_within());
         let wait_until = wait_for.map(|wait| Instant::now() + wait.min(within));
+        let in_flight = InFlight { is_answered: false };
         let answer = timeout(limit, app.router.submit(&stream, &envelope, within)).await;
+        in_flight.answered();
         let answer = answer.map_err(|_| timed_out(true, limit));
         let answer = answer.and_then(|answer| answer.map_err(Problem::from));
         if answer.as_ref().is_err_and(Problem::may_be_applied) {
