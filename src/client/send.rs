@@ -63,7 +63,8 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
     }
 
     /// Like [`key`](Self::key), but a retry is recognised by the caller's `request` and the command's name.
-    /// The command's fields may then differ between attempts, as a price or a salted hash does.
+    /// The command's fields may then differ between attempts, as a price or a salted hash does. The
+    /// principals must be the same, also without `[auth]`.
     ///
     /// Only a hash of the key and a digest keyed with it are stored, so with a random key `request` may hold a
     /// password.

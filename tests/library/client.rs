@@ -261,6 +261,20 @@ async fn the_key_of_a_request_with_a_password_is_not_stored() {
     );
 }
 
+#[tokio::test]
+async fn the_reply_to_a_request_is_replayed_only_to_its_principal() {
+    let node = TestNode::start(program());
+    let client = node.client();
+    let add = |user: &str| {
+        let send = client.send::<Cart>("c-1", Command::Add { cents: 1 });
+        send.by(user).key_for("k", "tea")
+    };
+    add("ada").await.unwrap();
+    assert!(add("ada").await.unwrap().replayed());
+    let refused = Error::from(add("bob").await.unwrap_err());
+    assert_eq!(refused.code(), "idempotency-key-reused");
+}
+
 /// Opens a cart, and then adds too much to it.
 async fn open_and_add(State(client): State<Client>, key: IdempotencyKey) -> Result<(), Error> {
     let id = client.new_id("visitor", &key);

@@ -30,9 +30,10 @@ fn id_in(slug: &str) -> Result<&str> {
 
 /// Returns the sequence number of the command's event.
 async fn send(s: &Session, slug: &str, command: Command) -> Result<u64> {
-    let (user, id) = (s.user()?, id_in(slug)?);
+    let (user, id, request) = (s.user()?, id_in(slug)?, json!(command));
     let send = s.client.send::<Article>(id, command).by(user);
-    Ok(send.key(&s.key).await?.sequence_number())
+    // Unlike `key`, it never takes one user's command for the retry of another's.
+    Ok(send.key_for(&s.key, &request).await?.sequence_number())
 }
 
 fn content(form: &Form) -> Result<Content> {

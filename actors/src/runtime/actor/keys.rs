@@ -188,10 +188,11 @@ fn is_retry<A: Aggregate>(
         return true;
     }
     let sender = message.origin.as_ref().and_then(|o| o.principal.as_deref());
+    // An application that sends a digest may authenticate its users itself.
+    let is_restricted = term.services().restricts_replays() || message.key.request_digest.is_some();
     // A command from before there was authentication belongs to nobody, and its retry must still work.
-    let is_foreign = term.services().restricts_replays()
-        && principal != 0
-        && principal != principal_hash(sender.unwrap_or_default());
+    let is_foreign =
+        is_restricted && principal != 0 && principal != principal_hash(sender.unwrap_or_default());
     !is_foreign && fingerprint.matches(&message.fingerprint)
 }
 
