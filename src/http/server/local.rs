@@ -57,7 +57,7 @@ struct InFlight {
 }
 
 impl InFlight {
-    fn answered(mut self) {
+    fn answered(&mut self) {
         self.is_answered = true;
     }
 }
@@ -111,7 +111,7 @@ impl LocalApi {
         envelope.request.traceparent = current_traceparent();
         let (limit, within) = (app.limits.request_timeout(), app.limits.answer_within());
         let wait_until = wait_for.map(|wait| Instant::now() + wait.min(within));
-        let in_flight = InFlight { is_answered: false };
+        let mut in_flight = InFlight { is_answered: false };
         let answer = timeout(limit, app.router.submit(&stream, &envelope, within)).await;
         in_flight.answered();
         let answer = answer.map_err(|_| timed_out(true, limit));
