@@ -166,7 +166,8 @@ impl Table {
     /// # Errors
     /// When a column is missing, unknown, or of another type.
     pub(super) fn values(&self, mut row: Row) -> Result<Vec<Value>, HandlerError> {
-        if row.len() != self.columns.len() {
+        let declared = self.columns.iter().filter(|it| !is_derived(&it.name));
+        if row.len() != declared.count() {
             let unknown = row.columns().find(|name| self.find(name).is_none());
             if let Some(unknown) = unknown {
                 return Err(self.misfit(unknown, "there is no such column"));

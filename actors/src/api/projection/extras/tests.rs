@@ -168,6 +168,14 @@ fn a_value_that_is_not_of_its_columns_kind_is_refused() {
     }
 }
 
+#[test]
+fn an_unknown_column_is_refused_beside_a_float() {
+    let (column, text) = ("none".to_owned(), "lost".to_owned());
+    projecting::<Notes<0>>()
+        .when::<Desk>("d", DeskEvent::Overwritten { column, text })
+        .then_refused("`none` of table `notes`: there is no such column");
+}
+
 proptest! {
     #[test]
     fn stored_floats_keep_value_and_order(bits in any::<(u64, u64)>()) {
