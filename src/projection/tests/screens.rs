@@ -435,6 +435,9 @@ async fn sql_gives_the_same_types_on_both_stores(mut world: World) {
     assert_eq!(sums, [(3, -60_000, 0, 2.0, three)]);
     let text = "select avg(id) from posts where id < 5";
     assert_eq!(sql::<f64>(views, &world, text, &[]).await, [2.5]);
+    let text = "select id / $1, count(*) from posts group by id / $1 order by 1";
+    let groups: Vec<(i64, i64)> = sql(views, &world, text, &[SqlValue::Integer(2)]).await;
+    assert_eq!(groups, [(0, 1), (1, 2), (2, 2)]);
     let text = "select name from people_currencies order by name desc";
     assert_eq!(
         sql::<String>(views, &world, text, &[]).await,

@@ -3,7 +3,7 @@
 //! Invariant: what passes has balanced parentheses and no `;`, so it can stand as a subquery, where neither database
 //! accepts a write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::projection::Dialect;
 
@@ -110,7 +110,7 @@ impl<'a> Statement<'a> {
             .collect()
     }
 
-    /// The text with a placeholder of the dialect for each use of a value, and the values in that order.
+    /// The text with the dialect's placeholders, and the values in the order of their first use.
     pub(super) fn render<'v>(
         &self,
         dialect: Dialect,
@@ -118,6 +118,8 @@ impl<'a> Statement<'a> {
     ) -> Result<(String, Vec<&'v SqlValue>), StatementError> {
         let (mut text, mut bound) = (String::new(), Vec::new());
         let mut used = BTreeSet::new();
+        // A value keeps its placeholder, so that PostgreSQL recognizes an expression again in `GROUP BY`.
+        let mut places = BTreeMap::new();
         let mut is_numbered = None;
         for (kind, word) in &self.0 {
             if *kind != Kind::Placeholder {
@@ -137,12 +139,15 @@ impl<'a> Statement<'a> {
                 text.push_str(" NULL ");
                 continue;
             }
-            bound.push(value);
+            let place = *places.entry(number).or_insert_with(|| {
+                bound.push(value);
+                bound.len()
+            });
             let sign = match dialect {
                 Dialect::Sqlite => '?',
                 Dialect::Postgres => '$',
             };
-            text.push_str(&format!(" {sign}{} ", bound.len()));
+            text.push_str(&format!(" {sign}{place} "));
         }
         match (1..=values.len()).find(|number| !used.contains(number)) {
             Some(number) => Err(StatementError::Unused(number)),
@@ -175,7 +180,7 @@ mod tests {
     fn a_numbered_value_may_be_used_twice_and_null_is_not_bound() {
         let values = [SqlValue::Null, SqlValue::Integer(1)];
         let rendered = render("select ?2, $1, $2", &values).unwrap();
-        assert_eq!(rendered, ("select $1 , NULL , $2".to_owned(), 2));
+        assert_eq!(rendered, ("select $1 , NULL , $1".to_owned(), 1));
     }
 
     #[test]
