@@ -9,6 +9,7 @@ use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::types::{RegistrationError, SchemaError};
 
+use super::builder::application::ApplicationError;
 use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
 use crate::auth::AuthError;
@@ -131,7 +132,11 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Inbox(#[from] InboxError),
     #[error(transparent)]
+    Call(#[from] phalanx_actors::runtime::types::CallSetupError),
+    #[error(transparent)]
     InboxSetup(#[from] InboxSetupError),
+    #[error(transparent)]
+    Application(#[from] ApplicationError),
     #[error(transparent)]
     Schema(#[from] SchemaError),
     #[error(transparent)]
@@ -166,7 +171,9 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Settings(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Publication(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Inbox(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Call(error) => io::Error::new(InvalidInput, error),
             NodeFailure::InboxSetup(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Application(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Schema(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Sink(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),

@@ -60,6 +60,7 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("http.body_timeout_ms", 10, 600_000),
     ("http.idle_timeout_ms", 10, 3_600_000),
     ("http.request_timeout_ms", 10, 600_000),
+    ("http.route_timeout_ms", 10, 3_600_000),
     ("http.shutdown_linger_ms", 0, 60_000),
     ("http.max_body_bytes", 1024, 67_108_864),
     ("http.max_history_bytes", 1024, 67_108_864),
@@ -159,6 +160,19 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
 pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
     let mut found = Vec::new();
     ranges(extra, &mut found);
+    for (name, call) in &extra.calls {
+        for (key, value, least, most) in [
+            ("timeout_ms", call.timeout_ms, 10, 3_600_000),
+            ("max_in_flight", call.max_in_flight as u64, 1, 65_536),
+            ("give_up_after_s", call.give_up_after_s, 1, 31_536_000),
+        ] {
+            if !(least..=most).contains(&value) {
+                let key = format!("calls.{name}.{key}");
+                let rule = format!("`{key}` = {value} must be from {least} to {most}");
+                found.push(Violation::new(&[&key], rule));
+            }
+        }
+    }
     for (name, inbox) in &extra.inboxes {
         if inbox.secret_files.is_empty() {
             let key = format!("inboxes.{name}.secret_files");

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod client;
 mod coherence;
 mod example;
 mod golden_events;
@@ -14,6 +15,9 @@ mod openraft_storage;
 mod own_aggregate;
 mod public_paths;
 mod releases;
+mod routes;
 mod schemas;
+mod tutorial;
 mod validation;
+mod view_links;
 mod view_order;
