@@ -1,5 +1,5 @@
 //! The sample aggregates of the stock node, and their views: account, order, prescription and workshop day,
-//! and three with effects (transfer, standing order, customer).
+//! and three with effects (transfer, standing order, customer). [`MoveMoney`] is a transaction.
 //!
 //! This module holds only business rules. It does no I/O, reads the time only from
 //! [`phalanx_actors::Context`], and does not depend on storage or HTTP. The names of commands, fields,
@@ -11,6 +11,7 @@ use phalanx_actors::Justification;
 pub mod account;
 pub mod customer;
 pub mod inboxes;
+pub mod move_money;
 pub mod order;
 pub mod prescription;
 pub mod publications;
@@ -24,6 +25,7 @@ mod random_commands;
 
 pub use account::{Account, AccountCommand, AccountEvent, AccountRejection, AccountState};
 pub use customer::{Customer, CustomerCommand, CustomerEvent, CustomerRejection, CustomerState};
+pub use move_money::{MoveMoney, MoveRejection};
 pub use order::{Order, OrderCommand, OrderEvent, OrderRejection, OrderState};
 pub use prescription::{
     Prescription, PrescriptionCommand, PrescriptionEvent, PrescriptionRejection, PrescriptionState,

@@ -144,6 +144,11 @@ mod public_events {}
 #[doc = include_str!("../docs/inbox.md")]
 mod incoming_events {}
 
+/// And the transaction in this one.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/transactions.md")]
+mod transactions {}
+
 /// And the application in this one.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/applications.md")]

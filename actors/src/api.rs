@@ -8,3 +8,4 @@ pub mod names;
 pub mod projection;
 pub mod publication;
 pub mod request;
+pub mod transaction;

@@ -76,7 +76,7 @@ pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::{
-    aggregate, effects, evolution, inbox, names, projection, publication, request,
+    aggregate, effects, evolution, inbox, names, projection, publication, request, transaction,
 };
 #[doc(hidden)]
 pub use crate::compat::{
@@ -123,5 +123,6 @@ pub mod prelude {
         },
         publication::{Mappings, Publication},
         testkit,
+        transaction::{Abort, Participants, Transaction, Tx},
     };
 }

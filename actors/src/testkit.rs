@@ -1,5 +1,5 @@
-//! Given/when/then tests for aggregates, sagas over several of them (see [`world()`]), projections
-//! (see [`projecting`]), inboxes (see [`receiving`]) and hypothetical histories (see [`what_if()`]).
+//! Given/when/then tests for aggregates, sagas and transactions over several of them (see [`world()`]),
+//! projections (see [`projecting`]), inboxes (see [`receiving`]) and hypothetical histories (see [`what_if()`]).
 //!
 //! The kit runs the same pure functions as the runtime. Besides the test's own assertion, each `when` checks
 //! what the runtime relies on: events and state round-trip through their stored form, folding the stored
@@ -35,7 +35,7 @@ pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
 pub use self::shapes::shapes;
 pub use self::what_if::{WhatIf, what_if};
-pub use self::world::{World, world};
+pub use self::world::{TransactionError, World, world};
 
 /// Starts a test with the aggregate's past events.
 #[must_use]

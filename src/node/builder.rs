@@ -42,6 +42,7 @@ use crate::backup::{Backup, Store};
 use crate::client::Client;
 use crate::cluster::effects::calls;
 use crate::domain::inboxes::PaymentInbox;
+use crate::domain::move_money::MoveMoney;
 use crate::domain::publications::{Payments, Shipping};
 use crate::domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
@@ -193,7 +194,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds the sample aggregates of the stock node, with their views, publications and inbox.
+    /// Adds the sample aggregates of the stock node, with their transaction, views, publications and inbox.
     #[must_use]
     pub fn samples(self) -> Self {
         self.aggregate::<Account>()
@@ -203,6 +204,7 @@ impl NodeBuilder {
             .aggregate::<Transfer>()
             .aggregate::<StandingOrder>()
             .aggregate::<Customer>()
+            .transaction::<MoveMoney>()
             .publication::<Payments>()
             .publication::<Shipping>()
             .inbox::<PaymentInbox>()

@@ -2,4 +2,5 @@
 
 pub(crate) mod history_page;
 pub(crate) mod readme_tour;
+mod transactions_page;
 mod tutorial;

@@ -4,6 +4,7 @@
 mod calls;
 mod erased;
 mod guard;
+mod transactions;
 mod validation;
 
 use std::any::Any;
@@ -16,6 +17,8 @@ use serde_json::{Map, Value, json};
 pub use self::calls::{CallHandler, CallSetupError};
 use self::erased::Typed;
 pub(crate) use self::erased::{AnswerReceiver, ErasedType};
+pub(crate) use self::transactions::Prepared;
+pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
 use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
 use super::shapes::Shapes;
@@ -24,6 +27,7 @@ use crate::api::effects::{Effects, Reactor};
 use crate::api::evolution::{self, UpcasterError};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
+pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::record::Record;
 use crate::format::variant;
 use crate::replay::fold::guarded;
@@ -76,6 +80,7 @@ pub struct TypeRegistry {
     /// For each type `A` that has any, its `Vec<Reactor<A>>`.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
     calls: BTreeMap<&'static str, CallHandler>,
+    transactions: BTreeMap<&'static str, transactions::Registered>,
     shapes: Shapes,
 }
 

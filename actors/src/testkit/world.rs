@@ -1,9 +1,11 @@
-//! Runs several aggregates in memory, with their commands, timers, claims and calls.
+//! Runs several aggregates in memory, with their commands, transactions, timers, claims and calls.
 //!
 //! Effects are delivered one at a time in the order in which they were decided, through the same JSON
 //! form as on a node. That is one of the orders that a cluster may choose.
 
 #![expect(clippy::panic, reason = "a test kit reports by panicking")]
+
+mod transaction;
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,6 +16,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
+pub use self::transaction::TransactionError;
+use self::transaction::{AnyCopy, WorkingCopy};
 use super::{Given, given, later};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::calls::{Call, CallError, Returned};
@@ -53,6 +57,7 @@ pub fn world() -> World {
         timers: BTreeMap::new(),
         timer_slots: BTreeMap::new(),
         timers_set: 0,
+        has_one_shard: false,
     };
     world.aggregate::<Claim>()
 }
@@ -67,6 +72,7 @@ pub struct World {
     /// By aggregate and name. A slot may be empty: its timer has fired.
     timer_slots: BTreeMap<(StreamName, String), TimerSlot>,
     timers_set: u64,
+    has_one_shard: bool,
 }
 
 /// Answers a call, given its input as JSON.
@@ -483,6 +489,8 @@ trait AnyInstances: Any {
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 
     fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
+
+    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy>;
 }
 
 impl<A: Aggregate> AnyInstances for Instances<A> {
@@ -492,6 +500,10 @@ impl<A: Aggregate> AnyInstances for Instances<A> {
 
     fn state_json(&self, id: &str) -> Option<Box<RawValue>> {
         serde_json::value::to_raw_value(&self.by_id.get(id)?.given.state).ok()
+    }
+
+    fn copy(&self, id: &str, now: Timestamp) -> Box<dyn AnyCopy> {
+        Box::new(WorkingCopy::of(self, id, now))
     }
 
     fn deliver(&mut self, id: &str, command: &JsonCommand, now: Timestamp) -> Delivered {

@@ -26,3 +26,4 @@ mod state_cache;
 mod support;
 mod testkit;
 mod unchanged_reads;
+mod world_transactions;

@@ -11,6 +11,7 @@ use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::evolution;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, StateView};
+use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::correlation_id;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
@@ -42,6 +43,12 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
 
     /// Parses a command and drops it.
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure>;
+
+    /// Parses a client's command for a transaction, without regard to its schema.
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
+
+    /// Checks a client's command against its schema, if that is enforced.
+    fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure>;
 
     /// From now on, the commands of clients must fit their schemas.
     fn validate_commands(&self) -> Result<(), SchemaError>;
@@ -179,7 +186,7 @@ impl<A: Aggregate> Typed<A> {
     }
 }
 
-fn malformed(mismatch: Mismatch) -> Failure {
+pub(super) fn malformed(mismatch: Mismatch) -> Failure {
     Failure {
         pointer: Some(mismatch.pointer),
         ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
@@ -229,6 +236,14 @@ impl<A: Aggregate> ErasedType for Typed<A> {
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
         self.parse(name, body, is_effect)?;
         self.validate(name, body, is_effect)
+    }
+
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
+        Ok(Box::new(self.parse(name, body, false)?))
+    }
+
+    fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
+        self.validate(name, body, false)
     }
 
     fn validate_commands(&self) -> Result<(), SchemaError> {

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use boon::{Compiler, ErrorKind, Format, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
 use serde_json::Value;
 
+use super::transactions::Registered;
 use super::{TypeRegistry, variants};
 use crate::api::aggregate::Aggregate;
 use crate::format::variant::{self, Mismatch, brief};
@@ -26,7 +27,7 @@ const IP: Format = Format {
 #[error("`{aggregate_type}`: the schema of a command cannot be enforced: {reason}")]
 #[non_exhaustive]
 pub struct SchemaError {
-    /// The type whose command it is.
+    /// The type whose command it is, or the name of a transaction.
     pub aggregate_type: &'static str,
     /// What is wrong, and where.
     pub reason: String,
@@ -45,13 +46,17 @@ impl fmt::Debug for CommandSchemas {
 }
 
 impl TypeRegistry {
-    /// Has the commands of clients checked against their schemas, for all types that are registered by now.
+    /// Has the commands of clients checked against their schemas, for all types and transactions that are
+    /// registered by now.
     ///
     /// # Errors
     /// When a schema is invalid, or refers to another document.
     pub fn validate_commands(&self) -> Result<(), SchemaError> {
         let mut types = self.types.values();
-        types.try_for_each(|(_, erased)| erased.validate_commands())
+        types.try_for_each(|(_, erased)| erased.validate_commands())?;
+        self.transactions
+            .values()
+            .try_for_each(Registered::validate)
     }
 }
 
@@ -64,11 +69,26 @@ impl CommandSchemas {
             if let Some(schema) = command.schema.as_object_mut() {
                 schema.remove("$defs");
             }
-            root["$defs"][format!("command-{}", names.len())] = command.schema;
-            names.push(command.name);
+            let definition = format!("command-{}", names.len());
+            names.push((command.name, format!("{URL}#/$defs/{definition}")));
+            root["$defs"][definition] = command.schema;
         }
+        Self::compile(A::TYPE, root, names)
+    }
+
+    /// The body of a transaction, as the only command of that name.
+    pub(super) fn of_transaction(name: &'static str, schema: Value) -> Result<Self, SchemaError> {
+        Self::compile(name, schema, vec![(name.to_owned(), URL.to_owned())])
+    }
+
+    /// `names` has each command with the address of its schema within `root`.
+    fn compile(
+        aggregate_type: &'static str,
+        root: Value,
+        names: Vec<(String, String)>,
+    ) -> Result<Self, SchemaError> {
         let error = |reason| SchemaError {
-            aggregate_type: A::TYPE,
+            aggregate_type,
             reason,
         };
         let mut compiler = Compiler::new();
@@ -79,8 +99,8 @@ impl CommandSchemas {
         let added = compiler.add_resource(URL, root);
         added.map_err(|reason| error(format!("{reason:#}")))?;
         let (mut schemas, mut by_name) = (Schemas::new(), BTreeMap::new());
-        for (at, name) in names.into_iter().enumerate() {
-            let compiled = compiler.compile(&format!("{URL}#/$defs/command-{at}"), &mut schemas);
+        for (name, address) in names {
+            let compiled = compiler.compile(&address, &mut schemas);
             let index = compiled.map_err(|reason| error(format!("{reason:#}")))?;
             by_name.insert(name, index);
         }

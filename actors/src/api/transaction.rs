@@ -1,0 +1,352 @@
+//! Transactions: one decision over several aggregates of a partition, stored whole or not at all.
+//!
+//! In the id `acme!a-1`, `acme` is the partition. Aggregates of one partition share a shard, whatever
+//! their types. In a cluster of one shard, all aggregates count as one partition.
+
+pub(crate) mod members;
+
+use std::cell::OnceCell;
+use std::error::Error;
+use std::fmt::{self, Debug};
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::members::{Aborted, AnyCommand, Ended, InvalidTransaction, Members, internal, malformed};
+use super::aggregate::Aggregate;
+use super::names::StreamName;
+use super::request::{Answer, Failure};
+use crate::format::variant::{self, brief};
+
+/// The most aggregates that a transaction may name, and the most commands and conditions that it may have.
+pub const MAX_ITEMS: usize = 100;
+
+/// A request that reads and changes several aggregates at once.
+///
+/// It is a struct with named fields, which are the body of `POST /v1/transactions/NAME`; its doc comment is
+/// its description. Both functions are pure, like [`Aggregate::decide`]. No other command reaches a
+/// participant during the decision, and each aggregate's own rules still apply.
+///
+/// ```
+/// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
+/// # use booking::*;
+/// use phalanx_actors::prelude::*;
+///
+/// /// Reserves all of the seats, or none.
+/// #[derive(Debug, Deserialize, JsonSchema)]
+/// struct ReserveAll { seats: Vec<String> }
+///
+/// #[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
+/// enum NoRejection {}
+///
+/// impl Transaction for ReserveAll {
+///     const NAME: &'static str = "ReserveAll";
+///     type Rejection = NoRejection;
+///
+///     fn participants(&self, all: &mut Participants) {
+///         for seat in &self.seats {
+///             all.add::<Seat>(seat);
+///         }
+///     }
+///
+///     fn decide(self, tx: &mut Tx<'_>) -> Result<(), Abort<NoRejection>> {
+///         for seat in &self.seats {
+///             tx.send::<Seat>(seat, SeatCommand::Reserve {})?;
+///         }
+///         Ok(())
+///     }
+/// }
+///
+/// let mut world = testkit::world().aggregate::<Seat>();
+/// world.send::<Seat>("hall!2", SeatCommand::Reserve {})?;
+/// let seats = vec!["hall!1".into(), "hall!2".into()];
+/// assert!(world.transact(ReserveAll { seats }).is_err());
+/// assert!(!world.state::<Seat>("hall!1").is_reserved);
+/// # Ok::<(), SeatRejection>(())
+/// ```
+pub trait Transaction: Debug + DeserializeOwned + JsonSchema + Send + Sized + 'static {
+    /// The name in URLs and permissions, imperative like a command's: `MoveMoney`. It has 1 to 64 letters,
+    /// digits and `_`, and starts with a letter.
+    const NAME: &'static str;
+
+    /// Why the transaction's own rules refuse it: an enum, like [`Aggregate::Rejection`]. It may be empty.
+    type Rejection: Error + JsonSchema + PartialEq + Send + Serialize;
+
+    /// Names every aggregate that [`Self::decide`] may read or change. They need not exist yet. The
+    /// idempotency key belongs to the first one.
+    fn participants(&self, all: &mut Participants);
+
+    /// Sends commands to the participants and checks their states. If it returns `Ok`, the events of all
+    /// commands are stored together.
+    ///
+    /// # Errors
+    /// A [`Self::Rejection`] or a [`Refused`]; `?` converts both. Nothing is stored or set off then.
+    fn decide(self, tx: &mut Tx<'_>) -> Result<(), Abort<Self::Rejection>>;
+}
+
+/// The aggregates that a transaction names.
+#[derive(Debug)]
+pub struct Participants {
+    streams: Vec<StreamName>,
+    invalid: Option<InvalidTransaction>,
+}
+
+impl Participants {
+    /// Adds the aggregate of type `A` with this id; adding one twice changes nothing. An invalid id, or more
+    /// than [`MAX_ITEMS`] aggregates, makes the request a 400.
+    pub fn add<A: Aggregate>(&mut self, id: &str) -> &mut Self {
+        self.add_named(A::TYPE, id);
+        self
+    }
+
+    pub(crate) fn new() -> Self {
+        Self {
+            streams: Vec::new(),
+            invalid: None,
+        }
+    }
+
+    fn add_named(&mut self, aggregate_type: &str, id: &str) {
+        if self.invalid.is_none() {
+            let stream = stream_name(aggregate_type, id, None);
+            self.invalid = stream.and_then(|stream| self.insert(stream)).err();
+        }
+    }
+
+    /// Returns the aggregate's index among the participants.
+    pub(crate) fn insert(&mut self, stream: StreamName) -> Result<usize, InvalidTransaction> {
+        if let Some(known) = self.streams.iter().position(|known| *known == stream) {
+            return Ok(known);
+        }
+        if self.streams.len() == MAX_ITEMS {
+            let detail = format!("a transaction may name at most {MAX_ITEMS} aggregates");
+            return Err(malformed("", detail).into());
+        }
+        self.streams.push(stream);
+        Ok(self.streams.len() - 1)
+    }
+
+    /// The aggregates in the order in which they were first named, if they share a shard under any
+    /// shard count, or the cluster has only one.
+    pub(crate) fn finish(self, shards: u32) -> Result<Vec<StreamName>, InvalidTransaction> {
+        if let Some(invalid) = self.invalid {
+            return Err(invalid);
+        }
+        let Some((first, others)) = self.streams.split_first() else {
+            return Err(malformed("", "the transaction names no aggregate").into());
+        };
+        let partition = first.partition();
+        let is_apart = |other: &&StreamName| partition.is_none() || other.partition() != partition;
+        match others.iter().find(is_apart) {
+            Some(other) if shards > 1 => Err(InvalidTransaction::CrossPartition(format!(
+                "{first} and {other} share no partition: the ids in a transaction must have the same \
+                 text before a `!`, as `acme!a-1` and `acme!a-2` do"
+            ))),
+            _ => Ok(self.streams),
+        }
+    }
+}
+
+/// `index` is that of the item of a list which names it.
+pub(crate) fn stream_name(
+    aggregate_type: &str,
+    id: &str,
+    index: Option<usize>,
+) -> Result<StreamName, InvalidTransaction> {
+    StreamName::new(aggregate_type, id).map_err(|error| InvalidTransaction::InvalidId {
+        index,
+        detail: format!("`{}` is not an id: {error}", brief(id.to_owned())),
+    })
+}
+
+/// A transaction in progress: the participants' states, with the events of the commands sent so far.
+///
+/// The first [`Refused`] is final. Every later call is refused too, and the transaction fails even if
+/// [`Transaction::decide`] returns `Ok`.
+pub struct Tx<'a> {
+    streams: &'a [StreamName],
+    members: &'a mut dyn Members,
+    /// The commands and conditions that have passed.
+    items: usize,
+    aborted: OnceCell<Box<Aborted>>,
+}
+
+impl Debug for Tx<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tx")
+            .field("participants", &self.streams)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'a> Tx<'a> {
+    /// Has a participant decide a command, and applies the events to its state. The command may be one that
+    /// is hidden from HTTP clients.
+    ///
+    /// # Errors
+    /// When the aggregate rejects the command. The client gets that rejection with the command's `index`,
+    /// unless the transaction returns one of its own instead. Also when the aggregate is no participant, or
+    /// [`MAX_ITEMS`] commands were sent before.
+    pub fn send<A: Aggregate>(&mut self, id: &str, command: A::Command) -> Result<(), Refused>
+    where
+        A::Command: Serialize,
+    {
+        let participant = self.find(A::TYPE, id)?;
+        let Some(name) = variant::variant_name(&command) else {
+            return Err(self.fail(internal("a command must be an enum")));
+        };
+        self.send_to(participant, name, Box::new(command))
+    }
+
+    /// A participant's state; the default if it has no events.
+    ///
+    /// # Errors
+    /// When the aggregate is no participant.
+    pub fn state<A: Aggregate>(&self, id: &str) -> Result<&A::State, Refused> {
+        let state = self.members.state(self.find(A::TYPE, id)?);
+        state.downcast_ref().ok_or_else(|| self.other_type(A::TYPE))
+    }
+
+    /// The number of a participant's events; 0 means that it does not exist.
+    ///
+    /// # Errors
+    /// When the aggregate is no participant.
+    pub fn sequence_number<A: Aggregate>(&self, id: &str) -> Result<u64, Refused> {
+        Ok(self.members.sequence_number(self.find(A::TYPE, id)?))
+    }
+
+    /// The time of the decision, and of all its events.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.members.now()
+    }
+
+    /// The sender of the transaction, if known.
+    #[must_use]
+    pub fn principal(&self) -> Option<&str> {
+        self.members.principal()
+    }
+
+    /// The real-world time, if the client sent one.
+    #[must_use]
+    pub fn occurred_at(&self) -> Option<Timestamp> {
+        self.members.occurred_at()
+    }
+
+    pub(crate) fn new(streams: &'a [StreamName], members: &'a mut dyn Members) -> Self {
+        Self {
+            streams,
+            members,
+            items: 0,
+            aborted: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn send_to(
+        &mut self,
+        participant: usize,
+        name: &str,
+        command: AnyCommand,
+    ) -> Result<(), Refused> {
+        if self.items == MAX_ITEMS {
+            let detail = format!("a transaction may send at most {MAX_ITEMS} commands");
+            return Err(self.fail(malformed("", detail)));
+        }
+        if let Err(answer) = self.members.send(participant, name, command) {
+            return Err(self.refuse_item(participant, *answer));
+        }
+        self.items += 1;
+        Ok(())
+    }
+
+    /// Refuses the next item unless the participant has this many events.
+    pub(crate) fn require(&self, participant: usize, sequence_number: u64) -> Result<(), Refused> {
+        let current_sequence_number = self.members.sequence_number(participant);
+        if current_sequence_number == sequence_number {
+            return Ok(());
+        }
+        let mismatch = Answer::SequenceMismatch {
+            current_sequence_number,
+        };
+        Err(self.refuse_item(participant, mismatch))
+    }
+
+    /// Passes an item without a command.
+    pub(crate) fn observe(&mut self, participant: usize) {
+        self.members.observe(participant);
+        self.items += 1;
+    }
+
+    /// The outcome, given what the transaction's code returned. Its own rejection replaces that of a command,
+    /// but hides no failure.
+    pub(crate) fn finish<R>(self, returned: Result<(), Abort<R>>) -> Result<(), Ended<R>> {
+        let is_rejection = |aborted: &Aborted| matches!(aborted.answer, Answer::Rejected { .. });
+        match (self.aborted.into_inner(), returned) {
+            (None, Ok(())) => Ok(()),
+            (aborted, Err(Abort(Some(own)))) if aborted.as_deref().is_none_or(is_rejection) => {
+                Err(Ended::Own(own))
+            }
+            (Some(aborted), _) => Err(Ended::Aborted(aborted)),
+            (None, Err(_)) => {
+                let failure = internal("the transaction returned the refusal of another one");
+                Err(Ended::Aborted(Aborted::whole(Answer::Failed(failure))))
+            }
+        }
+    }
+
+    fn find(&self, aggregate_type: &str, id: &str) -> Result<usize, Refused> {
+        if self.aborted.get().is_some() {
+            return Err(Refused(()));
+        }
+        let is_it = |s: &StreamName| s.id() == id && s.aggregate_type() == aggregate_type;
+        self.streams.iter().position(is_it).ok_or_else(|| {
+            self.fail(internal(brief(format!(
+                "the transaction uses {aggregate_type}/{id}, which its `participants` does not name"
+            ))))
+        })
+    }
+
+    fn other_type(&self, aggregate_type: &str) -> Refused {
+        self.fail(internal(format!(
+            "`{aggregate_type}` is registered as another Rust type than the transaction uses"
+        )))
+    }
+
+    fn fail(&self, failure: Failure) -> Refused {
+        self.abort(Aborted::whole(Answer::Failed(failure)))
+    }
+
+    fn refuse_item(&self, participant: usize, answer: Answer) -> Refused {
+        let item = Some((self.items, self.streams[participant].clone()));
+        self.abort(Box::new(Aborted { item, answer }))
+    }
+
+    fn abort(&self, aborted: Box<Aborted>) -> Refused {
+        self.aborted.get_or_init(|| aborted);
+        Refused(())
+    }
+}
+
+/// A step of a transaction did not pass. The [`Tx`] keeps the reason; pass this on with `?`.
+// It must not implement `Error`, or the two conversions into `Abort` would overlap.
+#[derive(Debug)]
+pub struct Refused(());
+
+/// Ends a transaction without storing anything. It is made from a [`Refused`] or from the transaction's own
+/// rejection, with `?` or `.into()`.
+#[derive(Debug)]
+pub struct Abort<R>(pub(crate) Option<R>);
+
+impl<R: Error> From<R> for Abort<R> {
+    fn from(rejection: R) -> Self {
+        Self(Some(rejection))
+    }
+}
+
+impl<R> From<Refused> for Abort<R> {
+    fn from(_: Refused) -> Self {
+        Self(None)
+    }
+}

@@ -1,0 +1,128 @@
+//! What lies between a transaction and its participants. The runtime and the test kit each implement
+//! [`Members`].
+
+use std::any::Any;
+use std::error::Error;
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, Failure, FailureKind};
+use crate::format::variant;
+
+/// A value of an aggregate's `Command` type.
+pub(crate) type AnyCommand = Box<dyn Any + Send>;
+
+/// Working copies of a transaction's participants. `participant` counts them in the order in which they were
+/// first named.
+pub(crate) trait Members {
+    /// The time of the decision.
+    fn now(&self) -> Timestamp;
+
+    fn principal(&self) -> Option<&str>;
+
+    fn occurred_at(&self) -> Option<Timestamp>;
+
+    /// A value of the aggregate's `State` type, with the events of earlier commands.
+    fn state(&self, participant: usize) -> &dyn Any;
+
+    fn sequence_number(&self, participant: usize) -> u64;
+
+    /// Decides a command, folds its events and adds one result. An `Err` is a rejection or a failure, after
+    /// which no participant is used again.
+    fn send(
+        &mut self,
+        participant: usize,
+        name: &str,
+        command: AnyCommand,
+    ) -> Result<(), Box<Answer>>;
+
+    /// Adds the result of a condition that holds.
+    fn observe(&mut self, participant: usize);
+}
+
+/// Why a decision stores nothing.
+#[derive(Debug)]
+pub(crate) struct Aborted {
+    /// The index and the aggregate of the command or condition that did not pass, if one is the reason.
+    pub(crate) item: Option<(usize, StreamName)>,
+    /// A rejection, a sequence mismatch or a failure.
+    pub(crate) answer: Answer,
+}
+
+impl Aborted {
+    /// For a reason that is not one item's.
+    pub(crate) fn whole(answer: Answer) -> Box<Self> {
+        Box::new(Self { item: None, answer })
+    }
+}
+
+/// As [`Aborted`], but keeps the transaction's own rejection typed.
+pub(crate) enum Ended<R> {
+    Own(R),
+    Aborted(Box<Aborted>),
+}
+
+/// Why a request is refused before any aggregate sees it.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidTransaction {
+    /// No transaction has this name: 404 `unknown-transaction`.
+    #[error("{0}")]
+    Unknown(String),
+    /// Its aggregates have no common partition: 400 `cross-partition`.
+    #[error("{0}")]
+    CrossPartition(String),
+    /// It names an aggregate by an invalid id.
+    #[error("{detail}")]
+    InvalidId {
+        /// The item of the list that does.
+        index: Option<usize>,
+        /// A message for the client.
+        detail: String,
+    },
+    /// A failure that a command can have too. Its pointer starts at the transaction's body.
+    #[error("{failure}")]
+    Failed {
+        /// The item of the list that has it.
+        index: Option<usize>,
+        /// What is wrong.
+        failure: Failure,
+    },
+}
+
+impl From<Failure> for InvalidTransaction {
+    fn from(failure: Failure) -> Self {
+        Self::Failed {
+            index: None,
+            failure,
+        }
+    }
+}
+
+pub(crate) fn malformed(pointer: impl Into<String>, detail: impl Into<String>) -> Failure {
+    Failure {
+        pointer: Some(pointer.into()),
+        ..Failure::new(FailureKind::MalformedBody, detail)
+    }
+}
+
+/// A mistake in the application's code. The pointer tells the client that the outcome is known.
+pub(crate) fn internal(reason: impl AsRef<str>) -> Failure {
+    let detail = format!("nothing was stored: {}", reason.as_ref());
+    Failure {
+        pointer: Some(String::new()),
+        ..Failure::new(FailureKind::Internal, detail)
+    }
+}
+
+/// A rejection as clients get it.
+pub(crate) fn rejected<R: Error + Serialize>(rejection: &R) -> Result<Answer, serde_json::Error> {
+    let (code, fields) = variant::code_and_fields(rejection)?;
+    Ok(Answer::Rejected {
+        code,
+        detail: rejection.to_string(),
+        fields,
+    })
+}

@@ -1,0 +1,299 @@
+//! The registry of transactions. It turns a request into its participants and a decision over them, for the
+//! application's transactions and for the built-in list alike.
+
+mod list;
+
+use std::sync::OnceLock;
+
+use serde_json::{Value, json};
+
+pub use self::list::{ListItem, list_items};
+use super::erased::malformed;
+use super::validation::CommandSchemas;
+use super::{PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, text, variants};
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, Failure};
+use crate::api::transaction::members::{
+    Aborted, Ended, InvalidTransaction, Members, internal, rejected,
+};
+use crate::api::transaction::{Abort, Participants, Transaction, Tx};
+use crate::format::variant::{self, Mismatch, brief};
+use crate::replay::fold::guarded;
+
+const MAX_NAME_BYTES: usize = 64;
+
+/// A transaction's description, derived from its code.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TransactionDescription {
+    /// The name in URLs and permissions.
+    pub name: &'static str,
+    /// From its doc comment.
+    pub description: String,
+    /// JSON Schema of its body: always an object.
+    pub schema: Value,
+    /// Why its own rules may refuse it.
+    pub rejections: Vec<VariantDescription>,
+}
+
+/// Why a transaction was not registered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactionSetupError {
+    /// Not a usable name.
+    #[error(
+        "`{0}` is not the name of a transaction: use 1 to 64 of A-Z, a-z, 0-9 and _, starting with a letter"
+    )]
+    Name(&'static str),
+    /// Two transactions of one name.
+    #[error("there are two transactions called `{0}`")]
+    Taken(&'static str),
+    /// Its body would not be a JSON object.
+    #[error("the transaction `{0}` must be a struct with named fields")]
+    NotAStruct(&'static str),
+    /// Its rejections would have no codes.
+    #[error("the rejections of the transaction `{0}` must be an externally tagged enum")]
+    NotAnEnum(&'static str),
+    /// A field of a rejection would not reach the client.
+    #[error(
+        "`{name}`: the rejection {rejection} has a field `{field}`, which is reserved in problem \
+         responses"
+    )]
+    TakenField {
+        /// The transaction's name.
+        name: &'static str,
+        /// The rejection.
+        rejection: String,
+        /// The field.
+        field: &'static str,
+    },
+}
+
+/// A parsed request's decision. The transaction's own rejection is already an answer.
+type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send>;
+
+/// Parses a body and names its participants.
+type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
+
+#[derive(Debug)]
+pub(super) struct Registered {
+    description: TransactionDescription,
+    parse: Parse,
+    /// Set if it is enforced.
+    schema: OnceLock<CommandSchemas>,
+}
+
+impl Registered {
+    /// From now on, bodies must fit the schema.
+    pub(super) fn validate(&self) -> Result<(), SchemaError> {
+        let TransactionDescription { name, schema, .. } = &self.description;
+        let compiled = CommandSchemas::of_transaction(name, schema.clone())?;
+        self.schema.get_or_init(|| compiled);
+        Ok(())
+    }
+
+    fn check_schema(&self, body: &[u8]) -> Result<(), Failure> {
+        match self.schema.get() {
+            Some(schema) => schema.check(self.description.name, body).map_err(malformed),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A request that is ready to be decided.
+pub(crate) struct Prepared {
+    streams: Vec<StreamName>,
+    /// `Err` is the violation of a schema. It waits for the key's lookup, because the request may be the
+    /// retry of one that was stored under a looser schema.
+    decide: Result<Decide, Box<Aborted>>,
+}
+
+impl Prepared {
+    /// The participants: distinct, at least one, and in the order in which they were first named.
+    pub(crate) fn streams(&self) -> &[StreamName] {
+        &self.streams
+    }
+
+    /// Runs the transaction. A panic of its code is a failure; after any `Err` the members are to be dropped.
+    pub(crate) fn decide(self, members: &mut dyn Members) -> Result<(), Box<Aborted>> {
+        let decide = self.decide?;
+        let mut tx = Tx::new(&self.streams, members);
+        let returned = guarded(|| Ok(decide(&mut tx)))
+            .unwrap_or_else(|panic| Err(Abort(Some(Box::new(Answer::Failed(panicked(&panic)))))));
+        tx.finish(returned).map_err(|ended| match ended {
+            Ended::Own(answer) => Aborted::whole(*answer),
+            Ended::Aborted(aborted) => aborted,
+        })
+    }
+}
+
+impl TypeRegistry {
+    /// Adds a transaction.
+    ///
+    /// # Errors
+    /// When its name is invalid or taken, or clients could not use its body or its rejections.
+    pub fn register_transaction<T: Transaction>(&mut self) -> Result<(), TransactionSetupError> {
+        let schema = schemars::schema_for!(T).to_value();
+        // No value fits the schema of an enum without variants.
+        let is_empty = schemars::schema_for!(T::Rejection).get("not") == Some(&json!({}));
+        let rejections = variants::<T::Rejection>().or(is_empty.then(Vec::new));
+        self.add_transaction(describe(T::NAME, schema, rejections)?, parse::<T>)
+    }
+
+    fn add_transaction(
+        &mut self,
+        description: TransactionDescription,
+        parse: Parse,
+    ) -> Result<(), TransactionSetupError> {
+        let name = description.name;
+        if self.transactions.contains_key(name) {
+            return Err(TransactionSetupError::Taken(name));
+        }
+        let registered = Registered {
+            description,
+            parse,
+            schema: OnceLock::new(),
+        };
+        self.transactions.insert(name, registered);
+        Ok(())
+    }
+
+    /// The description of a transaction.
+    #[must_use]
+    pub fn transaction(&self, name: &str) -> Option<&TransactionDescription> {
+        self.transactions.get(name).map(|known| &known.description)
+    }
+
+    /// All transactions but the built-in list, by name.
+    pub fn transactions(&self) -> impl Iterator<Item = &TransactionDescription> {
+        self.transactions.values().map(|known| &known.description)
+    }
+
+    /// The aggregates of a request in a cluster of `shards` shards: distinct, at least one, and in the order
+    /// in which they are first named. Without a `name`, the body is a list of commands and conditions.
+    ///
+    /// # Errors
+    /// When the transaction or a type is unknown, the body does not fit, or there is no common partition.
+    pub fn participants(
+        &self,
+        name: Option<&str>,
+        body: &[u8],
+        shards: u32,
+    ) -> Result<Vec<StreamName>, InvalidTransaction> {
+        match name {
+            Some(name) => Ok(self
+                .parse_transaction(self.registered(name)?, body, shards)?
+                .0),
+            None => self.list_participants(body, shards),
+        }
+    }
+
+    /// Makes the checks of [`Self::participants`], and parses all that the decision needs.
+    pub(crate) fn prepare_transaction(
+        &self,
+        name: Option<&str>,
+        body: &[u8],
+        shards: u32,
+    ) -> Result<Prepared, InvalidTransaction> {
+        let Some(name) = name else {
+            return self.prepare_list(body, shards);
+        };
+        let known = self.registered(name)?;
+        let (streams, decide) = self.parse_transaction(known, body, shards)?;
+        let decide = match known.check_schema(body) {
+            Ok(()) => Ok(decide),
+            Err(failure) => Err(Aborted::whole(Answer::Failed(failure))),
+        };
+        Ok(Prepared { streams, decide })
+    }
+
+    fn registered(&self, name: &str) -> Result<&Registered, InvalidTransaction> {
+        self.transactions.get(name).ok_or_else(|| {
+            let name = brief(name.to_owned());
+            let detail = format!("there is no transaction `{name}`; GET /v1/types lists them");
+            InvalidTransaction::Unknown(detail)
+        })
+    }
+
+    fn parse_transaction(
+        &self,
+        known: &Registered,
+        body: &[u8],
+        shards: u32,
+    ) -> Result<(Vec<StreamName>, Decide), InvalidTransaction> {
+        let mut all = Participants::new();
+        let decide = guarded(|| Ok((known.parse)(body, &mut all)))
+            .map_err(|panic| panicked(&panic))?
+            .map_err(malformed)?;
+        let streams = all.finish(shards)?;
+        let mut types = streams.iter().map(StreamName::aggregate_type);
+        if let Some(unknown) = types.find(|name| !self.types.contains_key(*name)) {
+            let name = known.description.name;
+            let reason = format!("`{name}` names the type `{unknown}`, which is not registered");
+            return Err(internal(reason).into());
+        }
+        Ok((streams, decide))
+    }
+}
+
+fn parse<T: Transaction>(body: &[u8], all: &mut Participants) -> Result<Decide, Mismatch> {
+    let transaction: T = variant::parse_object(body)?;
+    transaction.participants(all);
+    Ok(Box::new(move |tx: &mut Tx<'_>| {
+        let decided = transaction.decide(tx);
+        decided.map_err(|Abort(own)| Abort(own.map(|own| own_answer(rejected(&own)))))
+    }))
+}
+
+fn own_answer(rejection: Result<Answer, serde_json::Error>) -> Box<Answer> {
+    Box::new(rejection.unwrap_or_else(|error| {
+        let reason = format!("the transaction's rejection cannot be written as JSON: {error}");
+        Answer::Failed(internal(reason))
+    }))
+}
+
+fn panicked(reason: &str) -> Failure {
+    tracing::error!(reason, "a transaction failed");
+    internal(format!("the transaction failed: {reason}"))
+}
+
+fn describe(
+    name: &'static str,
+    mut schema: Value,
+    rejections: Option<Vec<VariantDescription>>,
+) -> Result<TransactionDescription, TransactionSetupError> {
+    let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic());
+    if !starts_well || name.len() > MAX_NAME_BYTES || !name.bytes().all(allowed) {
+        return Err(TransactionSetupError::Name(name));
+    }
+    if schema["type"] != "object" {
+        return Err(TransactionSetupError::NotAStruct(name));
+    }
+    let rejections = rejections.ok_or(TransactionSetupError::NotAnEnum(name))?;
+    for rejection in &rejections {
+        let fields = &rejection.schema["properties"];
+        // `index` tells the rejection of a command from the transaction's own.
+        let mut reserved = PROBLEM_FIELDS.into_iter().chain(["index"]);
+        if let Some(field) = reserved.find(|field| fields.get(*field).is_some()) {
+            return Err(TransactionSetupError::TakenField {
+                name,
+                rejection: rejection.name.clone(),
+                field,
+            });
+        }
+    }
+    let description = text(schema.get("description"));
+    if let Some(members) = schema.as_object_mut() {
+        members.retain(|key, _| !matches!(key.as_str(), "$schema" | "title" | "description"));
+    }
+    Ok(TransactionDescription {
+        name,
+        description,
+        schema,
+        rejections,
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,226 @@
+//! Runs a transaction in a [`World`], on copies of its participants.
+
+use std::any::Any;
+
+use jiff::Timestamp;
+
+use super::{Instance, Instances, World, not_added};
+use crate::api::aggregate::Aggregate;
+use crate::api::effects::Reactor;
+use crate::api::names::StreamName;
+use crate::api::request::Answer;
+use crate::api::transaction::members::{Aborted, AnyCommand, Ended, Members, rejected};
+use crate::api::transaction::{Participants, Transaction, Tx};
+use crate::format::effects::Action;
+use crate::testkit::{Given, given};
+
+/// Why [`World::transact`] stored nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactionError<R> {
+    /// The transaction's own rejection.
+    #[error("{0}")]
+    Rejected(R),
+    /// An aggregate rejected one of the commands.
+    #[error("command {index} was rejected as `{code}`")]
+    CommandRejected {
+        /// The number of commands that were sent before it.
+        index: usize,
+        /// The rejection's code, such as `insufficient-funds`.
+        code: String,
+    },
+}
+
+impl World {
+    /// Counts all aggregates as one partition, as a cluster with `cluster.shards = 1` does.
+    #[must_use]
+    pub fn one_shard(mut self) -> Self {
+        self.has_one_shard = true;
+        self
+    }
+
+    /// Decides a transaction and keeps all of its events or none. Then it delivers all resulting effects and
+    /// due timers. [`Transaction`] has an example.
+    ///
+    /// # Errors
+    /// The transaction's own rejection, or that of one of its commands.
+    ///
+    /// # Panics
+    /// As [`send`](Self::send) does, and when a node would refuse the transaction for another reason than a
+    /// rejection: its participants share no partition, it uses an aggregate that it did not name, or it
+    /// exceeds [`MAX_ITEMS`](crate::transaction::MAX_ITEMS).
+    #[track_caller]
+    pub fn transact<T: Transaction>(
+        &mut self,
+        transaction: T,
+    ) -> Result<(), TransactionError<T::Rejection>> {
+        let mut all = Participants::new();
+        transaction.participants(&mut all);
+        let (streams, mut copies) = self.copy(all);
+        let mut tx = Tx::new(&streams, &mut copies);
+        let returned = transaction.decide(&mut tx);
+        let result = match tx.finish(returned) {
+            Ok(()) => {
+                self.keep(&streams, copies);
+                Ok(())
+            }
+            Err(Ended::Own(rejection)) => Err(TransactionError::Rejected(rejection)),
+            Err(Ended::Aborted(aborted)) => {
+                let (index, code) = command_rejection(*aborted);
+                Err(TransactionError::CommandRejected { index, code })
+            }
+        };
+        self.run_until(self.now);
+        result
+    }
+
+    #[track_caller]
+    fn copy(&self, all: Participants) -> (Vec<StreamName>, Copies) {
+        let streams = match all.finish(if self.has_one_shard { 1 } else { u32::MAX }) {
+            Ok(streams) => streams,
+            Err(invalid) => panic!("the transaction is invalid: {invalid}"),
+        };
+        let mut copies = Copies {
+            now: self.now,
+            members: Vec::new(),
+            actions: Vec::new(),
+        };
+        for stream in &streams {
+            let Some(instances) = self.types.get(stream.aggregate_type()) else {
+                not_added(stream.aggregate_type())
+            };
+            copies.members.push(instances.copy(stream.id(), self.now));
+        }
+        (streams, copies)
+    }
+
+    fn keep(&mut self, streams: &[StreamName], copies: Copies) {
+        for member in copies.members {
+            member.keep(self);
+        }
+        for (participant, actions) in copies.actions {
+            self.schedule(&streams[participant], actions, None);
+        }
+    }
+}
+
+#[track_caller]
+fn command_rejection(aborted: Aborted) -> (usize, String) {
+    match (aborted.item, aborted.answer) {
+        (Some((index, _)), Answer::Rejected { code, .. }) => (index, code),
+        (_, Answer::Failed(failure)) => panic!("the transaction failed: {failure}"),
+        (_, other) => panic!("the transaction failed: {other:?}"),
+    }
+}
+
+struct Copies {
+    now: Timestamp,
+    members: Vec<Box<dyn AnyCopy>>,
+    /// The effects of each command, with its participant.
+    actions: Vec<(usize, Vec<Action>)>,
+}
+
+impl Members for Copies {
+    fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    fn principal(&self) -> Option<&str> {
+        None
+    }
+
+    fn occurred_at(&self) -> Option<Timestamp> {
+        None
+    }
+
+    fn state(&self, participant: usize) -> &dyn Any {
+        self.members[participant].state()
+    }
+
+    fn sequence_number(&self, participant: usize) -> u64 {
+        self.members[participant].sequence_number()
+    }
+
+    fn send(
+        &mut self,
+        participant: usize,
+        _name: &str,
+        command: AnyCommand,
+    ) -> Result<(), Box<Answer>> {
+        let actions = self.members[participant].send(command)?;
+        self.actions.push((participant, actions));
+        Ok(())
+    }
+
+    fn observe(&mut self, _participant: usize) {}
+}
+
+/// A [`WorkingCopy`] of a type that is only known by its name.
+pub(super) trait AnyCopy {
+    fn state(&self) -> &dyn Any;
+
+    fn sequence_number(&self) -> u64;
+
+    fn send(&mut self, command: AnyCommand) -> Result<Vec<Action>, Box<Answer>>;
+
+    /// Replaces the original.
+    fn keep(self: Box<Self>, world: &mut World);
+}
+
+pub(super) struct WorkingCopy<A: Aggregate> {
+    given: Given<A>,
+    new_events: Vec<A::Event>,
+    reactors: Vec<Reactor<A>>,
+}
+
+impl<A: Aggregate> WorkingCopy<A> {
+    pub(super) fn of(instances: &Instances<A>, id: &str, now: Timestamp) -> Self {
+        let mut given = given::<A>([]).id(id).at(now);
+        if let Some(original) = instances.by_id.get(id) {
+            given.state = original.given.state.clone();
+            given.sequence_number = original.given.sequence_number;
+        }
+        Self {
+            given,
+            new_events: Vec::new(),
+            reactors: instances.reactors.clone(),
+        }
+    }
+}
+
+impl<A: Aggregate> AnyCopy for WorkingCopy<A> {
+    fn state(&self) -> &dyn Any {
+        &self.given.state
+    }
+
+    fn sequence_number(&self) -> u64 {
+        self.given.sequence_number
+    }
+
+    fn send(&mut self, command: AnyCommand) -> Result<Vec<Action>, Box<Answer>> {
+        let Ok(command) = command.downcast::<A::Command>() else {
+            panic!("`{}` was added as another Rust type", A::TYPE)
+        };
+        match self.given.decide(*command, &self.reactors) {
+            Ok((events, actions)) => {
+                self.new_events.extend(events);
+                Ok(actions)
+            }
+            Err(rejection) => match rejected(&rejection) {
+                Ok(answer) => Err(Box::new(answer)),
+                Err(error) => panic!("a rejection must be serializable as JSON: {error}"),
+            },
+        }
+    }
+
+    fn keep(self: Box<Self>, world: &mut World) {
+        let Self {
+            given, new_events, ..
+        } = *self;
+        let by_id = &mut world.instances_mut::<A>().by_id;
+        let original = by_id.remove(&given.aggregate_id);
+        let mut events = original.map_or_else(Vec::new, |original| original.events);
+        events.extend(new_events);
+        by_id.insert(given.aggregate_id.clone(), Instance { given, events });
+    }
+}

@@ -1,0 +1,60 @@
+//! A transfer between two accounts of one partition, as a transaction. Between partitions it takes the saga
+//! [`Transfer`](super::Transfer).
+//!
+//! Invariant: the amount is in exactly one of the accounts, and never in one of another currency.
+
+use phalanx_actors::transaction::{Abort, Participants, Transaction, Tx};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Account, AccountCommand};
+
+/// Moves money between two accounts of one partition, all or nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MoveMoney {
+    /// The id of the account that pays.
+    pub from: String,
+    /// The id of the account that receives.
+    pub to: String,
+    /// The amount in cents, above 0.
+    pub amount_cents: i64,
+}
+
+/// Why money is not moved although both accounts would accept it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum MoveRejection {
+    /// The accounts have different currencies.
+    #[error("the accounts have different currencies")]
+    CurrencyMismatch,
+}
+
+impl Transaction for MoveMoney {
+    const NAME: &'static str = "MoveMoney";
+
+    type Rejection = MoveRejection;
+
+    fn participants(&self, all: &mut Participants) {
+        all.add::<Account>(&self.from).add::<Account>(&self.to);
+    }
+
+    fn decide(self, tx: &mut Tx<'_>) -> Result<(), Abort<MoveRejection>> {
+        let amount_cents = self.amount_cents;
+        let deposit = AccountCommand::Deposit {
+            amount_cents,
+            reference: None,
+        };
+        tx.send::<Account>(&self.from, AccountCommand::Withdraw { amount_cents })?;
+        tx.send::<Account>(&self.to, deposit)?;
+        // Last, so that a missing account is `account-not-open`.
+        if tx.state::<Account>(&self.from)?.currency != tx.state::<Account>(&self.to)?.currency {
+            return Err(MoveRejection::CurrencyMismatch.into());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;
