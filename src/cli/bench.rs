@@ -35,6 +35,8 @@ mod tests;
 use std::process::ExitCode;
 
 pub use self::args::{Args, Distribution, KeyMode, Mode, Route};
+use self::choice::Pairs;
+use self::plan::Plan;
 pub use self::report::Report;
 pub use self::run::{BenchError, measure};
 use super::client::NodeUrl;
@@ -55,6 +57,15 @@ pub(super) struct Arguments {
     /// With `--effects`: number of timers (standing orders) to leave pending during the measurement.
     #[arg(long, default_value_t = 0, requires = "effects", value_name = "COUNT")]
     idle_timers: u64,
+    /// Send the transaction `MoveMoney` instead of commands. All accounts are in one partition: a `--prefix` without
+    /// `!` gets one at its end.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "PAIRS",
+        conflicts_with_all = ["effects", "command", "setup_command", "aggregate_type", "withdrawals"]
+    )]
+    transfers: Option<Pairs>,
 }
 
 /// Lets `--url` or `PHALANX_URL` replace the positional URLs. The default address does not, because a run
@@ -71,6 +82,9 @@ impl Arguments {
     pub(super) fn run(mut self) -> ExitCode {
         if self.args.urls.is_empty() {
             self.args.urls.push(self.node.url);
+        }
+        if let Some(pairs) = self.transfers {
+            return run_plan(Plan::transfers(self.args, pairs));
         }
         if !self.effects {
             return run(self.args);
@@ -91,14 +105,18 @@ impl Arguments {
 /// (it is named on standard error) and 2 when the arguments make no sense.
 #[must_use]
 pub fn run(args: Args) -> ExitCode {
-    let json = args.json;
-    let plan = match plan::Plan::new(args) {
+    run_plan(Plan::new(args))
+}
+
+fn run_plan(plan: Result<Plan, BenchError>) -> ExitCode {
+    let plan = match plan {
         Ok(plan) => plan,
         Err(error) => {
             eprintln!("phalanx bench: {error}");
             return ExitCode::from(2);
         }
     };
+    let json = plan.args.json;
     let report = match run::measure_plan(plan) {
         Ok(report) => report,
         Err(error) => {

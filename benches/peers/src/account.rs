@@ -30,6 +30,15 @@ struct Amount {
     amount_cents: u64,
 }
 
+/// The body of the transaction `MoveMoney`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MoveMoney {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) amount_cents: i64,
+}
+
 /// An account's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Account {

@@ -57,6 +57,9 @@ pub(crate) struct Args {
     /// Measure only these, such as `phalanx,rocksdb-floor` or `phalanx-3,postgres-3,etcd-3`.
     #[arg(long, value_delimiter = ',', conflicts_with = "variants")]
     only: Vec<Contestant>,
+    /// Measure only transfers, beside deposits to the same accounts, on Phalanx and PostgreSQL.
+    #[arg(long, conflicts_with = "variants")]
+    transfers: bool,
     /// Where data directories are made. It must be on a real disk and open to other users.
     #[arg(long, default_value = "/var/tmp")]
     scratch_dir: PathBuf,
@@ -138,6 +141,11 @@ async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     if !args.variants.variants.is_empty() {
         return variants::compare(args).await;
     }
+    let unable = |one: &&Contestant| args.transfers && !one.has_transactions();
+    if let Some(contestant) = args.only.iter().find(unable) {
+        let why = format!("{} takes no transfers", contestant.name());
+        return Err(CompareError::Measure(why));
+    }
     let (contestants, skipped) = installed(args);
     let mut samples = Samples::new();
     let (idle, failures) = everything(args, &contestants, &mut samples).await;
@@ -149,7 +157,10 @@ async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
 fn installed(args: &Args) -> (Vec<Contestant>, Vec<String>) {
     let mut here = Vec::new();
     let mut skipped = Vec::new();
-    let wanted = |one: &Contestant| args.only.is_empty() || args.only.contains(one);
+    let wanted = |one: &Contestant| {
+        (args.only.is_empty() || args.only.contains(one))
+            && (!args.transfers || one.has_transactions())
+    };
     for contestant in Contestant::ALL.into_iter().filter(wanted) {
         match contestant.missing(args) {
             None => here.push(contestant),
@@ -169,7 +180,8 @@ async fn everything(
     samples: &mut Samples,
 ) -> (Vec<f64>, Vec<String>) {
     let mut failures = all_rounds(args, contestants, samples).await;
-    if !contestants.contains(&Contestant::Phalanx3) || !cfg!(target_os = "linux") {
+    if args.transfers || !contestants.contains(&Contestant::Phalanx3) || !cfg!(target_os = "linux")
+    {
         return (Vec::new(), failures);
     }
     eprintln!("compare: three idle nodes");
@@ -206,14 +218,16 @@ async fn one_turn(
 ) -> Result<(), CompareError> {
     let mut running = Variant::stock(contestant).start(args).await?;
     running.ready().await?;
-    measure::prepare(args, &running, Load::of(args, &measure::WRITES)).await?;
-    for workload in measure::workloads(contestant) {
-        let load = Load::of(args, &workload);
-        let sample = measure::measure(args, &running, load).await?.sample;
-        running.still_whole().await?;
-        eprintln!("compare:   {:<36} {}", workload.name, sample.describe());
-        let of_contestant = samples.entry(contestant.name()).or_default();
-        of_contestant.entry(workload.name).or_default().push(sample);
+    for (setup, workloads) in measure::stages(args, contestant) {
+        measure::prepare(args, &running, Load::of(args, &setup)).await?;
+        for workload in workloads {
+            let load = Load::of(args, &workload);
+            let sample = measure::measure(args, &running, load).await?.sample;
+            running.still_whole().await?;
+            eprintln!("compare:   {:<36} {}", workload.name, sample.describe());
+            let of_contestant = samples.entry(contestant.name()).or_default();
+            of_contestant.entry(workload.name).or_default().push(sample);
+        }
     }
     Ok(())
 }

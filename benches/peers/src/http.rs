@@ -1,4 +1,4 @@
-//! The URLs of the account's commands and of its fresh read, over any store.
+//! The URLs of the account's commands, of its fresh read and of transfers, over any store.
 //!
 //! It owns shapes and statuses and refuses everything that a peer does not need: retry keys,
 //! conditions, justifications (they are accepted and ignored).
@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::serve::ListenerExt;
 
-use crate::account::{Account, Command, Outcome, Refusal};
+use crate::account::{Account, Command, MoveMoney, Outcome, Refusal};
 
 /// What a peer has to do.
 pub(crate) trait Store: Send + Sync + 'static {
@@ -30,6 +30,20 @@ pub(crate) trait Store: Send + Sync + 'static {
     fn read(&self, id: &str) -> impl Future<Output = Result<Option<Account>, Refusal>> + Send;
 }
 
+/// A store that also has transactions.
+pub(crate) trait Ledger: Store {
+    /// Withdraws and deposits, both or neither; returns the outcomes in that order.
+    fn transfer(
+        &self,
+        transfer: &MoveMoney,
+    ) -> impl Future<Output = Result<[Outcome; 2], Refusal>> + Send;
+}
+
+/// The URL that a [`Ledger`] has besides those of every store.
+pub(crate) fn ledger_routes<S: Ledger>() -> Router<Arc<S>> {
+    Router::new().route("/v1/transactions/MoveMoney", post(transfer::<S>))
+}
+
 /// Serves a store that is made without the runtime.
 pub(crate) fn serve(
     listen: SocketAddr,
@@ -38,15 +52,16 @@ pub(crate) fn serve(
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?
-        .block_on(serve_in_runtime(listen, store))
+        .block_on(serve_in_runtime(listen, store, Router::new()))
 }
 
 /// Serves a store until the process is told to end.
 pub(crate) async fn serve_in_runtime<S: Store>(
     listen: SocketAddr,
     store: S,
+    own_routes: Router<Arc<S>>,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let router = Router::new()
+    let router = own_routes
         .route(
             "/v1/aggregates/account/{id}/commands/{command}",
             post(command::<S>),
@@ -83,6 +98,27 @@ async fn command<S: Store>(
     }
 }
 
+async fn transfer<S: Ledger>(State(store): State<Arc<S>>, body: Bytes) -> Response {
+    let Ok(transfer) = serde_json::from_slice::<MoveMoney>(&body) else {
+        return refused(&Refusal::Malformed);
+    };
+    let [withdrawn, deposited] = match store.transfer(&transfer).await {
+        Ok(outcomes) => outcomes,
+        Err(refusal) => return refused(&refusal),
+    };
+    let position = format!("0:{}", deposited.position);
+    let body = format!(
+        r#"{{"position":"{position}","results":[{},{}]}}"#,
+        result(&transfer.from, &withdrawn),
+        result(&transfer.to, &deposited)
+    );
+    let headers = [
+        (CONTENT_TYPE, "application/json".to_owned()),
+        (HeaderName::from_static("phalanx-position"), position),
+    ];
+    (headers, body).into_response()
+}
+
 async fn read<S: Store>(State(store): State<Arc<S>>, Path(id): Path<String>) -> Response {
     let account = match store.read(&id).await {
         Ok(Some(account)) => account,
@@ -115,16 +151,21 @@ fn committed(id: &str, outcome: &Outcome) -> Response {
         StatusCode::OK
     };
     let position = format!("0:{}", outcome.position);
-    let body = format!(
-        r#"{{"aggregate_type":"account","aggregate_id":"{id}","sequence_number":{number},"position":"{position}","events":[{{"type":"{}","sequence_number":{number}}}]}}"#,
-        outcome.event_type
-    );
     let headers = [
         (CONTENT_TYPE, "application/json".to_owned()),
         (ETAG, format!("\"{number}\"")),
         (HeaderName::from_static("phalanx-position"), position),
     ];
-    (status, headers, body).into_response()
+    (status, headers, result(id, outcome)).into_response()
+}
+
+/// The body that answers one command.
+fn result(id: &str, outcome: &Outcome) -> String {
+    let (number, position) = (outcome.sequence_number, outcome.position);
+    format!(
+        r#"{{"aggregate_type":"account","aggregate_id":"{id}","sequence_number":{number},"position":"0:{position}","events":[{{"type":"{}","sequence_number":{number}}}]}}"#,
+        outcome.event_type
+    )
 }
 
 fn refused(refusal: &Refusal) -> Response {

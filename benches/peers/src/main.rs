@@ -43,7 +43,7 @@ enum Command {
     Wal(ListenAndStore),
     /// axum over RocksDB: one writer thread, one synced batch for whatever waits.
     RocksdbFloor(ListenAndStore),
-    /// axum over PostgreSQL: one transaction a command.
+    /// axum over PostgreSQL: one transaction a command or a transfer.
     Postgres(postgres::Args),
     /// Drive a Redis server directly, with the rule in Lua, and print a report.
     RedisBench(redis::Args),

@@ -3,15 +3,15 @@
 //!
 //! A command is one statement that changes the row under the rule and inserts the event, so it
 //! costs one round trip and one commit. That is kinder to PostgreSQL than a transaction of several
-//! statements.
+//! statements. A transfer is one call of a function, at the same cost.
 
 use std::net::SocketAddr;
 
 use deadpool_postgres::{Manager, ManagerConfig, Pool, RecyclingMethod, Runtime};
 use tokio_postgres::{NoTls, Row};
 
-use crate::account::{Account, Command, Outcome, Refusal, record};
-use crate::http::{Store, serve_in_runtime};
+use crate::account::{Account, Command, MoveMoney, Outcome, Refusal, record};
+use crate::http::{Ledger, Store, ledger_routes, serve_in_runtime};
 
 /// Settings of the PostgreSQL peer.
 #[derive(Debug, clap::Args)]
@@ -61,6 +61,54 @@ const CHANGE: &str = "
     INSERT INTO event (aggregate_id, sequence_number, event_type, record)
     SELECT id, sequence_number, $3, $4 FROM changed RETURNING sequence_number, position";
 
+/// Locks the rows in one order, so that transfers cannot deadlock and need no retry. The order is
+/// descending because the hot account has the lowest id, and is thus held for the shortest time.
+const MOVE_MONEY: &str = "
+    CREATE OR REPLACE FUNCTION move_money(
+        payer text, payee text, cents bigint, withdrawal bytea, deposit bytea
+    ) RETURNS SETOF event LANGUAGE plpgsql AS $$
+    DECLARE
+        debited account;
+        credited account;
+    BEGIN
+        IF payee > payer THEN
+            UPDATE account
+            SET balance_cents = balance_cents + cents, sequence_number = sequence_number + 1
+            WHERE id = payee RETURNING * INTO credited;
+        END IF;
+        UPDATE account
+        SET balance_cents = balance_cents - cents, sequence_number = sequence_number + 1
+        WHERE id = payer AND balance_cents >= cents RETURNING * INTO debited;
+        IF NOT FOUND THEN
+            PERFORM FROM account WHERE id = payer;
+            RAISE '%', CASE WHEN FOUND THEN 'insufficient-funds' ELSE 'account-not-open' END;
+        END IF;
+        IF payee <= payer THEN
+            UPDATE account
+            SET balance_cents = balance_cents + cents, sequence_number = sequence_number + 1
+            WHERE id = payee RETURNING * INTO credited;
+        END IF;
+        IF credited.id IS NULL THEN
+            RAISE 'account-not-open';
+        ELSIF credited.currency <> debited.currency THEN
+            RAISE 'currency-mismatch';
+        END IF;
+        RETURN QUERY
+            INSERT INTO event (aggregate_id, sequence_number, event_type, record)
+            VALUES (payer, debited.sequence_number, 'MoneyWithdrawn', withdrawal),
+                   (payee, credited.sequence_number, 'MoneyDeposited', deposit)
+            RETURNING *;
+    END $$";
+
+/// What `move_money` raises.
+const TRANSFER_REJECTIONS: [&str; 3] = [
+    "insufficient-funds",
+    "account-not-open",
+    "currency-mismatch",
+];
+
+const TRANSFER: &str = "SELECT sequence_number, position FROM move_money($1, $2, $3, $4, $5)";
+
 const READ: &str =
     "SELECT owner, currency, balance_cents, sequence_number FROM account WHERE id = $1";
 
@@ -83,7 +131,8 @@ pub(crate) fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
             .runtime(Runtime::Tokio1)
             .build()?;
         pool.get().await?.batch_execute(SCHEMA).await?;
-        serve_in_runtime(args.listen, Postgres { pool }).await
+        pool.get().await?.batch_execute(MOVE_MONEY).await?;
+        serve_in_runtime(args.listen, Postgres { pool }, ledger_routes()).await
     })
 }
 
@@ -138,6 +187,30 @@ impl Store for Postgres {
     }
 }
 
+impl Ledger for Postgres {
+    async fn transfer(&self, transfer: &MoveMoney) -> Result<[Outcome; 2], Refusal> {
+        let (from, to, cents) = (&transfer.from, &transfer.to, transfer.amount_cents);
+        if cents <= 0 {
+            return Err(Refusal::Rejected("amount-not-positive"));
+        }
+        let withdrawal = record(from, "MoneyWithdrawn", 0, cents);
+        let deposit = record(to, "MoneyDeposited", 0, cents);
+        let client = self.pool.get().await.map_err(failed)?;
+        let statement = client.prepare_cached(TRANSFER).await.map_err(failed)?;
+        let rows = client
+            .query(&statement, &[from, to, &cents, &withdrawal, &deposit])
+            .await
+            .map_err(|error| rejected_or_failed(&error))?;
+        let [withdrawn, deposited] = rows.as_slice() else {
+            return Err(failed("a transfer did not store two events"));
+        };
+        Ok([
+            outcome(withdrawn, "MoneyWithdrawn")?,
+            outcome(deposited, "MoneyDeposited")?,
+        ])
+    }
+}
+
 impl Postgres {
     /// Names the rule that kept a statement from changing a row.
     async fn why_not(&self, id: &str) -> Result<Refusal, Refusal> {
@@ -155,6 +228,15 @@ fn outcome(row: &Row, event_type: &'static str) -> Result<Outcome, Refusal> {
         sequence_number: row.try_get(0).map_err(failed)?,
         position: position.unsigned_abs(),
     })
+}
+
+fn rejected_or_failed(error: &tokio_postgres::Error) -> Refusal {
+    let Some(raised) = error.as_db_error() else {
+        return failed(error);
+    };
+    let mut codes = TRANSFER_REJECTIONS.into_iter();
+    let code = codes.find(|code| *code == raised.message());
+    code.map_or_else(|| failed(raised), Refusal::Rejected)
 }
 
 fn failed(error: impl std::fmt::Display) -> Refusal {

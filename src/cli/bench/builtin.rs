@@ -1,4 +1,4 @@
-//! The built-in account and order workloads: request bodies, amounts and command mix.
+//! The built-in account, transfer and order workloads: request bodies, amounts and command mix.
 //!
 //! Accounts are the introductory workload; their events hold one number and take three bytes.
 //! Orders measure events of a given size, reached by padding a line's product name.
@@ -8,6 +8,7 @@
 
 use phalanx_actors::format::codec;
 
+use super::choice::Pairs;
 use super::plan::WeightedCommand;
 use super::run::BenchError;
 use super::template::{Shape, Template};
@@ -21,6 +22,8 @@ const MAX_EVENT_BYTES: usize = 60_000;
 const QUANTITIES: (u64, u64) = (200, 999);
 /// The price of everything: one price makes one line, whatever is added to it.
 const UNIT_PRICE_CENTS: i64 = 100;
+/// Covers a billion transfers, so that none is rejected.
+const TRANSFER_FUNDS_CENTS: u64 = 1_000_000_000_000;
 
 /// A type whose commands are known here.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -30,6 +33,8 @@ pub(crate) enum Builtin {
         /// The share of withdrawals.
         withdrawals: f64,
     },
+    /// Transactions that move money between accounts.
+    Transfers(Pairs),
     /// More of the same product.
     Order {
         /// The length of its name.
@@ -57,6 +62,11 @@ impl Builtin {
                     },
                 ]
             }
+            Self::Transfers(_) => vec![WeightedCommand {
+                template: Template::transfer(shape),
+                share: 1.0,
+                amounts: (100, 999),
+            }],
             Self::Order { product_bytes } => vec![WeightedCommand {
                 template: add_item(shape, product_bytes),
                 share: 1.0,
@@ -68,20 +78,23 @@ impl Builtin {
     /// What each aggregate gets first.
     pub(super) fn setup(self, shape: Shape<'_>) -> Vec<Template> {
         match self {
-            Self::Account { .. } => vec![
-                Template::command(
-                    shape,
-                    "OpenAccount",
-                    r#"{"owner":"{pad}","currency":"EUR"}"#,
-                ),
-                Template::command(shape, "Deposit", r#"{"amount_cents":1000}"#),
-            ],
+            Self::Account { .. } => open_account(shape, 1000),
+            Self::Transfers(_) => open_account(shape, TRANSFER_FUNDS_CENTS),
             Self::Order { product_bytes } => vec![
                 Template::command(shape, "CreateOrder", r#"{"customer":"{pad}"}"#),
                 add_item(shape, product_bytes),
             ],
         }
     }
+}
+
+fn open_account(shape: Shape<'_>, funds_cents: u64) -> Vec<Template> {
+    let open = r#"{"owner":"{pad}","currency":"EUR"}"#;
+    let deposit = format!(r#"{{"amount_cents":{funds_cents}}}"#);
+    vec![
+        Template::command(shape, "OpenAccount", open),
+        Template::command(shape, "Deposit", &deposit),
+    ]
 }
 
 fn add_item(shape: Shape<'_>, product_bytes: usize) -> Template {

@@ -53,6 +53,15 @@ pub(crate) enum Choice {
     Alias(Vec<Slot>),
 }
 
+/// Which two accounts a transfer has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Pairs {
+    /// Any two, each chosen by `--distribution`.
+    Any,
+    /// The first account and one other, in either direction.
+    Hot,
+}
+
 /// One slot of an alias table.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
@@ -83,6 +92,26 @@ impl Choice {
                     _ => place,
                 }
             }
+        }
+    }
+}
+
+impl Pairs {
+    /// The numbers of a payer and of another payee; `choice` must have at least two.
+    pub(super) fn next(self, choice: &Choice, random: &mut Random) -> (u64, u64) {
+        let one = match self {
+            Self::Any => choice.next(random),
+            Self::Hot => 0,
+        };
+        // Drawing until they differ could take long under a steep distribution.
+        let other = match choice.next(random) {
+            same if same == one => one.checked_sub(1).unwrap_or(1),
+            other => other,
+        };
+        if random.chance(0.5) {
+            (one, other)
+        } else {
+            (other, one)
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::args::{Args, KeyMode, Mode};
 use super::builtin::{self, Builtin};
-use super::choice::Choice;
+use super::choice::{Choice, Pairs};
 use super::run::BenchError;
 use super::target::Target;
 use super::template::{Shape, Template};
@@ -66,6 +66,29 @@ impl Plan {
             key_prefix,
             builtin,
         })
+    }
+
+    /// The same for transfers between the accounts of one partition.
+    pub(super) fn transfers(mut args: Args, pairs: Pairs) -> Result<Self, BenchError> {
+        if args.aggregates < 2 {
+            let why = "--transfers needs at least 2 --aggregates";
+            return Err(BenchError::Arguments(why.to_owned()));
+        }
+        if !args.prefix.contains('!') {
+            args.prefix.push('!');
+        }
+        Ok(Self {
+            builtin: Some(Builtin::Transfers(pairs)),
+            ..Self::new(args)?
+        })
+    }
+
+    /// How the accounts of a transfer are chosen, if the run sends transfers.
+    pub(super) fn pairs(&self) -> Option<Pairs> {
+        match self.builtin {
+            Some(Builtin::Transfers(pairs)) => Some(pairs),
+            _ => None,
+        }
     }
 
     /// The schedule's rate, when there is one.
@@ -214,14 +237,14 @@ fn check(args: &Args) -> Result<(), BenchError> {
 fn check_texts(args: &Args) -> Result<(), BenchError> {
     let is_path_part = |text: &str| {
         text.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"._~:@-".contains(&byte))
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._~:@-!".contains(&byte))
     };
     let optional = args.command.iter().chain(&args.setup_command);
     let optional = optional.chain(&args.view);
     for text in optional.chain([&args.aggregate_type, &args.prefix, &args.justification]) {
         if !is_path_part(text) || text.len() > 180 {
             return Err(BenchError::Arguments(format!(
-                "`{text}` may hold only letters, digits and . _ ~ : @ - and 180 characters"
+                "`{text}` may hold only letters, digits and . _ ~ : @ - ! and 180 characters"
             )));
         }
     }
@@ -265,6 +288,17 @@ mod tests {
         ] {
             assert!(plan(bad).is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn transfers_need_two_accounts_and_get_one_partition() {
+        let prefix = |extra: &[&str]| {
+            let plan = Plan::transfers(plan(extra).unwrap().args, Pairs::Any);
+            plan.ok().map(|plan| plan.args.prefix)
+        };
+        assert_eq!(prefix(&[]).unwrap(), "bench-!");
+        assert_eq!(prefix(&["--prefix", "acme!a-"]).unwrap(), "acme!a-");
+        assert_eq!(prefix(&["--aggregates", "1"]), None);
     }
 
     #[test]

@@ -234,4 +234,17 @@ mod tests {
             assert_eq!(place, shard as usize, "{id}");
         }
     }
+
+    #[test]
+    fn a_partition_has_one_shard() {
+        let args = Args::try_parse_from(["bench", "http://a:1", "--prefix", "x!"]).unwrap();
+        let (mut finder, mut random) = (Finder::new(&args, 0), Random::new(1, 1));
+        let leaders: Vec<u64> = (0..16).collect();
+        let directory = Directory::new(Route::Leader, &leaders, leaders.clone()).unwrap();
+        let shard = StreamName::new("order", "x!other").unwrap().shard(16);
+        for number in 0..20 {
+            let place = finder.place(Some(&directory), number, &mut random);
+            assert_eq!(place, shard as usize);
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! A request that is rendered once and patched before each send.
 //!
-//! The variable fields (aggregate number, amount, idempotency key) have a fixed width, so patching
+//! The variable fields (aggregate numbers, amount, idempotency key) have a fixed width, so patching
 //! never moves bytes or allocates.
 
 use std::ops::Range;
@@ -34,6 +34,8 @@ pub(crate) struct Shape<'a> {
 pub(crate) struct Template {
     bytes: Vec<u8>,
     number: Range<usize>,
+    /// The number of a transfer's second account.
+    payee: Option<Range<usize>>,
     amount: Option<Range<usize>>,
     counter: Option<Range<usize>>,
 }
@@ -46,24 +48,37 @@ impl Template {
         let line = format!("POST /v1/aggregates/{}/", shape.aggregate_type);
         let number = begin(&mut bytes, shape, &line);
         bytes.extend_from_slice(format!("/commands/{command} HTTP/1.1\r\n").as_bytes());
-        bytes.extend_from_slice(format!("Host: {}\r\n", shape.host).as_bytes());
-        bytes.extend_from_slice(shape.authorization.as_bytes());
-        bytes.extend_from_slice(b"Content-Type: application/json\r\n");
-        bytes.extend_from_slice(format!("Content-Length: {}\r\n", body.len()).as_bytes());
-        let counter = shape.key_prefix.map(|prefix| {
-            bytes.extend_from_slice(format!("Idempotency-Key: {prefix}").as_bytes());
-            let counter = hole(&mut bytes, COUNTER_DIGITS);
-            bytes.extend_from_slice(b"\r\n");
-            counter
-        });
-        bytes.extend_from_slice(b"\r\n");
+        let counter = post_headers(&mut bytes, shape, body.len());
         let body_at = bytes.len();
         bytes.extend_from_slice(&body);
         let amount = amount_in_body.map(|at| body_at + at..body_at + at + AMOUNT_DIGITS);
         Self {
             bytes,
             number,
+            payee: None,
             amount,
+            counter,
+        }
+    }
+
+    /// The transaction `MoveMoney`; the number that is patched in is the payer's.
+    pub(super) fn transfer(shape: Shape<'_>) -> Self {
+        let mut body = Vec::new();
+        let payer = begin(&mut body, shape, r#"{"from":""#);
+        let payee = begin(&mut body, shape, r#"","to":""#);
+        body.extend_from_slice(br#"","amount_cents":"#);
+        let amount = hole(&mut body, AMOUNT_DIGITS);
+        body.push(b'}');
+        let mut bytes = b"POST /v1/transactions/MoveMoney HTTP/1.1\r\n".to_vec();
+        let counter = post_headers(&mut bytes, shape, body.len());
+        let body_at = bytes.len();
+        bytes.extend_from_slice(&body);
+        let in_request = |hole: Range<usize>| body_at + hole.start..body_at + hole.end;
+        Self {
+            bytes,
+            number: in_request(payer),
+            payee: Some(in_request(payee)),
+            amount: Some(in_request(amount)),
             counter,
         }
     }
@@ -91,8 +106,16 @@ impl Template {
         Self {
             bytes,
             number,
+            payee: None,
             amount: None,
             counter: None,
+        }
+    }
+
+    /// Sets the second account of a transfer; other requests have none.
+    pub(super) fn set_payee(&mut self, number: u64) {
+        if let Some(hole) = &self.payee {
+            put_decimal(self.bytes.get_mut(hole.clone()), number);
         }
     }
 
@@ -109,7 +132,23 @@ impl Template {
     }
 }
 
-/// Writes the request line up to the aggregate's number.
+/// Writes the headers of a JSON body and the empty line; returns the hole in the idempotency key.
+fn post_headers(bytes: &mut Vec<u8>, shape: Shape<'_>, body_bytes: usize) -> Option<Range<usize>> {
+    bytes.extend_from_slice(format!("Host: {}\r\n", shape.host).as_bytes());
+    bytes.extend_from_slice(shape.authorization.as_bytes());
+    bytes.extend_from_slice(b"Content-Type: application/json\r\n");
+    bytes.extend_from_slice(format!("Content-Length: {body_bytes}\r\n").as_bytes());
+    let counter = shape.key_prefix.map(|prefix| {
+        bytes.extend_from_slice(format!("Idempotency-Key: {prefix}").as_bytes());
+        let counter = hole(bytes, COUNTER_DIGITS);
+        bytes.extend_from_slice(b"\r\n");
+        counter
+    });
+    bytes.extend_from_slice(b"\r\n");
+    counter
+}
+
+/// Writes `line` and an aggregate's id; returns the hole for its number.
 fn begin(bytes: &mut Vec<u8>, shape: Shape<'_>, line: &str) -> Range<usize> {
     bytes.extend_from_slice(line.as_bytes());
     bytes.extend_from_slice(shape.prefix.as_bytes());
@@ -166,6 +205,23 @@ mod tests {
             "POST /v1/aggregates/account/a-00000042/commands/Deposit HTTP/1.1\r\nHost: h:1\r\n\
              Content-Type: application/json\r\nContent-Length: 34\r\n\
              Idempotency-Key: k-0000000000000007\r\n\r\n{\"amount_cents\":123,\"note\":\"xxxx\"}"
+        );
+    }
+
+    #[test]
+    fn a_transfer_has_both_accounts_in_its_body() {
+        let mut template = Template::transfer(Shape {
+            prefix: "p!",
+            ..SHAPE
+        });
+        template.set_payee(9);
+        let text = String::from_utf8(template.patch(42, 123, 7).to_vec()).unwrap();
+        assert_eq!(
+            text,
+            "POST /v1/transactions/MoveMoney HTTP/1.1\r\nHost: h:1\r\n\
+             Content-Type: application/json\r\nContent-Length: 58\r\n\
+             Idempotency-Key: k-0000000000000007\r\n\r\n\
+             {\"from\":\"p!00000042\",\"to\":\"p!00000009\",\"amount_cents\":123}"
         );
     }
 

@@ -73,7 +73,10 @@ impl Workload {
     /// The next request; `None` when there is no target, which no plan lets happen.
     pub(super) fn next(&mut self) -> Option<Next<'_>> {
         let random = &mut self.random;
-        let number = self.plan.choice.next(random);
+        let (number, payee) = match self.plan.pairs() {
+            Some(pairs) => pairs.next(&self.plan.choice, random),
+            None => (self.plan.choice.next(random), 0),
+        };
         let target = self.finder.place(self.directory.as_deref(), number, random);
         let requests = self.requests.get_mut(target)?;
         if random.chance(self.plan.args.reads) || requests.commands.is_empty() {
@@ -89,6 +92,7 @@ impl Workload {
         let chosen = requests.commands.get_mut(place)?;
         let (smallest, largest) = chosen.amounts;
         let amount = smallest + random.below(largest - smallest + 1);
+        chosen.template.set_payee(payee);
         Some(Next {
             kind: Kind::Command,
             target,
@@ -101,6 +105,7 @@ impl Workload {
 mod tests {
     use super::*;
     use crate::cli::bench::args::Args;
+    use crate::cli::bench::choice::Pairs;
     use clap::Parser;
 
     fn requests(extra: &[&str], client: usize) -> Vec<String> {
@@ -124,6 +129,32 @@ mod tests {
             assert_eq!(body["product"], "x".repeat(94));
             assert_eq!(body["unit_price_cents"], 100);
         }
+    }
+
+    /// The numbers of payer and payee of many transfers between five accounts.
+    fn transfers(pairs: Pairs) -> std::collections::BTreeSet<[u64; 2]> {
+        let args = ["bench", "http://127.0.0.1:1", "--aggregates", "5"];
+        let plan = Plan::transfers(Args::try_parse_from(args).unwrap(), pairs).unwrap();
+        let mut workload = Workload::new(Arc::new(plan), None, 0);
+        let next = |_| {
+            let text = std::str::from_utf8(workload.next().unwrap().bytes).unwrap();
+            let (_, body) = text.split_once("\r\n\r\n").unwrap();
+            let body: serde_json::Value = serde_json::from_str(body).unwrap();
+            ["from", "to"].map(|field| {
+                let id = body[field].as_str().unwrap();
+                id.strip_prefix("bench-!").unwrap().parse::<u64>().unwrap()
+            })
+        };
+        (0..1_000).map(next).collect()
+    }
+
+    #[test]
+    fn transfers_go_both_ways_between_different_accounts() {
+        let all = (0..5_u64).flat_map(|from| (0..5).map(move |to| [from, to]));
+        let any = all.filter(|[from, to]| from != to);
+        let hot = any.clone().filter(|pair| pair.contains(&0));
+        assert!(transfers(Pairs::Any).into_iter().eq(any));
+        assert!(transfers(Pairs::Hot).into_iter().eq(hot));
     }
 
     #[test]

@@ -90,6 +90,14 @@ impl Contestant {
         }
     }
 
+    /// Whether it is asked for transfers.
+    pub(super) fn has_transactions(self) -> bool {
+        matches!(
+            self,
+            Self::Phalanx | Self::Phalanx3 | Self::Postgres | Self::Postgres3
+        )
+    }
+
     /// As in the table and in `--only`.
     pub(super) fn name(self) -> &'static str {
         match self {

@@ -18,6 +18,15 @@ pub(super) struct Workload {
     reads: bool,
     /// Which of Phalanx's nodes get the requests; the drivers of others know their leader.
     route: &'static str,
+    ledger: Option<LedgerLoad>,
+}
+
+/// What is sent to the ledger: accounts of their own, in one partition, so that any two can take part in a transfer.
+#[derive(Debug, Clone, Copy)]
+enum LedgerLoad {
+    Deposits,
+    /// With the value of `phalanx bench --transfers`.
+    Transfers(&'static str),
 }
 
 /// What everyone is asked.
@@ -28,18 +37,36 @@ pub(super) const WRITES: Workload = Workload {
     clients: 64,
     reads: false,
     route: "leader",
+    ledger: None,
 };
 const ONE_CLIENT: Workload = Workload {
     name: "1 client, writes",
     clients: 1,
-    reads: false,
-    route: "leader",
+    ..WRITES
 };
 const READS: Workload = Workload {
     name: "64 clients, reads",
-    clients: 64,
     reads: true,
-    route: "leader",
+    ..WRITES
+};
+
+/// What those with transactions are asked as well.
+pub(super) const LEDGER: [Workload; 3] = [LEDGER_DEPOSITS, TRANSFERS, HOT_TRANSFERS];
+
+pub(super) const LEDGER_DEPOSITS: Workload = Workload {
+    name: "64 clients, deposits",
+    ledger: Some(LedgerLoad::Deposits),
+    ..WRITES
+};
+pub(super) const TRANSFERS: Workload = Workload {
+    name: "64 clients, transfers",
+    ledger: Some(LedgerLoad::Transfers("any")),
+    ..WRITES
+};
+pub(super) const HOT_TRANSFERS: Workload = Workload {
+    name: "64 clients, hot transfers",
+    ledger: Some(LedgerLoad::Transfers("hot")),
+    ..WRITES
 };
 
 /// What three nodes of Phalanx are asked as well: the same by way of other nodes. The first of each
@@ -79,13 +106,21 @@ pub(super) const DETOURS: [(Workload, Workload); 4] = [
     ),
 ];
 
-/// Everything that a contestant is asked, in this order.
-pub(super) fn workloads(contestant: Contestant) -> Vec<Workload> {
-    let mut all = WORKLOADS.to_vec();
-    if contestant == Contestant::Phalanx3 {
-        all.extend(DETOURS.map(|(_, detour)| detour));
+/// Everything that a contestant is asked, in this order: the workload that prepares a set of aggregates, and those
+/// that are measured on it.
+pub(super) fn stages(args: &Args, contestant: Contestant) -> Vec<(Workload, Vec<Workload>)> {
+    let mut stages = Vec::new();
+    if !args.transfers {
+        let mut all = WORKLOADS.to_vec();
+        if contestant == Contestant::Phalanx3 {
+            all.extend(DETOURS.map(|(_, detour)| detour));
+        }
+        stages.push((WRITES, all));
     }
-    all
+    if contestant.has_transactions() {
+        stages.push((TRANSFERS, LEDGER.to_vec()));
+    }
+    stages
 }
 
 /// One run of the generator.
@@ -100,6 +135,7 @@ pub(super) struct Load<'a> {
     pub(super) warmup_seconds: u32,
     /// Deposits for everyone, instead of withdrawals too and orders for Phalanx.
     pub(super) only_deposits: bool,
+    ledger: Option<LedgerLoad>,
     /// Whether the aggregates are created first.
     prepare: bool,
 }
@@ -115,6 +151,7 @@ impl Load<'_> {
             seconds: args.seconds.into(),
             warmup_seconds: args.warmup_seconds,
             only_deposits: false,
+            ledger: workload.ledger,
             prepare: false,
         }
     }
@@ -279,6 +316,13 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
     if load.prepare {
         // A JVM takes seconds over its first requests.
         command.args(["--timeout", "60s"]);
+    }
+    if let Some(ledger) = load.ledger {
+        command.args(["--prefix", "ledger!"]).args(match ledger {
+            LedgerLoad::Deposits => ["--withdrawals", "0"],
+            LedgerLoad::Transfers(pairs) => ["--transfers", pairs],
+        });
+        return Ok(command);
     }
     // The peers know accounts alone and store 100 bytes for each event, whatever it is.
     match running.contestant {

@@ -6,7 +6,9 @@ use serde::Serialize;
 
 use super::contestant::{Contestant, Group};
 use super::idle::SHARDS;
-use super::measure::{DETOURS, Sample, WORKLOADS};
+use super::measure::{
+    DETOURS, HOT_TRANSFERS, LEDGER, LEDGER_DEPOSITS, Sample, TRANSFERS, WORKLOADS,
+};
 use super::{Args, CompareError, Samples};
 
 /// What goes into the file.
@@ -18,6 +20,7 @@ struct File<'a> {
     samples: &'a Samples,
     medians: Vec<Row>,
     detours: Vec<Detour>,
+    transfers: Vec<Transfers>,
     /// Of each of three idle nodes.
     idle_percent_of_a_core: &'a [f64],
     skipped: &'a [String],
@@ -48,6 +51,14 @@ struct Detour {
     p50_of_leader: Option<f64>,
 }
 
+/// A contestant's transfers a second, divided by its own deposits a second.
+#[derive(Debug, PartialEq, Serialize)]
+struct Transfers {
+    contestant: &'static str,
+    of_deposits: Option<f64>,
+    hot_of_deposits: Option<f64>,
+}
+
 /// Prints the table and writes the file.
 pub(super) fn print(
     args: &Args,
@@ -58,6 +69,14 @@ pub(super) fn print(
 ) -> Result<(), CompareError> {
     let (medians, detours) = (rows(samples), detours(samples));
     let mut text = render(args, &medians, &detours);
+    let transfers = transfers(samples);
+    if !transfers.is_empty() {
+        text += "\ntransfers of its own deposits\n";
+    }
+    for row in &transfers {
+        let (any, hot) = (ratio(row.of_deposits), ratio(row.hot_of_deposits));
+        text += &format!("{:<20}{any}, with a hot account {hot}\n", row.contestant);
+    }
     if !idle.is_empty() {
         text += &format!("\nthree idle nodes with {SHARDS} shards, % of a core: {idle:.1?}\n");
     }
@@ -75,6 +94,7 @@ pub(super) fn print(
         samples,
         medians,
         detours,
+        transfers,
         idle_percent_of_a_core: idle,
         skipped,
         failures,
@@ -112,7 +132,7 @@ fn rows(samples: &Samples) -> Vec<Row> {
     let mut rows = Vec::new();
     for contestant in Contestant::ALL {
         let group = contestant.group();
-        for workload in WORKLOADS {
+        for workload in WORKLOADS.into_iter().chain(LEDGER) {
             let Some(median) = find(samples, contestant, workload.name) else {
                 continue;
             };
@@ -145,6 +165,19 @@ fn detours(samples: &Samples) -> Vec<Detour> {
     DETOURS.into_iter().filter_map(detour).collect()
 }
 
+fn transfers(samples: &Samples) -> Vec<Transfers> {
+    let of = |contestant: Contestant| {
+        let rate = |workload: &str| find(samples, contestant, workload).map(|it| it.per_second);
+        let deposits = rate(LEDGER_DEPOSITS.name)?;
+        Some(Transfers {
+            contestant: contestant.name(),
+            of_deposits: rate(TRANSFERS.name).map(|rate| rate / deposits),
+            hot_of_deposits: rate(HOT_TRANSFERS.name).map(|rate| rate / deposits),
+        })
+    };
+    Contestant::ALL.into_iter().filter_map(of).collect()
+}
+
 /// The median of each figure by itself.
 fn median(samples: &[Sample]) -> Option<Sample> {
     let of = |figure: fn(&Sample) -> f64| median_of(samples.iter().map(figure));
@@ -170,7 +203,7 @@ fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {
         args.rounds, args.seconds, args.aggregates
     );
     for group in Group::ALL {
-        for workload in WORKLOADS {
+        for workload in WORKLOADS.into_iter().chain(LEDGER) {
             let here = |row: &&Row| row.nodes == group.name() && row.workload == workload.name;
             let rows: Vec<&Row> = rows.iter().filter(here).collect();
             if !rows.is_empty() {
@@ -269,6 +302,33 @@ mod tests {
         ];
         assert_eq!(ratios, expected);
         assert!(detours(&samples).is_empty());
+    }
+
+    #[test]
+    fn transfers_are_compared_with_phalanx_and_with_own_deposits() {
+        let mut samples = Samples::new();
+        let measured = [
+            ("phalanx", [80.0, 40.0, 20.0]),
+            ("postgres", [20.0, 10.0, 2.0]),
+        ];
+        for (name, rates) in measured {
+            for (workload, rate) in LEDGER.iter().zip(rates) {
+                let all = samples.entry(name).or_default();
+                all.insert(workload.name, vec![sample(rate)]);
+            }
+        }
+        let ratios: Vec<_> = rows(&samples)
+            .iter()
+            .filter(|row| row.contestant == "postgres")
+            .map(|row| row.phalanx_throughput_ratio)
+            .collect();
+        assert_eq!(ratios, [Some(4.0), Some(4.0), Some(10.0)]);
+        let expected = [("phalanx", 0.25), ("postgres", 0.1)].map(|(contestant, hot)| Transfers {
+            contestant,
+            of_deposits: Some(0.5),
+            hot_of_deposits: Some(hot),
+        });
+        assert_eq!(transfers(&samples), expected);
     }
 
     #[test]

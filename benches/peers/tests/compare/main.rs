@@ -8,6 +8,7 @@
 )]
 
 mod interrupted;
+mod transfers;
 mod variants;
 
 use std::io::Write as _;
