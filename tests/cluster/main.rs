@@ -12,4 +12,5 @@ mod members;
 mod repairs;
 mod replication;
 mod routing;
+mod transactions;
 mod views;

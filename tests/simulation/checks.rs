@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use phalanx::journal::{Journal, LogEntry, LogPayload};
 use phalanx_actors::format::effects::{BOOKKEEPING_TYPE, home_stream};
+use phalanx_actors::format::record::FLAG_GENERATED_KEY;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::{Journal as _, JournalError};
 use phalanx_actors::record::{Record, hash_key};
@@ -16,7 +17,7 @@ use phalanx_actors::request::Precondition;
 
 use crate::chance::Trace;
 use crate::clients::{Operation, Outcome, Wish};
-use crate::{effects, model};
+use crate::{effects, model, transactions};
 use phalanx::cluster::members::Members;
 use phalanx_actors::Aggregate as _;
 
@@ -73,9 +74,10 @@ impl Copy {
     }
 }
 
-/// All records have one but those that settle effects.
+/// All records have one but those that settle effects, and the members of a group, whose header has it.
 fn has_key(record: &Record) -> bool {
-    home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
+    let is_member = transactions::owns(&record.stream) && record.flags & FLAG_GENERATED_KEY != 0;
+    !is_member && home_stream(record).unwrap().aggregate_type() != BOOKKEEPING_TYPE
 }
 
 pub(crate) fn records(log: &[LogEntry]) -> impl Iterator<Item = &Record> {
@@ -166,7 +168,9 @@ pub(crate) fn history_fits(
                     ));
                 }
                 next_position = record.first_position + u64::from(record.event_count);
-                if record.stream.aggregate_type() == Members::TYPE || effects::owns(&record.stream)
+                if record.stream.aggregate_type() == Members::TYPE
+                    || effects::owns(&record.stream)
+                    || transactions::owns(&record.stream)
                 {
                     // No business of these clients.
                     continue;

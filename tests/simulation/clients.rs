@@ -391,11 +391,7 @@ impl Client {
                     self.number, failure.kind, failure.detail
                 ));
                 return match failure.kind {
-                    FailureKind::NoLeader
-                    | FailureKind::Overloaded
-                    | FailureKind::ShuttingDown
-                    | FailureKind::NotReady
-                    | FailureKind::StorageFull => Tried::Nothing,
+                    kind if is_not_applied(kind) => Tried::Nothing,
                     FailureKind::OutcomeUnknown => Tried::Unknown,
                     other => {
                         let detail = failure.detail;
@@ -407,6 +403,18 @@ impl Client {
             }
         })
     }
+}
+
+/// Whether this is one of the failures that say: nothing was stored, try again.
+pub(crate) fn is_not_applied(kind: FailureKind) -> bool {
+    matches!(
+        kind,
+        FailureKind::NoLeader
+            | FailureKind::Overloaded
+            | FailureKind::ShuttingDown
+            | FailureKind::NotReady
+            | FailureKind::StorageFull
+    )
 }
 
 fn command(wish: Wish, key: &str, precondition: Precondition) -> CommandRequest {

@@ -229,7 +229,7 @@ impl Client {
     }
 }
 
-fn request(command: &str, body: String, key: String) -> CommandRequest {
+pub(crate) fn request(command: &str, body: String, key: String) -> CommandRequest {
     CommandRequest {
         command: command.to_owned(),
         body: body.into(),

@@ -21,6 +21,7 @@ mod network;
 mod node;
 mod plots;
 mod siege;
+mod transactions;
 mod watch;
 mod world;
 mod wounds;
@@ -107,7 +108,8 @@ fn one_seed() {
         "SEED {seed} hash={:016x} steps={} acknowledged={} reads={} unknown={} crashes={} cuts={} \
          pauses={} slow_disks={} full_disks={} damages={} refusals={} repairs={} moves={} changes={} \
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
-         taken_values={} outage_ms={} simulated_ms={} real_ms={}",
+         taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
+         outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
         report.acknowledged,
@@ -131,6 +133,10 @@ fn one_seed() {
         report.effects.timers,
         report.effects.dropped_timers,
         report.effects.taken_values,
+        report.transactions.committed,
+        report.transactions.in_doubt,
+        report.transactions.rolled_back,
+        report.transactions.replays,
         report.outage.as_millis(),
         report.simulated.as_millis(),
         began.elapsed().as_millis(),
@@ -209,19 +215,29 @@ fn the_same_seed_gives_the_same_run() {
     assert_ne!(summary(&a), summary(&b));
 }
 
-#[test]
-fn the_checks_notice_an_effect_that_is_decided_twice() {
-    let is_noticed = |seed: u64| {
+/// Whether one of the first seeds reports this violation when the variable is set.
+fn is_noticed(variable: &str, violation: &str) -> bool {
+    // In some runs, the variable does no harm.
+    (1..=8).any(|seed: u64| {
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["one_seed", "--exact", "--nocapture"])
             .env("PHALANX_SEED", seed.to_string())
-            .env(effects::FORGET_KEYS, "1")
+            .env(variable, "1")
             .output()
             .unwrap();
-        String::from_utf8_lossy(&output.stdout).contains("VIOLATED money is not conserved")
-    };
-    // In some runs, no duplicate is a withdrawal or a deposit.
-    assert!((1..=8).any(is_noticed));
+        String::from_utf8_lossy(&output.stdout).contains(&format!("VIOLATED {violation}"))
+    })
+}
+
+#[test]
+fn the_checks_notice_an_effect_that_is_decided_twice() {
+    assert!(is_noticed(effects::FORGET_KEYS, "money is not conserved"));
+}
+
+#[test]
+fn the_checks_notice_a_transfer_in_two_commits() {
+    let violation = "a commit changes the total";
+    assert!(is_noticed(transactions::SPLIT_TRANSFERS, violation));
 }
 
 #[test]
@@ -291,6 +307,10 @@ fn no_seed_breaks_a_promise() {
         "timers",
         "dropped_timers",
         "taken_values",
+        "transactions",
+        "in_doubt",
+        "rolled_back",
+        "transaction_replays",
     ] {
         assert!(sum(name) >= count / 4, "too few {name} to say anything");
     }

@@ -12,6 +12,7 @@ use phalanx::cluster::NodeId;
 use phalanx::cluster::peers::Peers;
 use phalanx::cluster::roster::Roster;
 use phalanx::cluster::router::Router;
+use phalanx::domain::move_money::MoveMoney;
 use phalanx::domain::{Account, Customer, StandingOrder, Transfer};
 use phalanx::journal::{
     FatalHook, Identity, Journal, JournalOptions, MemoryDisk, Storage, Survivors,
@@ -209,6 +210,7 @@ impl Node {
         types.register::<StandingOrder>().unwrap();
         types.register::<Customer>().unwrap();
         types.register::<Alarm>().unwrap();
+        types.register_transaction::<MoveMoney>().unwrap();
         let lines = self.network.join(self.id);
         let ground = Ground {
             types,

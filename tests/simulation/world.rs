@@ -23,6 +23,7 @@ use crate::faults::{self, Mischief};
 use crate::network::{Manners, Network};
 use crate::node::{DISK_US, Node, SimulatedClock};
 use crate::siege;
+use crate::transactions::{self, Ledger, checks::TransactionTally};
 use crate::watch::Terms;
 use crate::wounds::{Tally, Wounds};
 
@@ -49,6 +50,7 @@ pub(crate) struct Report {
     pub(crate) mischief: Mischief,
     pub(crate) tally: Tally,
     pub(crate) effects: EffectTally,
+    pub(crate) transactions: TransactionTally,
     /// How long a majority took no commands in the siege.
     pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
@@ -61,6 +63,7 @@ pub(crate) struct World {
     pub(crate) network: Arc<Network>,
     pub(crate) trace: Arc<Trace>,
     pub(crate) desk: Arc<Desk>,
+    pub(crate) ledger: Arc<Ledger>,
     pub(crate) dice: Dice,
     pub(crate) clock: Arc<SimulatedClock>,
     /// A node that did not found the cluster and waits to be added.
@@ -92,6 +95,10 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     }
     let sagas = effects::Client::new(&world);
     world.clients.push(tokio::spawn(sagas.run()));
+    for _ in 0..2 {
+        let client = transactions::Client::new(&world);
+        world.clients.push(tokio::spawn(client.run()));
+    }
     let mischief = Box::pin(faults::make(&mut world)).await;
     Box::pin(world.make_whole()).await;
     let outage = Box::pin(siege::lay(&mut world)).await;
@@ -99,7 +106,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     // Timers are still pending here, so there are rows to compare.
     world.check_effect_rows();
     let days = Box::pin(effects::let_days_pass(&mut world)).await;
-    let effects = world.check(days);
+    let (effects, transactions) = world.check(days);
     let book = &world.desk.book;
     let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
     if acknowledged < FLOOR {
@@ -112,6 +119,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         mischief,
         tally: world.wounds.tally(),
         effects,
+        transactions,
         outage,
         simulated: trace.elapsed(),
         hash: trace.hash(),
@@ -165,6 +173,7 @@ impl World {
             network,
             trace,
             desk,
+            ledger: Arc::default(),
             dice: dice.fork(),
             clock,
             newcomer,
@@ -264,6 +273,8 @@ impl World {
         for client in std::mem::take(&mut self.clients) {
             client.await.unwrap();
         }
+        let prober = transactions::Client::new(self);
+        Box::pin(prober.probe(RECOVERY)).await;
         self.heal().await;
         self.settle().await;
     }
@@ -496,7 +507,7 @@ impl World {
     }
 
     /// `days` is how far the clock has jumped.
-    fn check(&self, days: i64) -> EffectTally {
+    fn check(&self, days: i64) -> (EffectTally, TransactionTally) {
         self.check_effect_rows();
         let mut longest = BTreeMap::new();
         for shard in 0..self.shards {
@@ -506,6 +517,9 @@ impl World {
                 .map(|node| (node.id, read(node)))
                 .collect();
             checks::copies_agree(&self.trace, shard, &copies);
+            for (node, copy) in &copies {
+                transactions::checks::every_entry_conserves_money(&self.trace, *node, &copy.log);
+            }
             let logs = copies.into_iter().map(|(_, copy)| copy.log);
             let log = logs.max_by_key(Vec::len);
             let log = log.unwrap_or_default();
@@ -515,7 +529,10 @@ impl World {
         }
         let book = self.desk.book.operations();
         checks::history_fits(&self.trace, &longest, &book);
-        effects::checks::effects_fit(&self.trace, &longest, days)
+        (
+            effects::checks::effects_fit(&self.trace, &longest, days),
+            transactions::checks::transactions_fit(&self.trace, &longest, &self.ledger),
+        )
     }
 }
 

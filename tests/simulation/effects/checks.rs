@@ -13,6 +13,7 @@ use phalanx_actors::Aggregate;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
+use phalanx_actors::format::group;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::record::{Record, RecordView, hash_key};
@@ -114,7 +115,7 @@ impl<'a> Checker<'a> {
         let mut sent: Vec<PendingEffect> = Vec::new();
         for record in &self.records {
             let home = effects::home_stream(record).unwrap();
-            self.tally.receipts += u32::from(home != record.stream);
+            self.tally.receipts += u32::from(home != record.stream && group::members(record) == 0);
             by_key
                 .entry((home, record.key_hash))
                 .or_default()

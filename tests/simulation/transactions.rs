@@ -1,0 +1,287 @@
+//! Transactions: clients that send opposed transfers, lists with conditions, single commands and fresh reads to the
+//! accounts of two partitions, retry them under their keys, and record what they hear.
+//!
+//! They use accounts of their own. `checks` compares the record with the logs.
+
+pub(crate) mod checks;
+mod request;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::runtime::transaction::TransactionEnvelope;
+use tokio::time::{Instant, sleep};
+
+use self::request::{Form, Heard, Leg, Outcome, Request, Step};
+use crate::chance::Dice;
+use crate::clients::Desk;
+use crate::world::World;
+
+const PARTITIONS: [&str; 2] = ["north", "south"];
+/// Of each partition. Opening them all takes more records than `raft.max_batch_commands`.
+const ACCOUNTS: usize = 4;
+const FUNDS_CENTS: i64 = 150;
+/// With this variable set, a transfer is sent as two single commands, which the checks must notice.
+pub(crate) const SPLIT_TRANSFERS: &str = "PHALANX_SPLIT_TRANSFERS";
+
+/// Whether the stream is one of this workload.
+pub(crate) fn owns(stream: &StreamName) -> bool {
+    stream.partition().is_some()
+}
+
+/// One request from its first attempt to its end.
+#[derive(Debug, Clone)]
+struct Operation {
+    request: Request,
+    /// A place in one order of all beginnings and ends.
+    began: u64,
+    /// `u64::MAX` if it may still take effect.
+    ended: u64,
+    /// The outcome of an attempt was not known.
+    tainted: bool,
+    outcome: Outcome,
+}
+
+/// Everything that these clients did.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    moment: AtomicU64,
+    operations: Mutex<Vec<Operation>>,
+    /// Answers that were the stored reply of another attempt.
+    replays: AtomicU64,
+}
+
+impl Ledger {
+    fn moment(&self) -> u64 {
+        self.moment.fetch_add(1, Ordering::SeqCst)
+    }
+}
+
+/// Sends transactions.
+pub(crate) struct Client {
+    dice: Dice,
+    desk: Arc<Desk>,
+    ledger: Arc<Ledger>,
+}
+
+impl Client {
+    pub(crate) fn new(world: &World) -> Self {
+        Self {
+            dice: world.dice.fork(),
+            desk: Arc::clone(&world.desk),
+            ledger: Arc::clone(&world.ledger),
+        }
+    }
+
+    /// Sends requests until the desk closes.
+    pub(crate) async fn run(self) {
+        let mut is_open = [false; PARTITIONS.len()];
+        while !self.desk.closing.load(Ordering::SeqCst) {
+            sleep(self.dice.millis(1, 400)).await;
+            let partition = self.below(PARTITIONS.len());
+            if is_open[partition] {
+                Box::pin(self.ask_anything(partition)).await;
+            } else {
+                is_open[partition] = self.open(partition).await;
+            }
+        }
+    }
+
+    /// A whole cluster must soon commit a transaction over all accounts of each partition: none of them is still lent.
+    pub(crate) async fn probe(&self, within: Duration) {
+        let deadline = Instant::now() + within;
+        for (partition, name) in PARTITIONS.into_iter().enumerate() {
+            loop {
+                self.open(partition).await;
+                let legs = (0..ACCOUNTS).map(|account| (account, Step::PayIn(1)));
+                let outcome = self.ask(partition, Form::List, legs.collect()).await;
+                if matches!(outcome, Outcome::Stored { .. }) {
+                    break;
+                }
+                if Instant::now() > deadline {
+                    return self.desk.trace.violated(format!(
+                        "{name} takes no transactions {within:?} after all was mended: {outcome:?}"
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Opens and funds all accounts at once; returns whether they are known to be open.
+    async fn open(&self, partition: usize) -> bool {
+        let legs = (0..ACCOUNTS)
+            .flat_map(|account| [(account, Step::Open), (account, Step::PayIn(FUNDS_CENTS))]);
+        let outcome = self.ask(partition, Form::List, legs.collect()).await;
+        matches!(outcome, Outcome::Stored { .. } | Outcome::Rejected(_))
+    }
+
+    /// Two transactions that name their accounts in opposite orders, with reads or a command among them.
+    async fn ask_anything(&self, partition: usize) {
+        let (first, stride) = (self.below(ACCOUNTS), 1 + self.below(ACCOUNTS - 1));
+        let second = (first + stride) % ACCOUNTS;
+        let bystander = async {
+            sleep(self.dice.micros(0, 20_000)).await;
+            if self.dice.happens(0.3) {
+                let legs = vec![(second, Step::PayIn(self.cents()))];
+                self.ask(partition, Form::Command, legs).await;
+            } else {
+                // Whatever the first read shows of a transaction, the second must show too.
+                self.read(partition, first).await;
+                self.read(partition, second).await;
+            }
+        };
+        tokio::join!(
+            Box::pin(self.transfer(partition, first, second)),
+            Box::pin(self.transfer(partition, second, first)),
+            Box::pin(bystander),
+        );
+    }
+
+    async fn transfer(&self, partition: usize, from: usize, to: usize) {
+        let cents = self.cents();
+        let mut legs = vec![(from, Step::Withdraw(cents)), (to, Step::Deposit(cents))];
+        if std::env::var_os(SPLIT_TRANSFERS).is_some() {
+            for leg in legs {
+                self.ask(partition, Form::Command, vec![leg]).await;
+            }
+            return;
+        }
+        let third = self.below(ACCOUNTS);
+        let form = match self.dice.between(0, 9) {
+            0..=4 => Form::MoveMoney,
+            5 => Form::DryRun,
+            6 | 7 => {
+                // It may need the money of the first transfer, or fail after that one was decided.
+                let more = self.cents();
+                legs.extend([(to, Step::Withdraw(more)), (third, Step::Deposit(more))]);
+                Form::List
+            }
+            _ => {
+                if let Outcome::State(read) = self.read(partition, third).await {
+                    legs.insert(self.below(3), (third, Step::IfMatch(read.sequence)));
+                }
+                Form::List
+            }
+        };
+        self.ask(partition, form, legs).await;
+    }
+
+    async fn read(&self, partition: usize, account: usize) -> Outcome {
+        self.ask(partition, Form::Read(account), Vec::new()).await
+    }
+
+    fn below(&self, end: usize) -> usize {
+        usize::try_from(self.dice.between(0, end as u64 - 1)).unwrap()
+    }
+
+    fn cents(&self) -> i64 {
+        self.dice.between(1, 160).cast_signed()
+    }
+
+    /// Sends one request a few times, until it is decided, and records it.
+    async fn ask(&self, partition: usize, form: Form, legs: Vec<Leg>) -> Outcome {
+        let began = self.ledger.moment();
+        let request = Request {
+            partition,
+            form,
+            legs,
+            key: format!("t-{began}"),
+        };
+        let (mut outcome, mut tainted) = (Outcome::NotStored, false);
+        for _ in 0..self.dice.between(1, 8) {
+            match Box::pin(self.attempt(&request)).await {
+                Heard::Decided(decided) => {
+                    outcome = decided;
+                    break;
+                }
+                Heard::Replayed(decided) => {
+                    if !tainted {
+                        let what = format!("{request:?} is new, and called a replay");
+                        self.desk.trace.violated(what);
+                    }
+                    outcome = decided;
+                    break;
+                }
+                Heard::NotApplied => {}
+                Heard::Unknown => (outcome, tainted) = (Outcome::Unknown, true),
+            }
+            sleep(self.dice.millis(1, 200)).await;
+        }
+        let ended = match outcome {
+            Outcome::Unknown => u64::MAX,
+            _ => self.ledger.moment(),
+        };
+        if matches!(outcome, Outcome::Stored { .. }) && self.dice.happens(0.15) {
+            Box::pin(self.repeat(&request, &outcome)).await;
+        }
+        self.ledger.operations.lock().push(Operation {
+            request,
+            began,
+            ended,
+            tainted,
+            outcome: outcome.clone(),
+        });
+        outcome
+    }
+
+    /// Sends again what was accepted. Whoever answers has to say the same, and that it is a replay.
+    async fn repeat(&self, request: &Request, first: &Outcome) {
+        match Box::pin(self.attempt(request)).await {
+            Heard::Replayed(again) if again == *first => {}
+            Heard::NotApplied | Heard::Unknown => {}
+            again => {
+                let what = format!("{request:?}: {again:?} is no replay of {first:?}");
+                self.desk.trace.violated(what);
+            }
+        }
+    }
+
+    async fn attempt(&self, request: &Request) -> Heard {
+        let (doors, trace) = (self.desk.doors.all(), &self.desk.trace);
+        if doors.is_empty() {
+            return Heard::NotApplied;
+        }
+        let door = self.dice.pick(&doors);
+        let mut gone = door.gone.clone();
+        let within = self.dice.millis(300, 4_000);
+        // Some hang up while their accounts are lent, and retry while the first attempt still runs.
+        let patience = if self.dice.happens(0.1) {
+            self.dice.micros(0, 10_000)
+        } else {
+            within + Duration::from_secs(1)
+        };
+        trace.note(&format!("node {} is asked {request:?}", door.node));
+        let answer = async {
+            match request.form {
+                Form::Read(account) => {
+                    let (answer, _) = door.router.read(&request.stream(account), within).await;
+                    request.understand(answer, trace)
+                }
+                Form::Command => {
+                    let (stream, command) = (request.stream(request.legs[0].0), request.command());
+                    let answer = door.router.command(&stream, &command, within).await;
+                    request.understand(answer, trace)
+                }
+                Form::MoveMoney | Form::DryRun | Form::List => {
+                    let transaction = TransactionEnvelope::new(request.command());
+                    let answer = door.router.transaction(&transaction, within).await;
+                    request.understand_transaction(answer, trace)
+                }
+            }
+        };
+        let heard = tokio::select! {
+            biased;
+            _ = gone.wait_for(|gone| *gone) => Heard::Unknown,
+            heard = Box::pin(answer) => heard,
+            () = sleep(patience) => Heard::Unknown,
+        };
+        trace.note(&format!("{} is answered: {heard:?}", request.key));
+        if matches!(heard, Heard::Replayed(_)) {
+            self.ledger.replays.fetch_add(1, Ordering::Relaxed);
+        }
+        heard
+    }
+}
