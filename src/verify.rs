@@ -3,7 +3,9 @@
 //!
 //! Scans a data directory read-only on all cores and totals the results.
 //! `phalanx_actors::replay::verify` checks each stream, and `pending` the commands that it has yet to send.
+//! `groups` checks that each transaction is whole.
 
+mod groups;
 mod pending;
 
 use std::collections::BTreeMap;
@@ -181,8 +183,14 @@ pub fn verify(
     };
     let total = Mutex::new(Total::default());
     let source = Mutex::new(source);
+    // A sample must not read the whole log.
+    let unchecked = Mutex::new(0..options.sample.map_or(identity.shards, |_| 0));
     std::thread::scope(|scope| {
-        let work = || work(&journal, types, &source, &total, progress);
+        let work = || {
+            let mut shards = std::iter::from_fn(|| unchecked.lock().next());
+            shards.try_for_each(|shard| groups::check(&journal, shard))?;
+            work(&journal, types, &source, &total, progress)
+        };
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| {
             // A worker runs the domain's code behind a guard; if it panics all the same, so do we.

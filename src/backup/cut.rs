@@ -3,6 +3,7 @@
 //! Shards are copied at different moments and their clocks differ, so a backup may hold a deposit
 //! without its withdrawal. A record is left out if it is after the target, or if its cause or an earlier
 //! record of its aggregate is left out or not in the backup. The rest of its shard is still read.
+//! The records of a transaction, a group, are kept or left out as one.
 //!
 //! A shard advances once the causes of its next record are decided. Causes have no cycles, so one pass
 //! decides everything. Of the shards that can advance, the one with the oldest record does. Views in time
@@ -10,6 +11,8 @@
 
 mod left_out;
 mod source;
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -35,7 +38,7 @@ use crate::timeline;
 
 /// Shards that are listed at once.
 const CONCURRENT_LISTINGS: usize = 16;
-/// Records between two reports of progress.
+/// Groups and single records between two reports of progress.
 const PROGRESS_RECORDS: u64 = 4096;
 
 /// How far a long read is.
@@ -153,11 +156,11 @@ impl Cut {
         self.allows_loss = true;
     }
 
-    /// The next record that is kept, with its shard; `None` when the cut is complete.
+    /// The next group or single record that is kept, with its shard; `None` when the cut is complete.
     pub(crate) async fn next(
         &mut self,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<Option<(ShardId, Record)>, BackupError> {
+    ) -> Result<Option<(ShardId, Vec<Record>)>, BackupError> {
         loop {
             while let Some(shard) = self.unseen.pop() {
                 self.look_at(shard).await?;
@@ -166,7 +169,7 @@ impl Cut {
                 return Ok(None);
             };
             self.unseen.push(shard);
-            let Some(record) = self.sources.get_mut(shard as usize).and_then(Source::take) else {
+            let Some(records) = self.sources.get_mut(shard as usize).map(Source::take) else {
                 continue;
             };
             self.records += 1;
@@ -176,15 +179,21 @@ impl Cut {
                 let events = self.events;
                 progress(Progress { percent, events });
             }
-            match decision {
-                Decision::Keep => {
-                    self.ledger.keep(shard, &record);
-                    self.events += visible_events(&record);
-                    return Ok(Some((shard, record)));
+            for record in &records {
+                match decision {
+                    Decision::Keep => {
+                        self.ledger.keep(shard, record);
+                        self.events += visible_events(record);
+                    }
+                    Decision::AfterTarget => self.ledger.pass_over(shard, record),
+                    Decision::Follows(root) => self.ledger.leave_out(shard, record, root),
+                    Decision::Wait(other) => {
+                        self.ledger.leave_out(shard, record, Root::Lost(other))
+                    }
                 }
-                Decision::AfterTarget => self.ledger.pass_over(shard, &record),
-                Decision::Follows(root) => self.ledger.leave_out(shard, &record, root),
-                Decision::Wait(other) => self.ledger.leave_out(shard, &record, Root::Lost(other)),
+            }
+            if matches!(decision, Decision::Keep) {
+                return Ok(Some((shard, records)));
             }
         }
     }
@@ -329,15 +338,21 @@ impl Cut {
     }
 
     fn decide(&mut self, shard: ShardId) -> Result<Decision, BackupError> {
-        let Some(record) = self.peeked(shard).filter(|it| !timeline::is_gap(it)) else {
+        let Some(source) = self.sources.get(shard as usize) else {
             return Ok(Decision::Keep);
         };
-        let causes = effects::dependencies(record)?;
-        let source = self.sources.get(shard as usize);
-        let mut decision = if source.is_some_and(|source| source.is_after_target(record)) {
+        let records = source.peeked();
+        if records.iter().any(timeline::is_gap) {
+            return Ok(Decision::Keep);
+        }
+        let mut causes = Vec::new();
+        for record in records {
+            causes.extend(effects::dependencies(record)?);
+        }
+        let mut decision = if records.iter().any(|it| source.is_after_target(it)) {
             Decision::AfterTarget
         } else {
-            let root = self.ledger.root_of_streams(record)?;
+            let root = self.ledger.root_of_streams(records)?;
             root.map_or(Decision::Keep, Decision::Follows)
         };
         for cause in causes {
@@ -365,10 +380,6 @@ impl Cut {
         } else {
             Decision::Wait(cause.shard)
         }
-    }
-
-    fn peeked(&self, shard: ShardId) -> Option<&Record> {
-        self.sources.get(shard as usize)?.peeked()
     }
 }
 

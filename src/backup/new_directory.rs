@@ -2,7 +2,7 @@
 //!
 //! The data directory may be a mount point, so it is filled in a folder inside, whose files move up at
 //! the end. Invariant: the format file moves last, and a node refuses a directory that has files but no
-//! format file, so no node ever starts on half of one.
+//! format file, so no node ever starts on half of one. No log entry ends inside a group.
 
 mod unfounded;
 
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError, SystemClock};
@@ -34,7 +35,7 @@ use crate::util::ownership::Owner;
 const STAGING: &str = "unfinished";
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
-/// Bytes of records in one log entry, unless one record is larger.
+/// Bytes of records in one log entry, unless one record or group is larger.
 const ENTRY_BYTES: usize = 128 << 10;
 /// Entries that may wait for the disk and the index.
 const MAX_PENDING_ENTRIES: usize = 32;
@@ -191,6 +192,11 @@ impl NewDirectory {
     pub(super) async fn finish(mut self, timeline: u64) -> Result<(), DirectoryError> {
         for shard in (0..).take(self.shards.len()) {
             self.write_entry(shard)?;
+            let buffer = self.shards.get(shard as usize);
+            if buffer.is_some_and(|buffer| !buffer.records.is_empty()) {
+                let reason = "its log ends inside a transaction".to_owned();
+                return Err(StorageFailure::Refused { shard, reason }.into());
+            }
         }
         self.settle(0).await?;
         self.journal.shutdown();
@@ -215,15 +221,20 @@ impl NewDirectory {
         staging.commit().map_err(io_error(&path))
     }
 
+    /// Writes what a shard has buffered, but for the start of a group.
     fn write_entry(&mut self, shard: ShardId) -> Result<(), CodecError> {
-        let buffer = self.shards.get_mut(shard as usize);
-        let Some(buffer) = buffer.filter(|buffer| !buffer.records.is_empty()) else {
+        let Some(buffer) = self.shards.get_mut(shard as usize) else {
             return Ok(());
         };
-        let (pending, done) = Pending::new(shard, buffer.last_position);
+        let whole = group::whole(&buffer.records);
+        let records: Vec<Record> = buffer.records.drain(..whole).collect();
+        let Some(last) = records.last() else {
+            return Ok(());
+        };
+        let (pending, done) = Pending::new(shard, last.last_position());
         self.pending.push_back(pending);
-        buffer.bytes = 0;
-        buffer.log.append(std::mem::take(&mut buffer.records), done)
+        buffer.bytes = buffer.records.iter().map(|it| it.bytes.len()).sum();
+        buffer.log.append(records, done)
     }
 
     /// Waits until no more than `allowed` entries are unwritten or unindexed.

@@ -31,7 +31,7 @@ use super::error::BackupError;
 use super::manifest::Manifest;
 use super::store::Store;
 
-/// The format of a timeline that may have packs, and the newest that this release reads.
+/// The format of a timeline that may have packs, partitions and transactions, and the newest that this release reads.
 pub(super) const PACKS_FORMAT: u32 = 2;
 pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 
@@ -142,8 +142,8 @@ impl ShardFolder {
         BackupError::Missing { object }
     }
 
-    /// Raises the manifest's format, so that a release without packs says why it cannot read the timeline.
-    async fn announce_packs(&self) -> Result<(), BackupError> {
+    /// Raises the manifest's format, so that an earlier release says why it cannot read the timeline.
+    pub(super) async fn raise_format(&self) -> Result<(), BackupError> {
         let mut manifest = Manifest::read(&self.store, self.timeline).await?;
         if manifest.format < PACKS_FORMAT {
             manifest.format = PACKS_FORMAT;

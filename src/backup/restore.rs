@@ -7,6 +7,9 @@
 //!
 //! Under the same count, a short gap takes the positions of records that the cut leaves out before one
 //! that it keeps. Effects and subscriptions start paused, because the original may still be running.
+//!
+//! A group stays together under every count, unless its aggregates share no partition, which only a cluster
+//! of one shard allows. Then its header is dropped, and each member goes to its own shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +17,7 @@ use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
 use serde::Serialize;
@@ -73,6 +77,8 @@ pub(crate) struct Restored {
     pub(crate) cut: Vec<ShardCut>,
     /// Empty if everything up to the target is there.
     pub(crate) left_out: Vec<LeftOut>,
+    /// Transactions without a common partition, which the new shard count has turned into single commands.
+    pub(crate) split_transactions: u64,
 }
 
 /// Where a shard of the backup was cut.
@@ -118,18 +124,20 @@ pub(crate) async fn restore(
         time: None,
     };
     let mut ends: Vec<ShardCut> = (0..stored).map(empty).collect();
-    while let Some((shard, record)) = cut.next(progress).await? {
-        subscriptions.observe(shard, &record)?;
-        if let Some(end) = ends.get_mut(shard as usize) {
-            end.position = record.last_position();
-            if visible_events(&record) > 0 {
-                end.time = Timestamp::from_microsecond(record.time_us).ok();
+    while let Some((shard, records)) = cut.next(progress).await? {
+        for record in records {
+            subscriptions.observe(shard, &record)?;
+            if let Some(end) = ends.get_mut(shard as usize) {
+                end.position = record.last_position();
+                if visible_events(&record) > 0 {
+                    end.time = Timestamp::from_microsecond(record.time_us).ok();
+                }
             }
-        }
-        if shards == stored {
-            log.copy(shard, record).await?;
-        } else {
-            log.rehash(shard, &record, &mut subscriptions).await?;
+            if shards == stored {
+                log.copy(shard, record).await?;
+            } else {
+                log.rehash(shard, &record, &mut subscriptions).await?;
+            }
         }
     }
     if let (Target::Time(time), 0) = (&options.target, cut.events()) {
@@ -156,7 +164,16 @@ pub(crate) async fn restore(
             .filter(|newest| matches!(&options.target, Target::Time(time) if newest < time)),
         cut: ends,
         left_out: cut.left_out(),
+        split_transactions: log.split_transactions,
     })
+}
+
+/// Whether a record is the header of a transaction whose aggregates some shard count would separate.
+fn is_unpartitioned_header(record: &Record) -> Result<bool, CodecError> {
+    let participants = group::participants(record)?;
+    let mut hashes = participants.iter().map(StreamName::shard_hash);
+    let first = hashes.next();
+    Ok(hashes.any(|hash| Some(hash) != first))
 }
 
 /// Writes the logs of the restored cluster.
@@ -171,6 +188,7 @@ struct NewLog {
     members: Option<StreamName>,
     /// The shards that lack a record before one that was copied.
     incomplete: BTreeSet<ShardId>,
+    split_transactions: u64,
 }
 
 impl NewLog {
@@ -185,6 +203,7 @@ impl NewLog {
             sequences: BTreeMap::new(),
             members: Members::stream(),
             incomplete: BTreeSet::new(),
+            split_transactions: 0,
         })
     }
 
@@ -221,6 +240,10 @@ impl NewLog {
         if [Members::TYPE, timeline::GAP_TYPE, OUTBOX_TYPE].contains(&kind) {
             return Ok(());
         }
+        if self.shards > 1 && is_unpartitioned_header(record)? {
+            self.split_transactions += 1;
+            return Ok(());
+        }
         let home = effects::home_stream(record)?;
         if home.aggregate_type() == BOOKKEEPING_TYPE {
             return self.split_updates(record).await;
@@ -230,7 +253,7 @@ impl NewLog {
         subscriptions.moved(old_shard, record, shard, position)?;
         let mut moved = rewrite::moved(record, position);
         if kind == BOOKKEEPING_TYPE {
-            // A receipt, whose name was unique only within its old shard.
+            // A receipt or a header, whose name was unique only within its old shard.
             let sequence = self.next_sequence(shard);
             moved = rewrite::renamed(&moved, self.bookkeeping.id(), sequence)?;
         }

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 
@@ -17,7 +18,7 @@ use super::objects::{self, Head, ShardFolder};
 use crate::timeline;
 use crate::util::blocking;
 
-/// A segment ends with the log entry that reaches this size.
+/// A segment ends with the log entry that reaches this size, so never inside a group.
 const SEGMENT_BYTES: usize = 2 << 20;
 
 /// The end of a shard's backup, and the means to extend it.
@@ -31,6 +32,7 @@ pub(super) struct Shipper {
     /// The name of the newest object, or of the head if there is none.
     end: String,
     cursor: FeedCursor,
+    has_raised_format: bool,
 }
 
 impl Shipper {
@@ -73,6 +75,7 @@ impl Shipper {
             head,
             checksum,
             end,
+            has_raised_format: false,
         };
         // A head that is ahead stays until segments follow: it is the evidence that one was lost.
         if noted.is_none_or(|noted| noted.position < head.position) {
@@ -95,6 +98,10 @@ impl Shipper {
     pub(super) async fn ship(&mut self, goal: u64) -> Result<(), BackupError> {
         let mut cursor = self.cursor.clone();
         let records = read(&*self.feed, &mut cursor, goal).await?;
+        if !self.has_raised_format && records.iter().any(needs_format_2) {
+            Box::pin(self.folder.raise_format()).await?;
+            self.has_raised_format = true;
+        }
         let (folder, previous) = (self.folder.clone(), self.checksum);
         let sealed = blocking::run(move || folder.seal(previous, &records));
         let (bytes, checksum) = sealed.await;
@@ -118,6 +125,11 @@ impl Shipper {
         let (name, bytes) = (self.folder.head_name(), objects::seal(&self.head));
         self.folder.store.replace(&name, bytes).await
     }
+}
+
+/// Whether a restore of release 0.2.0 would take the record for damage, or could separate it from its group.
+fn needs_format_2(record: &Record) -> bool {
+    record.stream.partition().is_some() || group::members(record) > 0
 }
 
 /// The records of one segment; never none.

@@ -15,6 +15,7 @@ mod service;
 mod shipping;
 mod store;
 mod timelines;
+mod transactions;
 
 use std::fs;
 use std::path::{Path, PathBuf};

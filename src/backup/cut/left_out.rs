@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use serde::Serialize;
@@ -71,7 +72,7 @@ impl LeftOut {
             Some(damage) => write!(detail, ": {damage}"),
             None => write!(
                 detail,
-                ": a point or another shard's record shows that it went on, but the backup ends there"
+                ": a point or another record shows that it went on, but the backup ends there"
             ),
         }
         .ok();
@@ -183,13 +184,18 @@ impl Ledger {
         range.contains(&position.number).then_some(*root)
     }
 
-    /// Why an aggregate that the record concerns lacks an earlier record, if one does.
-    pub(super) fn root_of_streams(&self, record: &Record) -> Result<Option<Root>, CodecError> {
+    /// Why an aggregate that the records concern lacks an earlier record, if one does.
+    pub(super) fn root_of_streams(&self, records: &[Record]) -> Result<Option<Root>, CodecError> {
         if self.streams.is_empty() {
             return Ok(None);
         }
         let root_of = |stream: &StreamName| self.streams.get(&key(stream)).copied();
-        Ok(concerned_streams(record)?.iter().find_map(root_of))
+        for record in records {
+            if let Some(root) = concerned_streams(record)?.iter().find_map(root_of) {
+                return Ok(Some(root));
+            }
+        }
+        Ok(None)
     }
 
     /// Notes a record that is kept.
@@ -289,11 +295,14 @@ impl Ledger {
     }
 }
 
-/// The aggregates on whose earlier records a record rests: its own, the one that gave a receipt, or those
-/// whose effects it updates.
+/// The aggregates on whose earlier records a record rests: its own, the one that gave a receipt, those
+/// whose effects it updates, or all that a transaction named, whether it changed or only read them.
 fn concerned_streams(record: &Record) -> Result<Vec<StreamName>, CodecError> {
     if record.stream.aggregate_type() != BOOKKEEPING_TYPE {
         return Ok(vec![record.stream.clone()]);
+    }
+    if group::members(record) > 0 {
+        return group::participants(record);
     }
     let section = effects::section(record)?;
     let sources = section

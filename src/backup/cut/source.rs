@@ -1,8 +1,11 @@
 //! One shard as the cut reads it: its records up to its end or its first damage, and what shows that it
 //! once had more.
+//!
+//! Invariant: a group is taken whole. If the backup ends inside one, the shard ends before it.
 
 use std::collections::VecDeque;
 
+use phalanx_actors::format::group::Tracker;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 
@@ -26,6 +29,8 @@ pub(super) struct Source {
     end: Option<u64>,
     /// The time of each point, with this shard's position in it.
     points: Vec<(i64, u64)>,
+    /// The group or single record that was read and is not taken yet.
+    next: Vec<Record>,
     /// The last position that was taken.
     position: u64,
     /// The highest position that a point or a record names.
@@ -70,6 +75,7 @@ impl Source {
             end,
             expected: points.iter().map(|point| point.1).max().unwrap_or(0),
             points,
+            next: Vec::new(),
             position: 0,
             damage,
             recent_us: VecDeque::new(),
@@ -119,21 +125,14 @@ impl Source {
         !(self.bounds.is_restored && record.first_position < start && first_copy_end + 1 >= start)
     }
 
-    /// Reads the next record, and gives the time by which it is merged; `None` once the shard is finished.
+    /// Reads the next group or single record, and gives the time by which it is merged; `None` once the
+    /// shard is finished.
     pub(super) async fn next_time_us(&mut self) -> Result<Option<i64>, BackupError> {
         self.is_finished |= self.is_after_point(self.position + 1);
-        let Some(reader) = self.reader.as_mut().filter(|_| !self.is_finished) else {
-            return Ok(None);
-        };
-        match reader.peek(self.end.unwrap_or(0)).await {
-            Ok(next) => self.is_finished = next.is_none(),
-            Err(error) if error.is_damage() => {
-                (self.damage, self.is_finished) = (Some(error), true);
-                Box::pin(self.read_behind_damage()).await?;
-            }
-            Err(error) => return Err(error),
+        if !self.is_finished && self.next.is_empty() {
+            self.read_next().await?;
         }
-        let Some(record) = self.peeked() else {
+        let Some(record) = self.next.first() else {
             return Ok(None);
         };
         self.merged_us = if timeline::is_gap(record) {
@@ -148,26 +147,63 @@ impl Source {
         Ok(Some(self.merged_us))
     }
 
-    /// The record that [`Self::next_time_us`] has read.
-    pub(super) fn peeked(&self) -> Option<&Record> {
-        self.reader.as_ref().filter(|_| !self.is_finished)?.peeked()
+    /// Fills `next`, or finishes the shard.
+    async fn read_next(&mut self) -> Result<(), BackupError> {
+        let (mut records, mut tracker) = (Vec::with_capacity(1), Tracker::default());
+        while let Some(reader) = self.reader.as_mut() {
+            match reader.peek(self.end.unwrap_or(0)).await {
+                Ok(Some(record)) => tracker.push(record),
+                Ok(None) => break,
+                Err(error) if error.is_damage() => {
+                    self.damage = Some(error);
+                    break;
+                }
+                Err(error) => return Err(error),
+            }
+            records.extend(reader.take());
+            if !tracker.is_open() {
+                self.next = records;
+                return Ok(());
+            }
+        }
+        self.is_finished = true;
+        if let Some(last) = records.last() {
+            // The start of a group shows that the shard went on.
+            self.expect(last.last_position() + 1);
+            self.later_us = self.later_us.min(last.time_us);
+        }
+        if self.damage.is_some() {
+            Box::pin(self.read_behind_damage()).await?;
+        }
+        Ok(())
     }
 
-    /// Takes the record that [`Self::next_time_us`] has read.
-    pub(super) fn take(&mut self) -> Option<Record> {
-        let record = self.reader.as_mut()?.take()?;
+    /// The records that [`Self::next_time_us`] has read.
+    pub(super) fn peeked(&self) -> &[Record] {
+        &self.next
+    }
+
+    /// Takes the records that [`Self::next_time_us`] has read.
+    pub(super) fn take(&mut self) -> Vec<Record> {
+        let records = std::mem::take(&mut self.next);
+        for record in &records {
+            self.pass(record);
+        }
+        records
+    }
+
+    fn pass(&mut self, record: &Record) {
         self.position = record.last_position();
         if self.recent_us.len() == DATING_RECORDS {
             self.recent_us.pop_front();
         }
         self.recent_us.push_back(record.time_us);
-        let events = visible_events(&record);
+        let events = visible_events(record);
         if events > 0 {
             self.events += events;
             self.oldest_us = Some(self.oldest_us.unwrap_or(i64::MAX).min(record.time_us));
             self.newest_us = self.newest_us.max(Some(record.time_us));
         }
-        Some(record)
     }
 
     /// Reads on until both a position and a time are passed.
@@ -179,7 +215,7 @@ impl Source {
         while self.next_time_us().await?.is_some() {
             let is_later = |it: &Record| (time_us..=self.bounds.now_us).contains(&it.time_us);
             let is_past = |it: &Record| it.time_us != time_us && is_later(it);
-            if self.position >= position && self.peeked().is_some_and(is_past) {
+            if self.position >= position && self.next.first().is_some_and(is_past) {
                 break;
             }
             self.take();

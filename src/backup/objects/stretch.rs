@@ -67,7 +67,7 @@ impl ShardFolder {
             last: Some(span.last),
             size: bytes.len() as u64,
         };
-        self.announce_packs().await?;
+        self.raise_format().await?;
         self.store.create(&self.object_name(pack), bytes).await?;
         if self.stretch(pack).await? != *stretch {
             return Err(self.damaged(pack, "it differs from the objects that it replaces"));

@@ -215,9 +215,11 @@ async fn from_backup(
     let catalog = catalog.map_err(ShapeFailure::from)?.unwrap_or_default();
     let _installed = shapes::install(shapes, &catalog)?;
     let (mut lines, mut omitted) = (BytesMut::new(), OmittedCounter::default());
-    while let Some((shard, record)) = cut.next(&mut |_| {}).await? {
-        omitted.observe(&record)?;
-        exporter.put(&mut lines, shard, &record)?;
+    while let Some((shard, records)) = cut.next(&mut |_| {}).await? {
+        for record in &records {
+            omitted.observe(record)?;
+            exporter.put(&mut lines, shard, record)?;
+        }
         if lines.len() >= CHUNK_BYTES {
             out.write(&lines.split())?;
             // Lets a signal be noticed.

@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::offline::{self, TargetArguments};
 use crate::backup::{self, RestoreOptions, Restored};
-use crate::cli::{output, table};
+use crate::cli::{self, output, table};
 use crate::settings::Settings;
 use crate::settings::values::store_address::StoreAddress;
 
@@ -59,6 +59,14 @@ impl Arguments {
         let written = offline::print(&restored, self.json, |restored| {
             describe(restored, &settings)
         });
+        if restored.split_transactions > 0 {
+            cli::settings::warn(&format!(
+                "transactions without a common partition were split into single commands: {}. Their events \
+                 are kept, but their idempotency keys are not, and with {} shards such a transaction gets \
+                 400 cross-partition",
+                restored.split_transactions, restored.shards
+            ));
+        }
         if restored.left_out.is_empty() {
             return Ok(written);
         }

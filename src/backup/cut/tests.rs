@@ -1,0 +1,260 @@
+//! Groups in a backup of one shard, also in shapes that no cluster writes.
+
+use std::collections::HashMap;
+
+use jiff::Timestamp;
+use phalanx_actors::format::group;
+use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::runtime::types::TypeRegistry;
+
+use super::{Cut, Reason};
+use crate::backup::catalog::Target;
+use crate::backup::manifest::Manifest;
+use crate::backup::new_directory::{DirectoryError, NewDirectory};
+use crate::backup::objects::{self, Head, Point, ShardFolder};
+use crate::backup::restore::{RestoreOptions, restore};
+use crate::backup::store::Store;
+use crate::journal::{Journal, LogPayload};
+use crate::settings::{BackupSettings, Settings};
+use crate::verify::{self, VerifyOptions};
+
+/// The records of a shard, each with one event.
+#[derive(Default)]
+struct Log {
+    records: Vec<Record>,
+    sequences: HashMap<StreamName, u64>,
+    event_bytes: usize,
+}
+
+fn account(id: &str) -> StreamName {
+    StreamName::new("account", id).unwrap()
+}
+
+impl Log {
+    fn push(&mut self, draft: Draft) {
+        let bytes = draft.finish(self.records.len() as u64 + 1);
+        self.records.push(Record::from_stored(bytes).unwrap());
+    }
+
+    fn command(&mut self, id: &str, time_us: i64) {
+        let stream = account(id);
+        let sequence = self.sequences.entry(stream.clone()).or_default();
+        *sequence += 1;
+        let head = RecordHead {
+            stream: stream.as_str(),
+            first_sequence: *sequence,
+            event_count: 1,
+            time_us,
+            command: "Deposit",
+            key: "k",
+            fingerprint: [0; 16],
+            flags: FLAG_GENERATED_KEY,
+            traceparent: "",
+        };
+        let draft = Draft::new(&head, 1, &["x".repeat(self.event_bytes)]);
+        self.push(draft.unwrap());
+    }
+
+    fn transaction(&mut self, ids: [&str; 2], time_us: i64) {
+        self.push(group::test_header(&account(ids[0]), 2, time_us));
+        for id in ids {
+            self.command(id, time_us);
+        }
+    }
+
+    /// A command at position 1, and a group from 2 to 4.
+    fn short() -> Self {
+        let mut log = Self::default();
+        log.command("p!a", 1);
+        log.transaction(["p!a", "p!b"], 2);
+        log
+    }
+}
+
+struct Backup {
+    _directory: tempfile::TempDir,
+    folder: ShardFolder,
+}
+
+impl Backup {
+    async fn of(segments: &[&[Record]]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = BackupSettings {
+            url: format!("file://{}", directory.path().display()),
+            ..BackupSettings::default()
+        };
+        let folder = ShardFolder {
+            store: Store::open(&settings).unwrap(),
+            timeline: 0,
+            shard: 0,
+        };
+        let backup = Self {
+            _directory: directory,
+            folder,
+        };
+        let (mut head, mut previous) = (Head::default(), 0);
+        for records in segments {
+            head.segment = records[0].first_position;
+            head.position = records[records.len() - 1].last_position();
+            let (bytes, checksum) = backup.folder.seal(previous, records);
+            backup
+                .put(&backup.folder.segment_name(head.segment), bytes)
+                .await;
+            previous = checksum;
+        }
+        backup
+            .put(&backup.folder.head_name(), objects::seal(&head))
+            .await;
+        let manifest = objects::seal(&Manifest::new("c", 1, 0));
+        backup.put(&Manifest::name(0), manifest).await;
+        backup
+    }
+
+    async fn put(&self, name: &str, bytes: Vec<u8>) {
+        self.folder.store.replace(name, bytes).await.unwrap();
+    }
+
+    /// The positions that a cut keeps, and why it lacks others.
+    async fn cut(&self, target: Target) -> (Vec<u64>, Vec<Reason>) {
+        let cut = Box::pin(Cut::open(&self.folder.store, &target, None));
+        let mut cut = cut.await.unwrap();
+        cut.allow_loss();
+        let mut kept = Vec::new();
+        while let Some((_, records)) = cut.next(&mut |_| {}).await.unwrap() {
+            kept.extend(records.iter().map(|record| record.first_position));
+        }
+        (kept, cut.left_out().iter().map(|it| it.reason).collect())
+    }
+}
+
+fn settings(directory: &tempfile::TempDir) -> Settings {
+    let mut settings = Settings::default();
+    settings.node.data_dir = directory.path().join("data");
+    (settings.cluster.bootstrap, settings.cluster.shards) = (true, 1);
+    settings
+}
+
+#[tokio::test]
+async fn a_shard_that_ends_inside_a_group_is_cut_before_it_and_reported() {
+    let log = Log::short();
+    for end in [2, 3] {
+        let (front, back) = log.records.split_at(end);
+        let lost = |last| {
+            let (shard, first) = (0, 2);
+            (vec![1], vec![Reason::NotInBackup { shard, first, last }])
+        };
+        let backup = Backup::of(&[front]).await;
+        assert_eq!(backup.cut(Target::Newest).await, lost(end as u64 + 1));
+
+        let backup = Backup::of(&[front, back]).await;
+        assert_eq!(backup.cut(Target::Newest).await, (vec![1, 2, 3, 4], vec![]));
+        let second = backup.folder.segment_name(end as u64 + 1);
+        backup.put(&second, b"damaged".to_vec()).await;
+        assert_eq!(backup.cut(Target::Newest).await, lost(4));
+    }
+}
+
+#[tokio::test]
+async fn a_point_inside_a_group_has_all_of_it() {
+    let mut log = Log::short();
+    log.command("p!a", 3);
+    let backup = Backup::of(&[&log.records]).await;
+    for (end, expected) in [(1, 1), (2, 4), (3, 4), (4, 4)] {
+        let point = Point {
+            name: format!("p{end}"),
+            timeline: 0,
+            time: Timestamp::UNIX_EPOCH,
+            positions: vec![end],
+        };
+        backup
+            .put(&Point::name(0, &point.name), objects::seal(&point))
+            .await;
+        let (kept, reasons) = backup.cut(Target::Point(point.name)).await;
+        assert_eq!(kept, (1..=expected).collect::<Vec<u64>>());
+        assert!(reasons.is_empty(), "{reasons:?}");
+    }
+}
+
+#[tokio::test]
+async fn one_member_that_is_left_out_takes_its_group_and_their_later_records_along() {
+    let mut log = Log::default();
+    log.command("p!late", 900);
+    log.transaction(["p!a", "p!late"], 10);
+    log.transaction(["p!b", "p!c"], 11);
+    log.transaction(["p!c", "p!a"], 12);
+    log.command("p!c", 13);
+    log.command("p!b", 14);
+    let backup = Backup::of(&[&log.records]).await;
+    let target = Target::Time(Timestamp::from_microsecond(100).unwrap());
+    let expected = (vec![5, 6, 7, 12], vec![Reason::CauseAfterTarget]);
+    assert_eq!(backup.cut(target).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_entry_of_a_restored_log_ends_inside_a_group() {
+    let mut log = Log::default();
+    // Entries fill up at every place of a group, and the last groups are larger than an entry.
+    for round in 1..=30_u8 {
+        log.event_bytes = 3_000 * usize::from(round);
+        log.transaction(["p!a", "p!b"], i64::from(round));
+        log.command("other", i64::from(round));
+    }
+    let backup = Backup::of(&[&log.records]).await;
+    for shards in [1, 3] {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = settings(&directory);
+        let options = RestoreOptions {
+            target: Target::Newest,
+            timeline: None,
+            shards: Some(shards),
+            allow_loss: false,
+        };
+        let store = &backup.folder.store;
+        let restored = Box::pin(restore(store, &settings, &options, &mut |_| {})).await;
+        assert_eq!(restored.unwrap().split_transactions, 0);
+
+        let (journal, _) = Journal::open_read_only(&settings.node.data_dir).unwrap();
+        let shard = account("p!a").shard(shards);
+        let end = journal.log_bounds(shard).unwrap().unwrap().last_index + 1;
+        let entries = journal.read_log(shard, 0..end, 64 << 20).unwrap();
+        assert!(entries.len() > 10);
+        let mut members = 0;
+        for entry in &entries {
+            if let LogPayload::Records(records) = &entry.payload {
+                assert_eq!(group::whole(records), records.len(), "{}", entry.index);
+                members += records.iter().map(group::members).sum::<u32>();
+            }
+        }
+        assert_eq!(members, 60);
+    }
+}
+
+/// Makes a data directory of one shard.
+async fn write(settings: &Settings, records: &[Record]) -> Result<(), DirectoryError> {
+    let mut directory = NewDirectory::create(settings, 1)?;
+    for record in records {
+        directory.push(0, record.clone()).await?;
+    }
+    Box::pin(directory.finish(0)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_lacks_a_member_is_not_written_and_fails_verification() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = settings(&directory);
+    let mut log = Log::short();
+    log.records.pop();
+    let refused = write(&settings, &log.records).await.unwrap_err();
+    assert!(refused.to_string().contains("inside a transaction"));
+    assert!(!settings.node.data_dir.exists());
+
+    // A later command stands in the place of the member.
+    log.command("p!c", 3);
+    write(&settings, &log.records).await.unwrap();
+    let (types, progress) = (TypeRegistry::default(), verify::Progress::default());
+    let data_dir = &settings.node.data_dir;
+    let damage = verify::verify(data_dir, &types, VerifyOptions::default(), &progress);
+    let damage = damage.unwrap_err().to_string();
+    assert!(damage.contains("transaction at position 2"), "{damage}");
+}
