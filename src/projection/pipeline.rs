@@ -5,6 +5,7 @@ mod merger;
 mod parked;
 pub(super) mod plan;
 pub(super) mod projector;
+mod reader;
 pub(super) mod retry;
 pub(super) mod supervisor;
 pub(super) mod work;

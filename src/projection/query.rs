@@ -7,6 +7,7 @@ pub(super) mod lookup_batcher;
 pub(super) mod page;
 pub(super) mod row_filter;
 pub(super) mod selection;
+mod set_aside;
 mod snapshot;
 pub(super) mod sql;
 pub(super) mod subscription;

@@ -19,4 +19,5 @@ mod screens;
 mod shared;
 mod terms;
 mod time_order;
+mod transactions;
 mod unread;

@@ -14,3 +14,4 @@ mod postgres;
 mod roles;
 mod start_check;
 mod tokens;
+mod transactions;

@@ -1,64 +1,116 @@
 //! Merges the records of all shards by their time.
 //!
-//! Invariants: a shard's records keep their order, and no record is taken while a shard that may have an older
-//! one is still to be read.
+//! Invariants: a shard's records keep their order, no record is taken while a shard that may have an older
+//! one is still to be read, and the records of a group are taken together.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use phalanx_actors::format::group::Tracker;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::FeedCursor;
 
+use super::reader::ShardReader;
 use crate::projection::state::stored::RecordMark;
 
 /// One shard's part in a merge.
 #[derive(Debug)]
 pub(super) struct Input {
-    pub(super) cursor: FeedCursor,
+    pub(super) reader: ShardReader,
     /// The wanted records of the last read that are not taken yet.
-    pub(super) records: VecDeque<Record>,
+    records: VecDeque<Record>,
+    /// How they are divided.
+    units: VecDeque<Unit>,
     /// The merge ends at this position. Later records may have causes that other shards do not show yet.
     pub(super) goal: u64,
     /// The newest record that was read, wanted or not.
     pub(super) last: Option<RecordMark>,
 }
 
+/// What is taken at once: a record, or the wanted records of a group.
+#[derive(Debug)]
+struct Unit {
+    /// Of a group, that of its header. A reader that began behind the header would not know the group.
+    first_position: u64,
+    time_us: i64,
+    /// At least one.
+    records: usize,
+}
+
 impl Input {
     pub(super) fn after(shard: ShardId, position: u64) -> Self {
         Self {
-            cursor: FeedCursor::after(shard, position),
+            reader: ShardReader::after(shard, position),
             records: VecDeque::new(),
+            units: VecDeque::new(),
             goal: position,
             last: None,
         }
     }
 
+    /// Queues the wanted records of a read.
+    pub(super) fn push(&mut self, records: Vec<Record>, is_wanted: impl Fn(&Record) -> bool) {
+        self.last = records.last().map(RecordMark::of);
+        let (mut groups, mut first_position) = (Tracker::default(), 0);
+        for record in records {
+            if !groups.is_open() {
+                first_position = record.first_position;
+            }
+            groups.push(&record);
+            if !is_wanted(&record) {
+                continue;
+            }
+            match self.units.back_mut() {
+                Some(unit) if unit.first_position == first_position => unit.records += 1,
+                _ => self.units.push_back(Unit {
+                    first_position,
+                    time_us: record.time_us,
+                    records: 1,
+                }),
+            }
+            self.records.push_back(record);
+        }
+    }
+
     /// Whether the shard must be read before the merge can go on.
     pub(super) fn needs_read(&self) -> bool {
-        self.records.is_empty() && self.cursor.position() < self.goal
+        self.units.is_empty() && self.reader.position() < self.goal
     }
 
     /// The position up to which all wanted records are taken.
     pub(super) fn taken(&self) -> u64 {
-        match self.records.front() {
+        match self.units.front() {
             Some(next) => next.first_position.saturating_sub(1),
-            None => self.cursor.position(),
+            None => self.reader.position(),
         }
+    }
+
+    /// There is more to take once the feed has something behind this position.
+    pub(super) fn awaited(&self) -> u64 {
+        if self.units.is_empty() {
+            self.reader.fetched()
+        } else {
+            self.taken()
+        }
+    }
+
+    /// The time of the next record.
+    pub(super) fn oldest_us(&self) -> Option<i64> {
+        self.units.front().map(|next| next.time_us)
     }
 
     /// The time of the next record within the goal.
     pub(super) fn next_time_us(&self) -> Option<i64> {
-        let next = self.records.front()?;
+        let next = self.units.front()?;
         (next.first_position <= self.goal).then_some(next.time_us)
     }
 }
 
-/// Takes records, oldest first, until a shard must be read or all have reached their goals. A record that `take`
-/// refuses stays the next of its shard.
+/// Takes records, oldest first, until a shard must be read or all have reached their goals. `take` gets one record,
+/// or all wanted ones of a group. What it refuses stays the next of its shard.
 pub(super) fn take_oldest<E>(
     inputs: &mut [Input],
-    mut take: impl FnMut(ShardId, &Record) -> Result<(), E>,
+    mut take: impl FnMut(ShardId, &[Record]) -> Result<(), E>,
 ) -> Result<(), E> {
     if inputs.iter().any(Input::needs_read) {
         return Ok(());
@@ -68,10 +120,12 @@ pub(super) fn take_oldest<E>(
     let mut heads: BinaryHeap<_> = heads.filter_map(|(at, input)| head(at, input)).collect();
     while let Some(Reverse((_, at))) = heads.pop()
         && let Some(input) = inputs.get_mut(at)
-        && let Some(record) = input.records.front()
+        && let Some(count) = input.units.front().map(|next| next.records)
+        && let Some(records) = input.records.make_contiguous().get(..count)
     {
-        take(input.cursor.shard(), record)?;
-        input.records.pop_front();
+        take(input.reader.shard(), records)?;
+        input.records.drain(..count);
+        input.units.pop_front();
         if input.needs_read() {
             break;
         }

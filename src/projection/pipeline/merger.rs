@@ -4,7 +4,8 @@
 //! It works in turns. A turn takes in what was committed when it began, so a shard without new events holds
 //! nothing up. The offsets of all shards move in one transaction, so a restart continues the same order.
 //!
-//! It does not pass an event that needs a newer build. That event would come out of order later.
+//! It does not pass an event that needs a newer build, nor take a part of that event's group. The event would come
+//! out of order later.
 //!
 //! Invariant: it holds one read of each shard, and the events of one transaction.
 
@@ -26,7 +27,7 @@ use super::merge::{self, Input};
 use super::projector::{ProjectorContext, ProjectorMessage, QUOTA_POLL_INTERVAL};
 use crate::projection::state::build::Build;
 use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::{OffsetMove, RecordMark};
+use crate::projection::state::stored::OffsetMove;
 
 /// A transaction ends once this many times `batch_bytes` are read.
 const BATCHES_PER_COMMIT: usize = 4;
@@ -159,7 +160,7 @@ impl MergerState {
         if self.turn.is_none() {
             for input in &mut self.inputs {
                 let feed = &self.start.context.feed;
-                input.goal = feed.committed_position(input.cursor.shard());
+                input.goal = feed.committed_position(input.reader.shard());
             }
         }
         let began = *self.turn.get_or_insert_with(Instant::now);
@@ -175,8 +176,8 @@ impl MergerState {
             if self.is_held_up() {
                 break Next::AwaitShards;
             }
-            let taken = merge::take_oldest(&mut self.inputs, |shard, record| {
-                decode(&self.start.definition, shard, record, &mut events)
+            let taken = merge::take_oldest(&mut self.inputs, |shard, records| {
+                decode(&self.start.definition, shard, records, &mut events)
             });
             if let Err(unreadable) = taken {
                 self.store(events).await?;
@@ -237,9 +238,9 @@ impl MergerState {
             if !input.needs_read() || is_resting {
                 continue;
             }
-            let shard = input.cursor.shard();
-            let read = (context.feed).fetch_committed(&mut input.cursor, context.batch_bytes);
-            match read.await {
+            let shard = input.reader.shard();
+            let read = input.reader.read(&*context.feed, context.batch_bytes).await;
+            match read {
                 Ok(records) if records.is_empty() => {
                     // The uncommitted end of a log may have been replaced.
                     input.goal = input.goal.min(context.feed.logged_position(shard));
@@ -248,17 +249,16 @@ impl MergerState {
                 }
                 Ok(records) => {
                     *outage = Outage::default();
-                    input.last = records.last().map(RecordMark::of);
-                    for record in records {
+                    for record in &records {
                         bytes += record.bytes.len();
                         if progress.oldest_us().is_none() {
                             progress.set_oldest_us(record.time_us);
                         }
-                        let kind = record.stream.aggregate_type();
-                        if definition.aggregate_types().any(|wanted| wanted == kind) {
-                            input.records.push_back(record);
-                        }
                     }
+                    input.push(records, |record| {
+                        let kind = record.stream.aggregate_type();
+                        definition.aggregate_types().any(|wanted| wanted == kind)
+                    });
                 }
                 Err(error) => {
                     progress.set_failure(Some(error.to_string()));
@@ -290,7 +290,7 @@ impl MergerState {
         let unreadable = context.feed.unreadable_shards();
         let mut is_known = true;
         for (input, outage) in self.inputs.iter_mut().zip(&mut self.outages) {
-            let shard = input.cursor.shard();
+            let shard = input.reader.shard();
             input.goal = context.feed.logged_position(shard);
             if unreadable.contains(&shard) {
                 outage.since.get_or_insert_with(Instant::now);
@@ -313,7 +313,7 @@ impl MergerState {
             if !input.needs_read() || outage.since.is_none() {
                 continue;
             }
-            let (shard, position) = (input.cursor.shard(), input.cursor.position());
+            let (shard, position) = (input.reader.shard(), input.reader.position());
             let is_needed = context.feed.committed_position(shard) > position;
             if outage.is_awaited(build, shard, is_needed) {
                 is_held_up = true;
@@ -334,7 +334,7 @@ impl MergerState {
         } = &mut self.start;
         let moved = |(input, stored): (&Input, &u64)| OffsetMove {
             build: build.id,
-            shard: input.cursor.shard(),
+            shard: input.reader.shard(),
             from: *stored,
             to: input.taken(),
             last: input.last,
@@ -352,7 +352,7 @@ impl MergerState {
                 progress.set_failure(None);
             }
             progress.advance(input.taken());
-            progress.set_oldest_us(input.records.front().map_or(0, |next| next.time_us));
+            progress.set_oldest_us(input.oldest_us().unwrap_or(0));
         }
         Ok(())
     }
@@ -364,7 +364,7 @@ impl MergerState {
         let in_turn = matches!(next, Next::AwaitShards);
         let awaited = |(input, outage): (&Input, &Outage)| {
             (!in_turn || (input.needs_read() && outage.since.is_some()))
-                .then(|| (input.cursor.shard(), input.taken(), outage.retry_at))
+                .then(|| (input.reader.shard(), input.awaited(), outage.retry_at))
         };
         let shards = self.inputs.iter().zip(&self.outages);
         let shards: Vec<_> = shards.filter_map(awaited).collect();
@@ -422,27 +422,32 @@ impl Outage {
     }
 }
 
-/// Appends the wanted events of a record, unless they need a newer build.
+/// Appends the wanted events of these records, or none if one of them needs a newer build.
 fn decode(
     definition: &ProjectionDefinition,
     shard: ShardId,
-    record: &Record,
+    records: &[Record],
     events: &mut Vec<DecodedEvent>,
 ) -> Result<(), Unreadable> {
     let before = events.len();
-    definition.decode(shard, record, 1, events);
-    let error = events.get(before).and_then(DecodedEvent::decode_error);
-    let Some(error) = error.filter(|error| needs_newer_build(error)) else {
-        return Ok(());
-    };
-    let (stream, sequence) = (&record.stream, record.first_sequence);
-    let reason = format!("it waits for a build that reads event {sequence} of {stream}: {error}");
-    events.truncate(before);
-    let number = record.first_position;
-    Err(Unreadable {
-        position: Position { shard, number },
-        reason,
-    })
+    for record in records {
+        let first = events.len();
+        definition.decode(shard, record, 1, events);
+        let error = events.get(first).and_then(DecodedEvent::decode_error);
+        let Some(error) = error.filter(|error| needs_newer_build(error)) else {
+            continue;
+        };
+        let (stream, sequence) = (&record.stream, record.first_sequence);
+        let reason =
+            format!("it waits for a build that reads event {sequence} of {stream}: {error}");
+        events.truncate(before);
+        let number = record.first_position;
+        return Err(Unreadable {
+            position: Position { shard, number },
+            reason,
+        });
+    }
+    Ok(())
 }
 
 /// Ends when one of the futures does; never if there is none.

@@ -14,13 +14,14 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::DecodedEvent;
-use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor, JournalError};
+use phalanx_actors::replay::ports::{Clock, Feed, JournalError};
 use phalanx_actors::runtime::tasks::Tasks;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::reader::ShardReader;
 use super::work::WriterHandle;
 use crate::projection::state::build::{Build, Progress};
 use crate::projection::state::error::StoreError;
@@ -81,7 +82,7 @@ pub(crate) struct Projector;
 #[derive(Debug)]
 pub(crate) struct ProjectorState {
     start: ProjectorStart,
-    cursor: FeedCursor,
+    reader: ShardReader,
     stored: u64,
     /// What was committed when this turn began.
     goal: u64,
@@ -103,7 +104,7 @@ impl Actor for Projector {
         let offset = start.offset;
         myself.send_message(ProjectorMessage::Wake)?;
         Ok(ProjectorState {
-            cursor: FeedCursor::after(start.shard, offset),
+            reader: ShardReader::after(start.shard, offset),
             stored: offset,
             goal: 0,
             pulled: Instant::now(),
@@ -185,7 +186,7 @@ impl ProjectorState {
             shard,
             ..
         } = &self.start;
-        let is_behind = context.feed.committed_position(*shard) > self.cursor.position();
+        let is_behind = context.feed.committed_position(*shard) > self.reader.position();
         if is_behind
             && !context.is_shared
             && let Some(reason) = context.room.lack(build)
@@ -194,12 +195,10 @@ impl ProjectorState {
             return Ok(Pulled::NoRoom);
         }
         self.pulled = Instant::now();
-        if self.cursor.position() >= self.goal {
+        if self.reader.position() >= self.goal {
             self.goal = context.feed.committed_position(self.start.shard);
         }
-        let read = context
-            .feed
-            .fetch_committed(&mut self.cursor, context.batch_bytes);
+        let read = self.reader.read(&*context.feed, context.batch_bytes);
         let records = read.await?;
         let Some(first) = records.first() else {
             self.progress()?.set_oldest_us(0);
@@ -215,7 +214,7 @@ impl ProjectorState {
         let bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
         let last = records.last().map(RecordMark::of);
         drop(records);
-        let to = self.cursor.position();
+        let to = self.reader.position();
         if events.is_empty() && !context.must_store(to - self.stored) {
             self.progress()?.advance(to);
         } else {
@@ -265,9 +264,9 @@ impl ProjectorState {
             ..
         } = &self.start;
         let (context, build, shard) = (context.clone(), Arc::clone(build), *shard);
-        let (position, pulled) = (self.cursor.position(), self.pulled);
+        let (fetched, pulled) = (self.reader.fetched(), self.pulled);
         // What comes from another node comes in pages; a turn is over when all of them are taken in.
-        let rests = position >= self.goal;
+        let rests = self.reader.position() >= self.goal;
         let mut paused = self.start.paused.clone();
         let waker = self
             .start
@@ -277,7 +276,7 @@ impl ProjectorState {
                 if let Some(poll) = poll {
                     tokio::time::sleep(poll).await;
                 }
-                context.feed.wait_committed(shard, position).await;
+                context.feed.wait_committed(shard, fetched).await;
                 if let Some(progress) = build.progress(shard).filter(|_| rests) {
                     context.gather(progress, pulled).await;
                 }

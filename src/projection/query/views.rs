@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::Position;
 use phalanx_actors::projection::{Dialect, Key, Table, Value};
-use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor};
+use phalanx_actors::replay::ports::{Clock, Feed};
 use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
@@ -30,12 +30,12 @@ use crate::projection::state::lag::{Lag, Reached};
 use crate::projection::state::reader_activity::{CATCH_UP_TIMEOUT, ReaderActivity};
 use crate::projection::state::store_status::{StoreRole, StoreStatus, StoreStatusCell};
 use crate::projection::store::database::Readers;
+use crate::projection::store::postgres;
 use crate::projection::store::sql::TableSql;
 use crate::projection::store::sqlite::alarm::CorruptionAlarm;
 use crate::projection::store::sqlite::disk_quota::DiskQuota;
 use crate::projection::store::sqlite::file::shows_damage;
 use crate::projection::store::sqlite::list_slots::ListSlots;
-use crate::projection::store::{dead_letters, postgres};
 
 /// How long a query or a stream waits where some shard can be read from nowhere. When this node has just started, or a
 /// copy has moved from one member to another, it takes a moment to follow whoever has it.
@@ -409,7 +409,7 @@ impl Views {
         }
         // One position is somebody's own write; several are a place in a stream.
         if let [position] = fresh.after.as_slice()
-            && Box::pin(self.is_set_aside(entry, *position, patience)).await?
+            && Box::pin(self.is_set_aside(entry, *position, patience.until)).await?
         {
             let build = entry.live();
             return Err(ViewError::SetAside {
@@ -419,43 +419,6 @@ impl Views {
             });
         }
         Ok(())
-    }
-
-    /// Whether the rows lack an event that the view has reached.
-    async fn is_set_aside(
-        &self,
-        entry: &Entry,
-        position: Position,
-        patience: &Patience,
-    ) -> Result<bool, ViewError> {
-        let build = entry.live();
-        if build.letters.load(Ordering::Relaxed) == 0 || position.number == 0 {
-            return Ok(false);
-        }
-        let before = position.number - 1;
-        let event = async {
-            loop {
-                let mut cursor = FeedCursor::after(position.shard, before);
-                let read = self.0.feed.fetch_committed(&mut cursor, 1).await;
-                match read.map(|records| records.into_iter().next()) {
-                    Ok(Some(record)) => return Ok(record),
-                    // On its way from another node.
-                    Ok(None) => self.0.feed.wait_committed(position.shard, before).await,
-                    Err(error) => return Err(ViewError::Store(error.to_string())),
-                }
-            }
-        };
-        let until = patience.until.max(Instant::now() + REPLICA_MOVE_TIMEOUT);
-        let Ok(event) = tokio::time::timeout_at(until, event).await else {
-            // Whose event it is cannot be found out, so it may be one of these.
-            return Ok(true);
-        };
-        let stream = event?.stream;
-        let (mut reader, build, _) = self.snapshot(entry).await?;
-        let since =
-            dead_letters::since(reader.connection(), build.id, &stream, self.is_shared()).await;
-        let since = since.map_err(|error| self.failed(error))?;
-        Ok(since.is_some_and(|since| since <= position.number))
     }
 
     /// Waits a moment for what was put off while nobody read. Whatever is missing then shows in the lag.

@@ -118,8 +118,8 @@ pub enum ViewError {
     /// The view does not show an event, for it could not be handled.
     #[error(
         "the view does not show the event at {position}: it, or an earlier event of its \
-         aggregate, was set aside as a dead letter. /v1/projections/{view}/dead-letters shows the \
-         reason and the options"
+         aggregate or transaction, was set aside as a dead letter. \
+         /v1/projections/{view}/dead-letters shows the reason and the options"
     )]
     SetAside {
         /// The view.

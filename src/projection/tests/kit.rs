@@ -134,43 +134,76 @@ impl World {
     /// Commits the events of one command; gives the position of the last.
     pub(super) fn commit<A: Aggregate>(&mut self, id: &str, events: &[A::Event]) -> Position {
         let stream = StreamName::new(A::TYPE, id).unwrap();
+        let draft = self.draft::<A>(id, events, jiff::Timestamp::now().as_microsecond());
+        self.append(stream.shard(SHARDS), vec![draft])
+    }
+
+    /// The next record of an aggregate.
+    pub(super) fn draft<A: Aggregate>(
+        &mut self,
+        id: &str,
+        events: &[A::Event],
+        time_us: i64,
+    ) -> Draft {
+        let stream = StreamName::new(A::TYPE, id).unwrap();
+        self.draft_with(&stream, events.len(), time_us, |head| {
+            Draft::of::<A>(head, schema_of::<A>(), events, RecordTrailer::default()).unwrap()
+        })
+    }
+
+    /// The next record of a stream, with so many events that `encode` writes.
+    pub(super) fn draft_with(
+        &mut self,
+        stream: &StreamName,
+        events: usize,
+        time_us: i64,
+        encode: impl FnOnce(&RecordHead<'_>) -> Draft,
+    ) -> Draft {
         let shard = stream.shard(SHARDS);
-        let (index, position) = &mut self.ends[shard as usize];
+        let (index, _) = self.ends[shard as usize];
         let sequence = self.sequences.entry(stream.clone()).or_insert(0);
         let head = RecordHead {
             stream: stream.as_str(),
             first_sequence: *sequence + 1,
-            event_count: u32::try_from(events.len()).unwrap(),
-            time_us: jiff::Timestamp::now().as_microsecond(),
+            event_count: u32::try_from(events).unwrap(),
+            time_us,
             command: "Test",
             key: &format!("{shard}-{index}"),
             fingerprint: [0; 16],
             flags: 0,
             traceparent: "",
         };
-        let draft =
-            Draft::of::<A>(&head, schema_of::<A>(), events, RecordTrailer::default()).unwrap();
-        let record = Record::from_stored(draft.finish(*position + 1)).unwrap();
-        *sequence += events.len() as u64;
-        *position += events.len() as u64;
+        *sequence += events as u64;
+        encode(&head)
+    }
+
+    /// Commits records in one log entry; gives the position of the last event.
+    pub(super) fn append(&mut self, shard: ShardId, drafts: Vec<Draft>) -> Position {
+        let (index, position) = &mut self.ends[shard as usize];
+        let mut records = Vec::new();
+        for draft in drafts {
+            let record = Record::from_stored(draft.finish(*position + 1)).unwrap();
+            *position = record.last_position();
+            records.push(record);
+        }
         let state = Bytes::from(format!("entry {index}"));
         let entry = LogEntry {
             index: *index,
             meta: state.clone(),
-            payload: LogPayload::Records(vec![record.clone()].into()),
+            payload: LogPayload::Records(records.clone().into()),
         };
         self.journal
             .append(shard, vec![entry], Box::new(|done| done.unwrap()));
-        let applied = AppliedRecord {
+        let applied = (0..).zip(records).map(|(slot, record)| AppliedRecord {
             index: *index,
-            slot: 0,
+            slot,
             record,
-        };
+        });
         let mark = Applied {
             index: *index,
             state,
         };
-        self.journal.apply(shard, vec![applied], mark);
+        self.journal.apply(shard, applied.collect(), mark);
         *index += 1;
         Position {
             shard,

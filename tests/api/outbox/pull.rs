@@ -110,3 +110,35 @@ fn a_checkpoint_survives_the_next_generation_of_the_store() {
     assert_eq!(amounts(events(&batch))["a"], [1011]);
     assert_eq!(batch["events"][0]["data"]["balance_cents"], 1011 * 1012 / 2);
 }
+
+#[test]
+fn the_events_of_a_transaction_come_singly_and_without_its_header() {
+    let mut site = pulled();
+    let accounts = ["acme!a", "acme!b"].map(str::to_owned);
+    for account in &accounts {
+        site.deposit(account, []);
+    }
+    let commands = [("acme!a", 1), ("acme!b", 2), ("acme!a", 3)].map(|(id, cents)| {
+        json!({
+            "aggregate_type": "account", "aggregate_id": id,
+            "command": "Deposit", "body": {"amount_cents": cents},
+        })
+    });
+    let body = json!({"commands": commands}).to_string();
+    let request = Request::post("/v1/transactions", body).key("t");
+    client::expect_success(&mut site.http, &request);
+    let mut pulled = Vec::new();
+    while pulled.len() < 3 {
+        let batch = site.act("pull?wait=20s", json!({}));
+        pulled.extend_from_slice(events(&batch));
+        site.act("ack", ack(&batch));
+    }
+    site.wait_status(is_caught_up);
+    assert_complete(&mut site.http, &accounts, &pulled);
+    assert_eq!((pulled.len(), site.letters().len()), (3, 0));
+    for event in &pulled {
+        assert_eq!(event["time"], pulled[0]["time"]);
+        assert!(event["correlationid"].is_string(), "{event}");
+        assert_eq!(event["correlationid"], pulled[0]["correlationid"]);
+    }
+}

@@ -1,0 +1,87 @@
+//! Tells whether a dead letter keeps somebody's write out of the rows, although the view has passed its position.
+//!
+//! A transaction's position is that of its last event, and stands for all of them.
+
+use std::sync::atomic::Ordering;
+
+use phalanx_actors::format::group;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_actors::transaction::MAX_ITEMS;
+use tokio::time::Instant;
+
+use super::views::{REPLICA_MOVE_TIMEOUT, Views};
+use crate::projection::state::entry::Entry;
+use crate::projection::state::error::ViewError;
+use crate::projection::store::dead_letters;
+
+impl Views {
+    /// Whether the rows lack an event that the view has reached, or an earlier one of its transaction.
+    pub(super) async fn is_set_aside(
+        &self,
+        entry: &Entry,
+        position: Position,
+        until: Instant,
+    ) -> Result<bool, ViewError> {
+        let build = entry.live();
+        if build.letters.load(Ordering::Relaxed) == 0 || position.number == 0 {
+            return Ok(false);
+        }
+        let until = until.max(Instant::now() + REPLICA_MOVE_TIMEOUT);
+        let streams = written_streams(&*self.0.feed, position);
+        let Ok(streams) = tokio::time::timeout_at(until, streams).await else {
+            // Whose event it is cannot be found out, so it may be one of these.
+            return Ok(true);
+        };
+        let streams = streams.map_err(|error| ViewError::Store(error.to_string()))?;
+        let (mut reader, build, _) = self.snapshot(entry).await?;
+        for stream in &streams {
+            let since =
+                dead_letters::since(reader.connection(), build.id, stream, self.is_shared()).await;
+            let since = since.map_err(|error| self.failed(error))?;
+            if since.is_some_and(|since| since <= position.number) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The stream of the event at a position, and those of the earlier records of its group.
+async fn written_streams(
+    feed: &dyn Feed,
+    Position { shard, number }: Position,
+) -> Result<Vec<StreamName>, JournalError> {
+    let mut record = record_at(feed, shard, number).await?;
+    let time_us = record.time_us;
+    let mut streams = vec![record.stream.clone()];
+    // Only a header marks a group. It has the time of its members, as unrelated records may have.
+    while record.first_position > 1 && streams.len() <= MAX_ITEMS {
+        record = record_at(feed, shard, record.first_position - 1).await?;
+        let members = group::members(&record) as usize;
+        if members >= streams.len() {
+            return Ok(streams);
+        }
+        if members > 0 || record.time_us != time_us {
+            break;
+        }
+        streams.push(record.stream.clone());
+    }
+    streams.truncate(1);
+    Ok(streams)
+}
+
+/// The record that holds a committed position above 0.
+async fn record_at(feed: &dyn Feed, shard: ShardId, number: u64) -> Result<Record, JournalError> {
+    let before = number - 1;
+    loop {
+        let mut cursor = FeedCursor::after(shard, before);
+        let records = feed.fetch_committed(&mut cursor, 1).await?;
+        if let Some(record) = records.into_iter().next() {
+            return Ok(record);
+        }
+        // On its way from another node.
+        feed.wait_committed(shard, before).await;
+    }
+}
