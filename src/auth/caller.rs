@@ -157,21 +157,27 @@ impl Caller {
         self.binding.grants.iter().any(|grant| grant.allows(need))
     }
 
-    /// Whether one of its roles allows a command with these fields.
-    pub(crate) fn may_send(&self, kind: &str, id: &str, command: &str, fields: &Fields) -> bool {
+    /// Whether one of its roles allows a command or a transaction with these fields.
+    pub(crate) fn may_send(&self, need: Need<'_>, fields: &Fields) -> bool {
         let holds = |condition: &Condition<Scope>| {
             let text = fields.get(&condition.name);
             text.is_some_and(|text| condition.value.contains(text))
         };
         let grants = self.binding.grants.iter();
-        let mut alternatives = grants.filter_map(|grant| grant.conditions(kind, id, command));
+        let mut alternatives = grants.filter_map(|grant| grant.conditions(need));
         alternatives.any(|conditions| conditions.iter().all(holds))
     }
 
-    /// The fields of a command on which its roles have conditions.
-    pub(crate) fn restricted_fields(&self, kind: &str, id: &str, command: &str) -> Vec<&str> {
+    /// Whether it may read the state of some aggregate.
+    pub(crate) fn may_read_any(&self) -> bool {
+        let mut grants = self.binding.grants.iter();
+        grants.any(|grant| matches!(grant, Grant::Everything | Grant::Read(_)))
+    }
+
+    /// The fields of a command or a transaction on which its roles have conditions.
+    pub(crate) fn restricted_fields(&self, need: Need<'_>) -> Vec<&str> {
         let grants = self.binding.grants.iter();
-        let alternatives = grants.filter_map(|grant| grant.conditions(kind, id, command));
+        let alternatives = grants.filter_map(|grant| grant.conditions(need));
         let mut names: Vec<&str> = alternatives.flatten().map(|it| it.name.as_str()).collect();
         names.sort_unstable();
         names.dedup();
@@ -249,6 +255,13 @@ impl Caller {
         };
         let counted = self.usage.count(rate, now_ns());
         counted.map_err(|wait| (rate, wait))
+    }
+
+    /// Counts more requests, also beyond the limit: later ones wait for them.
+    pub(crate) fn charge(&self, count: usize) {
+        if let Some(rate) = self.rate_limit() {
+            self.usage.charge(rate, count, now_ns());
+        }
     }
 
     /// Takes back the count of a request that was a replay, and says whether it did.

@@ -6,6 +6,7 @@ use std::path::Path;
 use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
 use phalanx_actors::runtime::inboxes::InboxRegistry;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
+use serde_json::Value;
 
 use super::fields;
 use super::pattern::Pattern;
@@ -14,32 +15,44 @@ use super::policy::{Policy, Role};
 
 type Names = BTreeMap<&'static str, Vec<String>>;
 
-/// The aggregate types with their commands, the views with their visible columns, the inboxes, and the prefixes of
-/// own routes.
+/// The aggregate types with their commands, the transactions, the views with their visible columns, the inboxes, and
+/// the prefixes of own routes.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     commands: Names,
-    fields: Vec<CommandFields>,
+    transactions: Names,
+    bodies: Vec<Body>,
     columns: Names,
     inboxes: Names,
     routes: Vec<String>,
 }
 
+/// The fields of a command or a transaction.
 #[derive(Debug)]
-struct CommandFields {
-    kind: &'static str,
-    command: String,
-    names: Vec<String>,
+struct Body {
+    /// The aggregate type; `None` for a transaction.
+    kind: Option<&'static str>,
+    name: String,
+    fields: Vec<String>,
 }
 
-impl CommandFields {
+impl Body {
+    fn new(kind: Option<&'static str>, name: &str, schema: &Value) -> Self {
+        let declared = fields::declared(schema).into_iter().flatten();
+        Self {
+            kind,
+            name: name.to_owned(),
+            fields: declared.map(|(name, _)| name.clone()).collect(),
+        }
+    }
+
     fn has(&self, name: &str) -> bool {
-        self.names.iter().any(|own| own == name)
+        self.fields.iter().any(|own| own == name)
     }
 
     /// Nothing declares what a command's effects do, so this goes by the names of its fields.
     fn is_payment(&self) -> bool {
-        let has_amount = self.names.iter().any(|name| name.starts_with("amount"));
+        let has_amount = self.fields.iter().any(|name| name.starts_with("amount"));
         self.has("from") && self.has("to") && has_amount
     }
 }
@@ -55,17 +68,21 @@ impl Catalog {
             let commands = described.commands.iter();
             commands.map(|command| command.name.to_string()).collect()
         };
-        let mut fields = Vec::new();
+        let mut bodies = Vec::new();
         for described in types.iter() {
             for command in &described.commands {
-                let declared = fields::declared(&command.schema).into_iter().flatten();
-                fields.push(CommandFields {
-                    kind: described.name,
-                    command: command.name.clone(),
-                    names: declared.map(|(name, _)| name.clone()).collect(),
-                });
+                bodies.push(Body::new(
+                    Some(described.name),
+                    &command.name,
+                    &command.schema,
+                ));
             }
         }
+        bodies.extend(
+            types
+                .transactions()
+                .map(|t| Body::new(None, t.name, &t.schema)),
+        );
         let columns = |view: &ProjectionDefinition| -> Vec<String> {
             let columns = view.tables.iter().take(1).flat_map(|table| &table.columns);
             let visible = columns.filter(|column| !column.hidden);
@@ -73,7 +90,8 @@ impl Catalog {
         };
         Self {
             commands: types.iter().map(|t| (t.name, commands(t))).collect(),
-            fields,
+            transactions: types.transactions().map(|t| (t.name, Vec::new())).collect(),
+            bodies,
             columns: projections.iter().map(|p| (p.name, columns(p))).collect(),
             inboxes: inboxes.iter().map(|i| (i.name, Vec::new())).collect(),
             routes,
@@ -105,6 +123,7 @@ impl Catalog {
                 let command = command.constant().map(|command| ("command", command));
                 (&self.commands, "aggregate type", kind, command)
             }
+            Grant::Transaction(name, _) => (&self.transactions, "transaction", name, None),
             Grant::Read([kind, _]) | Grant::History([kind, _]) | Grant::Events([kind, _]) => {
                 (&self.commands, "aggregate type", kind, None)
             }
@@ -132,42 +151,55 @@ impl Catalog {
         (!is_known).then(|| format!("{what} `{member}` of `{name}`"))
     }
 
-    /// The commands that a grant may allow: those that it names, and that have the fields of its conditions.
-    fn allowed(&self, parts: &[Pattern; 3], conditions: &[Condition]) -> Vec<&CommandFields> {
-        let [kind, _, command] = parts;
+    /// What a grant may allow: the commands or transactions that it names, and that have the fields of its conditions.
+    fn allowed(&self, grant: &Grant) -> Vec<&Body> {
         let may_be = |part: &Pattern, name: &str| part.constant().is_none_or(|own| own == name);
-        let all = self.fields.iter();
-        all.filter(|it| may_be(kind, it.kind) && may_be(command, &it.command))
-            .filter(|it| conditions.iter().all(|condition| it.has(&condition.name)))
+        let is_named = |body: &Body| match (grant, body.kind) {
+            (Grant::Command([kinds, _, names], _), Some(kind)) => {
+                may_be(kinds, kind) && may_be(names, &body.name)
+            }
+            (Grant::Transaction(names, _), None) => may_be(names, &body.name),
+            _ => false,
+        };
+        let has_fields = |body: &Body| conditions(grant).iter().all(|it| body.has(&it.name));
+        let all = self.bodies.iter();
+        all.filter(|body| is_named(body) && has_fields(body))
             .collect()
     }
 
     fn unknown_field(&self, grant: &Grant) -> Option<String> {
-        let Grant::Command(parts, conditions) = grant else {
-            return None;
+        let what = match grant {
+            Grant::Command([kind, _, command], _) => format!("command `{command}` of `{kind}`"),
+            Grant::Transaction(name, _) => format!("transaction `{name}`"),
+            _ => return None,
         };
-        if conditions.is_empty() || !self.allowed(parts, conditions).is_empty() {
-            return None;
-        }
-        let names: Vec<&str> = conditions.iter().map(|it| it.name.as_str()).collect();
-        let ([kind, _, command], names) = (parts, names.join("` and `"));
-        Some(format!("command `{command}` of `{kind}` with `{names}`"))
+        let names: Vec<&str> = conditions(grant)
+            .iter()
+            .map(|it| it.name.as_str())
+            .collect();
+        let is_unknown = !names.is_empty() && self.allowed(grant).is_empty();
+        is_unknown.then(|| format!("{what} with `{}`", names.join("` and `")))
     }
 
     /// A role that holds its callers to what is theirs is not meant to let them pay with others' money.
     fn open_payment(&self, role: &Role, grant: &Grant) -> Option<String> {
-        let Grant::Command(parts, conditions) = grant else {
-            return None;
-        };
-        if !role.is_personal() || conditions.iter().any(|it| it.name == "from") {
+        if !role.is_personal() || conditions(grant).iter().any(|it| it.name == "from") {
             return None;
         }
-        let allowed = self.allowed(parts, conditions);
-        let command = &allowed.into_iter().find(|it| it.is_payment())?.command;
+        let allowed = self.allowed(grant);
+        let command = &allowed.into_iter().find(|it| it.is_payment())?.name;
         Some(format!(
             "the role {:?} may send `{command}` with anybody's account in `from`; add a condition such as \
              `?from={{subject}}`",
             role.name
         ))
+    }
+}
+
+/// The conditions that a grant has on a body.
+fn conditions(grant: &Grant) -> &[Condition] {
+    match grant {
+        Grant::Command(_, conditions) | Grant::Transaction(_, conditions) => conditions.as_slice(),
+        _ => &[],
     }
 }

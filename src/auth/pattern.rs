@@ -1,7 +1,8 @@
 //! The parts of a permission: text with `{subject}` and `{claim:NAME}` in it, and perhaps a final `*`.
 //!
 //! A pattern is bound once, when a caller is made. Invariant: a value never contains the character that
-//! follows its placeholder, so the tenants `acme`, `acme2` and `acme:eu` never share an id.
+//! follows its placeholder, so the tenants `acme`, `acme2` and `acme:eu` never share an id. Nor does a claim
+//! that is only a part of a pattern contain `!`, which would lead into somebody else's partition.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,9 +55,12 @@ pub(super) enum PatternError {
          `acme` would cover `acme2`"
     )]
     Separator,
-    #[error("a type, command, view or inbox is a whole name, `*` or one placeholder")]
+    #[error("a type, command, transaction, view or inbox is a whole name, `*` or one placeholder")]
     Name,
-    #[error("an id has 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = -")]
+    #[error(
+        "an id has 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and at most one `!`, with text on both \
+         sides"
+    )]
     Id,
     #[error(
         "a value is neither empty nor `*` alone, and has no control characters and no spaces around it"
@@ -84,6 +88,8 @@ pub(super) enum BindError {
         placeholder: String,
         separator: char,
     },
+    #[error("the value of {0} contains `!`, which would name a partition")]
+    Partition(String),
     #[error(transparent)]
     TooManyValues(TooManyValues),
 }
@@ -234,6 +240,12 @@ impl Pattern {
                     });
                 }
             }
+            if matches!(piece, Piece::Claim(_)) && self.pieces.len() > 1 {
+                values.retain(|value| !value.contains('!'));
+                if values.is_empty() {
+                    return Err(BindError::Partition(piece.to_string()));
+                }
+            }
             if texts.len().saturating_mul(values.len()) > MAX_VALUES {
                 let pattern = self.to_string();
                 return Err(BindError::TooManyValues(TooManyValues { pattern }));
@@ -305,6 +317,9 @@ mod tests {
             ("", Place::Id, PatternError::Id),
             ("..", Place::Id, PatternError::Id),
             ("{subject}#*", Place::Id, PatternError::Id),
+            ("{claim:t}!", Place::Id, PatternError::Id),
+            ("!*", Place::Id, PatternError::Id),
+            ("a!{claim:t}!*", Place::Id, PatternError::Id),
             ("", Place::Value, PatternError::Value),
             ("*", Place::Value, PatternError::Value),
             (" {subject}", Place::Value, PatternError::Value),
@@ -332,6 +347,20 @@ mod tests {
         }
         let rest = bind("{claim:t}:*", "ada", &["acme:eu", "", "b"]).unwrap();
         assert_eq!(rest.matches(), [Match::Prefix("b:".to_owned())]);
+    }
+
+    #[test]
+    fn a_claim_names_a_partition_only_as_a_whole_id() {
+        let own = bind("{claim:t}!*", "ada", &["acme", "globex!eu"]).unwrap();
+        assert_eq!(own.matches(), [Match::Prefix("acme!".to_owned())]);
+        for pattern in ["{claim:t}:*", "{claim:t}~main", "a{claim:t}"] {
+            let refused = Err(BindError::Partition("{claim:t}".to_owned()));
+            assert_eq!(bind(pattern, "ada", &["globex!eu"]), refused, "{pattern}");
+        }
+        let listed = bind("{claim:t}", "ada", &["acme!a-1"]).unwrap();
+        assert!(listed.contains("acme!a-1"));
+        let prefixed = bind("{subject}~*", "bank!ada", &[]).unwrap();
+        assert!(prefixed.contains("bank!ada~rent"));
     }
 
     #[test]

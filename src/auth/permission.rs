@@ -33,6 +33,10 @@ pub(crate) enum Need<'a> {
     SomeCommand(&'a str, &'a str, &'a str),
     /// To send some command or other; the request's items are checked later.
     AnyCommand,
+    /// To run a named transaction, whatever its body.
+    Transaction(&'a str),
+    /// To run it with some body or other; the body is checked later.
+    SomeTransaction(&'a str),
     /// To read or watch the present state: type, id.
     Read(&'a str, &'a str),
     /// To read events and past states: type, and id or `None` for all.
@@ -59,6 +63,9 @@ impl fmt::Display for Need<'_> {
                 write!(f, "command:{kind}/{id}/{command}")
             }
             Self::AnyCommand => f.write_str("command:TYPE/ID/COMMAND"),
+            Self::Transaction(name) | Self::SomeTransaction(name) => {
+                write!(f, "transaction:{name}")
+            }
             Self::Read(kind, id) => write!(f, "read:{kind}/{id}"),
             Self::History(kind, id) => write!(f, "history:{kind}/{}", id.unwrap_or("*")),
             Self::View(view) => write!(f, "view:{view}"),
@@ -72,7 +79,7 @@ impl fmt::Display for Need<'_> {
     }
 }
 
-/// A field of a command or a column of a view, and the values that it may have.
+/// A field of a body or a column of a view, and the values that it may have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Condition<P = Pattern> {
     pub(super) name: String,
@@ -85,6 +92,8 @@ pub(super) enum Grant<P = Pattern> {
     Everything,
     /// With a body that meets all of the conditions.
     Command([P; 3], Vec<Condition<P>>),
+    /// Likewise, and with whatever commands it sends.
+    Transaction(P, Vec<Condition<P>>),
     Read([P; 2]),
     History([P; 2]),
     Events([P; 2]),
@@ -106,11 +115,11 @@ impl fmt::Display for Grant {
             Self::Everything => f.write_str("*"),
             Self::Command([kind, id, command], conditions) => {
                 write!(f, "command:{kind}/{id}/{command}")?;
-                for (index, Condition { name, value }) in conditions.iter().enumerate() {
-                    let separator = if index == 0 { '?' } else { '&' };
-                    write!(f, "{separator}{name}={value}")?;
-                }
-                Ok(())
+                write_conditions(f, conditions)
+            }
+            Self::Transaction(name, conditions) => {
+                write!(f, "transaction:{name}")?;
+                write_conditions(f, conditions)
             }
             Self::Read([kind, id]) => write!(f, "read:{kind}/{id}"),
             Self::History([kind, id]) => write!(f, "history:{kind}/{id}"),
@@ -127,12 +136,20 @@ impl fmt::Display for Grant {
     }
 }
 
+fn write_conditions(f: &mut fmt::Formatter<'_>, conditions: &[Condition]) -> fmt::Result {
+    for (index, Condition { name, value }) in conditions.iter().enumerate() {
+        let separator = if index == 0 { '?' } else { '&' };
+        write!(f, "{separator}{name}={value}")?;
+    }
+    Ok(())
+}
+
 /// Why a text is no permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum GrantError {
     #[error(
-        "expected *, metrics, operate, or one of command:, read:, history:, view:, events:, \
-         subscription:, inbox: and route:"
+        "expected *, metrics, operate, or one of command:, transaction:, read:, history:, view:, \
+         events:, subscription:, inbox: and route:"
     )]
     Kind,
     #[error("expected {0}")]
@@ -143,7 +160,7 @@ pub(super) enum GrantError {
     Conditions,
     #[error("a row filter has the form view:NAME?COLUMN=VALUE, with one column")]
     RowFilter,
-    #[error("only command: and view: take a condition after `?`")]
+    #[error("only command:, transaction: and view: take a condition after `?`")]
     NoConditions,
 }
 
@@ -175,7 +192,7 @@ fn part(text: &str, place: Place, form: &'static str) -> Result<Pattern, GrantEr
     parts(text, [place], form).map(|[part]| part)
 }
 
-/// The conditions of a command.
+/// The conditions of a command or a transaction.
 fn conditions(query: &str) -> Result<Vec<Condition>, GrantError> {
     let is_name = |name: &str| {
         let is_allowed = |it: char| it.is_alphanumeric() || it == '_' || it == '-';
@@ -229,6 +246,11 @@ impl Grant {
                 let conditions = query.map(conditions).transpose()?;
                 return Ok(Self::Command(parts, conditions.unwrap_or_default()));
             }
+            "transaction" => {
+                let name = part(path, Name, "transaction:NAME")?;
+                let conditions = query.map(conditions).transpose()?;
+                return Ok(Self::Transaction(name, conditions.unwrap_or_default()));
+            }
             "view" => {
                 let view = part(path, Name, "view:NAME")?;
                 return Ok(match query {
@@ -265,6 +287,10 @@ impl Grant {
                 let values = conditions.iter().map(|condition| &condition.value);
                 parts.iter().chain(values).collect()
             }
+            Self::Transaction(name, conditions) => {
+                let values = conditions.iter().map(|condition| &condition.value);
+                std::iter::once(name).chain(values).collect()
+            }
             Self::Read(parts) | Self::History(parts) | Self::Events(parts) => {
                 parts.iter().collect()
             }
@@ -287,6 +313,10 @@ impl Grant {
                 let conditions = conditions.iter().map(bind_condition);
                 Grant::Command(parts, conditions.collect::<Result<_, _>>()?)
             }
+            Self::Transaction(name, conditions) => {
+                let conditions = conditions.iter().map(bind_condition);
+                Grant::Transaction(bind(name)?, conditions.collect::<Result<_, _>>()?)
+            }
             Self::Read([kind, id]) => Grant::Read([bind(kind)?, bind(id)?]),
             Self::History([kind, id]) => Grant::History([bind(kind)?, bind(id)?]),
             Self::Events([kind, id]) => Grant::Events([bind(kind)?, bind(id)?]),
@@ -308,11 +338,11 @@ impl Grant<Scope> {
             | (Self::Command(..), Need::AnyCommand)
             | (Self::Metrics, Need::Metrics)
             | (Self::Operate, Need::Operate) => true,
-            (_, Need::Command(kind, id, command)) => self
-                .conditions(kind, id, command)
+            (_, Need::Command(..) | Need::Transaction(_)) => self
+                .conditions(need)
                 .is_some_and(|conditions| conditions.is_empty()),
-            (_, Need::SomeCommand(kind, id, command)) => {
-                self.conditions(kind, id, command).is_some()
+            (_, Need::SomeCommand(..) | Need::SomeTransaction(_)) => {
+                self.conditions(need).is_some()
             }
             (Self::Read([a, b]), Need::Read(kind, id)) => a.contains(kind) && b.contains(id),
             (Self::History([a, b]), Need::History(kind, id)) => a.contains(kind) && b.covers(id),
@@ -325,20 +355,20 @@ impl Grant<Scope> {
         }
     }
 
-    /// The conditions under which this allows a command; `None` if it does not.
-    pub(super) fn conditions(
-        &self,
-        kind: &str,
-        id: &str,
-        command: &str,
-    ) -> Option<&[Condition<Scope>]> {
-        match self {
-            Self::Everything => Some(&[]),
-            Self::Command([a, b, c], conditions)
-                if a.contains(kind) && b.contains(id) && c.contains(command) =>
-            {
+    /// The conditions under which this allows a command or a transaction; `None` if it does not.
+    pub(super) fn conditions(&self, need: Need<'_>) -> Option<&[Condition<Scope>]> {
+        match (self, need) {
+            (Self::Everything, _) => Some(&[]),
+            (
+                Self::Command([a, b, c], conditions),
+                Need::Command(kind, id, command) | Need::SomeCommand(kind, id, command),
+            ) if a.contains(kind) && b.contains(id) && c.contains(command) => {
                 Some(conditions.as_slice())
             }
+            (
+                Self::Transaction(names, conditions),
+                Need::Transaction(name) | Need::SomeTransaction(name),
+            ) if names.contains(name) => Some(conditions.as_slice()),
             _ => None,
         }
     }

@@ -57,6 +57,11 @@ impl Usage {
         self.requests.take(rate, now_ns)
     }
 
+    /// Counts more requests, also beyond the limit.
+    pub(super) fn charge(&self, rate: u32, count: usize, now_ns: u64) {
+        self.requests.overdraw(rate, count as u64, now_ns);
+    }
+
     /// Takes back the count of a request that was a replay. `false` beyond the rate of free replays.
     pub(super) fn refund(&self, rate: u32, now_ns: u64) -> bool {
         let is_free = self

@@ -39,6 +39,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         aggregates::history::endpoints(),
         aggregates::list::endpoints(),
         aggregates::state::endpoints(),
+        aggregates::transaction::endpoints(),
         aggregates::types::endpoints(),
         effects::batch::endpoints(),
         effects::pending::endpoints(),

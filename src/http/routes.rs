@@ -126,7 +126,7 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// Lists the operation again for each `{type}` or `{view}`, with its schemas and this suffix in its id.
+    /// Lists the operation again for each `{type}`, `{transaction}` or `{view}`, with its schemas and this suffix in its id.
     pub(crate) fn specialized_as(mut self, suffix: &'static str) -> Self {
         self.operation.specialized_as = Some(suffix);
         self

@@ -43,6 +43,15 @@ impl Bucket {
         taken.map(drop).map_err(|_| Duration::from_nanos(wait))
     }
 
+    /// Takes tokens whether they are there or not. The bucket gives none until the debt is refilled.
+    pub(crate) fn overdraw(&self, rate: u32, tokens: u64, now_ns: u64) {
+        let taken = tokens.saturating_mul(token_ns(rate));
+        let later = |full_at: u64| Some(full_at.max(now_ns).saturating_add(taken));
+        let _always_ok = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
+    }
+
     /// Returns a token that was taken at this rate.
     pub(crate) fn give_back(&self, rate: u32) {
         let earlier = |full_at: u64| Some(full_at.saturating_sub(token_ns(rate)));
@@ -72,6 +81,15 @@ mod tests {
         assert_eq!(wait, Duration::from_millis(100));
         assert_eq!(bucket.take(10, start + SECOND_NS / 10), Ok(()));
         assert!(bucket.take(10, start + SECOND_NS / 10).is_err());
+    }
+
+    #[test]
+    fn an_overdrawn_bucket_gives_nothing_until_its_debt_is_refilled() {
+        let bucket = Bucket::default();
+        let start = 5 * SECOND_NS;
+        bucket.overdraw(10, 30, start);
+        assert_eq!(bucket.take(10, start), Err(Duration::from_millis(2100)));
+        assert_eq!(bucket.take(10, start + 2_100_000_000), Ok(()));
     }
 
     #[test]

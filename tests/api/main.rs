@@ -35,4 +35,5 @@ mod supervision;
 mod third_party;
 mod tooling;
 mod traces;
+mod transactions;
 mod views;

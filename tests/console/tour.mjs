@@ -225,6 +225,22 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("/skip", page.locator("tbody tr").first());
   await look("audit");
 
+  // A transaction, between accounts that are found by their partition.
+  for (const id of ["acme!a", "acme!b"]) await command(`account/${id}`, "OpenAccount", { owner: "Acme", currency: "EUR" });
+  await command("account/acme!a", "Deposit", { amount_cents: 50 });
+  await open("aggregates/account?prefix=acme!");
+  await see("acme!b", card("Find account"));
+  await follow("Transactions");
+  await fill("from", "acme!a");
+  await fill("to", "acme!b");
+  await fill("amount_cents", "20");
+  await press("Send");
+  await see("MoneyWithdrawn", card("Run a transaction"));
+  await look("transaction");
+  await follow("account/acme!b");
+  await see("(0.20)", card("State"));
+  await follow("Audit");
+
   // A teller is offered only what the role allows, and so provokes no 403.
   await press("Sign out");
   await signIn(token("teller"));

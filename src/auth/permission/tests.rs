@@ -13,6 +13,8 @@ fn a_grant_is_shown_as_it_was_written() {
         "command:transfer/{subject}:*/StartTransfer?from={claim:accounts}&to=eu-*",
         "command:*/*/*?owner=Ada King-Noël",
         "read:account/{claim:https://example.com/a?b=c&d}:*",
+        "transaction:*",
+        "transaction:MoveMoney?from={claim:tenant}!*&to={claim:tenant}!*",
         "events:account",
         "events:*/{claim:custom:tenant}:*",
         "view:accounts?owner={claim:https://example.com/a?b=c&d}",
@@ -28,6 +30,8 @@ fn a_condition_that_would_not_be_checked_is_refused() {
     for (text, error) in [
         ("read:account/*?owner=ada", GrantError::NoConditions),
         ("events:account?owner=ada", GrantError::NoConditions),
+        ("transaction:T?from", GrantError::Conditions),
+        ("transaction:a/T", GrantError::Form("transaction:NAME")),
         ("command:a/*/B?", GrantError::Conditions),
         ("command:a/*/B?from", GrantError::Conditions),
         ("command:a/*/B?from=a&", GrantError::Conditions),
@@ -55,6 +59,18 @@ fn a_narrowed_grant_does_not_allow_the_whole() {
     assert!(!bound("view:a?b=x*", "ada").allows(Need::View("a")));
 }
 
+#[test]
+fn commands_and_transactions_do_not_allow_each_other() {
+    let narrowed = bound("transaction:T?from={subject}", "ada");
+    assert!(narrowed.allows(Need::SomeTransaction("T")));
+    assert!(!narrowed.allows(Need::Transaction("T")));
+    assert!(!narrowed.allows(Need::SomeTransaction("U")));
+    let all = bound("transaction:*", "ada");
+    assert!(all.allows(Need::Transaction("T")));
+    assert!(!all.allows(Need::AnyCommand) && !all.allows(Need::SomeCommand("a", "1", "T")));
+    assert!(!bound("command:*/*/*", "ada").allows(Need::SomeTransaction("T")));
+}
+
 /// The rule of 0.2.0: each part is `*`, `{subject}` or a name, and is compared whole.
 fn allowed_in_0_2(kind: &str, parts: &[String], subject: &str, need: Need<'_>) -> bool {
     let (needed, values) = match need {
@@ -67,7 +83,12 @@ fn allowed_in_0_2(kind: &str, parts: &[String], subject: &str, need: Need<'_>) -
         Need::View(a) => ("view", vec![Some(a)]),
         Need::Events(a) => ("events", vec![a]),
         Need::Subscription(a) => ("subscription", vec![Some(a)]),
-        Need::Inbox(_) | Need::Route(_) | Need::Metrics | Need::Operate => return false,
+        Need::Transaction(_)
+        | Need::SomeTransaction(_)
+        | Need::Inbox(_)
+        | Need::Route(_)
+        | Need::Metrics
+        | Need::Operate => return false,
     };
     let mut pairs = parts.iter().zip(values);
     kind == needed

@@ -22,7 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, request};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
-pub(crate) use self::commands::{may_send, require_body};
+pub(crate) use self::commands::{may_send, require_body, require_transaction};
 pub(crate) use self::ids::EventFilter;
 pub(crate) use self::rows::hide_foreign_row;
 use super::app::App;
@@ -193,7 +193,9 @@ fn authorize(
         Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
         Permission::Command => Need::SomeCommand(&first, &second, &third),
         Permission::OperateOrOwn if caller.may(Need::Operate) => return Ok(()),
-        Permission::PerCommand | Permission::OperateOrOwn => Need::AnyCommand,
+        Permission::PerItem if caller.may_read_any() => return Ok(()),
+        Permission::PerCommand | Permission::PerItem | Permission::OperateOrOwn => Need::AnyCommand,
+        Permission::Transaction => Need::SomeTransaction(&first),
         Permission::State if asks_for_the_past(parts)? => Need::History(&first, Some(&*second)),
         Permission::Read | Permission::State => Need::Read(&first, &second),
         Permission::History => Need::History(&first, Some(&*second)),

@@ -1,4 +1,4 @@
-//! Handlers for commands, states, histories and types of aggregates.
+//! Handlers for commands, transactions, states, histories and types of aggregates.
 
 pub(crate) mod after_write;
 pub(crate) mod command;
@@ -6,6 +6,7 @@ pub(crate) mod compare;
 pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod state;
+pub(crate) mod transaction;
 pub(crate) mod types;
 
 use serde_json::{Value, json};

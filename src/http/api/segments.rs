@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
-use phalanx_actors::names::StreamName;
+use phalanx_actors::names::{InvalidId, StreamName};
 
 use super::app::App;
 use crate::http::response::code::Code;
@@ -16,12 +16,7 @@ use crate::http::response::problem::Problem;
 pub(crate) fn stream(app: &App, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
     let aggregate_type = type_name(app, aggregate_type)?;
     let name = decode(id).and_then(|id| StreamName::new(aggregate_type, &id).ok());
-    name.ok_or_else(|| {
-        Problem::new(
-            Code::InvalidId,
-            "an id is 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and neither `.` nor `..`",
-        )
-    })
+    name.ok_or_else(|| Problem::new(Code::InvalidId, InvalidId.to_string()))
 }
 
 /// The registered name that a path segment means.

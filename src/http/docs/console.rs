@@ -67,6 +67,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/subscriptions.js",
     "views/timeline.js",
     "views/topology.js",
+    "views/transactions.js",
     "views/views.js",
     "views/what-if.js",
 ];

@@ -1,7 +1,7 @@
-//! Generates the OpenAPI 3.1 document from the declared endpoints, the aggregate types and the views.
+//! Generates the OpenAPI 3.1 document from the declared endpoints, the aggregate types, the transactions and the views.
 //!
-//! Every endpoint appears under its template. One that is `specialized_as` appears again for each type, command or
-//! view, with that one's schemas in its slots. All members list the same routes, because each forwards the requests
+//! Every endpoint appears under its template. One that is `specialized_as` appears again for each type, command,
+//! transaction or view, with that one's schemas in its slots. All members list the same routes, because each forwards the requests
 //! that it cannot serve itself.
 
 mod operations;
@@ -13,7 +13,7 @@ mod views;
 use std::sync::Arc;
 
 use phalanx_actors::projection::ProjectionDefinition;
-use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
+use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, TypeRegistry};
 use serde_json::{Value, json};
 
 use self::operations::{Renderer, problem_responses};
@@ -49,8 +49,13 @@ pub(crate) fn document(
     }
     let mut tags: Vec<Tag> = Tag::ALL.into();
     for description in registry.iter() {
-        tags.push(Tag(description.name, description.description));
+        if tags.iter().all(|Tag(name, _)| *name != description.name) {
+            tags.push(Tag(description.name, description.description));
+        }
         add_type(description, &operations, &mut paths, &mut schemas);
+    }
+    for description in registry.transactions() {
+        add_transaction(description, &operations, &mut paths, &mut schemas);
     }
     for definition in views {
         add_view(definition, &operations, &mut paths, &mut schemas);
@@ -81,8 +86,8 @@ pub(crate) fn document(
                 "name": "id",
                 "in": "path",
                 "required": true,
-                "description": "The aggregate's id; neither `.` nor `..`.",
-                "schema": {"type": "string", "pattern": "^[A-Za-z0-9._~:@+|=-]{1,200}$"},
+                "description": "The aggregate's id; neither `.` nor `..`. One `!` may end its partition.",
+                "schema": {"type": "string", "pattern": "^[A-Za-z0-9._~:@+|=!-]{1,200}$"},
                 "example": "example-1",
             }},
             "responses": problem_responses(),
@@ -170,6 +175,25 @@ fn add_type(
             // `/docs` lists commands as they are declared: the first one usually creates.
             operation["x-position"] = position.into();
         }
+    }
+}
+
+fn add_transaction(
+    description: &TransactionDescription,
+    operations: &[Rendered<'_>],
+    paths: &mut Value,
+    schemas: &mut Components,
+) {
+    let name = description.name;
+    let slots = variants::transaction_slots(description, schemas);
+    for rendered in operations {
+        if rendered.suffix("transaction").is_none() {
+            continue;
+        }
+        let operation = rendered.specialize(&[("transaction", name)], &slots, paths);
+        operation["operationId"] = format!("transactions.{name}").into();
+        operation["summary"] = json!(name);
+        operation["description"] = json!(description.description);
     }
 }
 

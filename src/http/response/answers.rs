@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use phalanx_actors::request::{Answer, Failure, FailureKind};
+use phalanx_actors::runtime::transaction::TransactionAnswer;
+use phalanx_actors::runtime::types::InvalidTransaction;
 
 use super::code::Code;
 use super::problem::Problem;
@@ -88,6 +90,54 @@ pub(crate) fn refusal(answer: Answer) -> Problem {
     }
 }
 
+impl From<InvalidTransaction> for Problem {
+    fn from(invalid: InvalidTransaction) -> Self {
+        match invalid {
+            InvalidTransaction::Unknown(detail) => Self::new(Code::UnknownTransaction, detail),
+            InvalidTransaction::CrossPartition(detail) => Self::new(Code::CrossPartition, detail),
+            InvalidTransaction::InvalidId { index, detail } => {
+                with_index(Self::new(Code::InvalidId, detail), index)
+            }
+            InvalidTransaction::Failed { index, failure } => with_index(failure.into(), index),
+            other => Self::new(Code::MalformedBody, other.to_string()),
+        }
+    }
+}
+
+/// The problem of a transaction that was not accepted.
+pub(crate) fn transaction_refusal(answer: TransactionAnswer) -> Problem {
+    match answer {
+        TransactionAnswer::Aborted { item, answer } => {
+            with_index(refusal(answer), item.map(|(index, _)| index))
+        }
+        TransactionAnswer::Invalid(invalid) => invalid.into(),
+        TransactionAnswer::KeyReused => Problem::new(
+            Code::IdempotencyKeyReused,
+            "the Idempotency-Key was used on the transaction's first aggregate for another request or body",
+        ),
+        TransactionAnswer::TooLarge { bytes, limit } => Problem::new(
+            Code::TransactionTooLarge,
+            format!(
+                "the transaction's records have {bytes} bytes; at most {limit} fit into one log entry"
+            ),
+        ),
+        TransactionAnswer::Failed(failure) => failure.into(),
+        TransactionAnswer::Accepted { .. } => Problem::new(
+            Code::Internal,
+            "an accepted transaction was taken for a refused one",
+        )
+        .outcome_unknown(),
+    }
+}
+
+/// Says which item of a transaction has the problem. That replaces a rejection's field of the same name.
+fn with_index(problem: Problem, index: Option<usize>) -> Problem {
+    match index {
+        Some(index) => problem.with("index", index),
+        None => problem,
+    }
+}
+
 /// There is no such aggregate.
 pub(crate) fn not_found() -> Problem {
     let detail = "the aggregate has no events yet";
@@ -150,6 +200,30 @@ mod tests {
         ] {
             assert_eq!(status(kind), expected, "{kind:?}");
         }
+    }
+
+    #[test]
+    fn a_transaction_that_is_too_large_is_413_and_not_applied() {
+        let problem = transaction_refusal(TransactionAnswer::TooLarge { bytes: 9, limit: 8 });
+        let reply = problem.into_reply("/x", "t");
+        let json: serde_json::Value = serde_json::from_slice(reply.body()).unwrap();
+        assert_eq!(reply.status().as_u16(), 413);
+        assert_eq!(json["code"], "transaction-too-large");
+        assert_eq!(json["outcome"], "not_applied");
+    }
+
+    #[test]
+    fn the_index_of_an_item_wins_over_a_field_of_its_rejection() {
+        let stream = phalanx_actors::names::StreamName::new("order", "acme!o-1").unwrap();
+        let problem = transaction_refusal(TransactionAnswer::Aborted {
+            item: Some((2, stream)),
+            answer: Answer::Rejected {
+                code: "no-such-line".into(),
+                detail: "no such line".into(),
+                fields: serde_json::Map::from_iter([("index".to_owned(), 7.into())]),
+            },
+        });
+        assert_eq!(problem.member("index"), Some(&serde_json::json!(2)));
     }
 
     #[test]

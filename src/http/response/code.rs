@@ -94,8 +94,13 @@ codes! {
     InvalidId "invalid-id" BAD_REQUEST false NotApplied
         "The aggregate id is not allowed"
         "After percent-decoding, an id has 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - \
-         and is neither `.` nor `..`. A `+` in a path is a plus sign, not a space."
+         and is neither `.` nor `..`. It may have one `!` after its partition, with text on both sides. A `+` in a path is a plus sign, not a space."
         "Choose an id of this form. Encode other text, for instance as hexadecimal digits.";
+    CrossPartition "cross-partition" BAD_REQUEST false NotApplied
+        "The aggregates of the transaction have no common partition"
+        "A transaction over several aggregates needs the same text before the `!` of all their ids, as in \
+         `acme!a-1` and `acme!a-2`. Only a cluster of one shard takes any ids."
+        "Give aggregates that change together ids of one partition. Across partitions, use a saga.";
     InvalidHeader "invalid-header" BAD_REQUEST false NotApplied
         "A request header is not allowed"
         "A header that this route uses has an invalid value, or appears too often. `header` names it."
@@ -137,6 +142,10 @@ codes! {
         "The aggregate type has no such command"
         "The aggregate type exists, but has no command with this name."
         "See /v1/types for the type's commands. Names are case-sensitive.";
+    UnknownTransaction "unknown-transaction" NOT_FOUND false NotApplied
+        "There is no such transaction"
+        "No transaction with the name in the path is registered on this node, or on the shard's leader."
+        "See `transactions` in /v1/types. Names are case-sensitive.";
     AggregateNotFound "aggregate-not-found" NOT_FOUND false NotApplied
         "The aggregate does not exist"
         "The aggregate has no events or, for a read of a past state, had none at that time."
@@ -264,6 +273,10 @@ codes! {
         "The body is too large"
         "The body exceeds http.max_body_bytes, 1 MiB by default."
         "Split the command, or store large content elsewhere and send a reference.";
+    TransactionTooLarge "transaction-too-large" PAYLOAD_TOO_LARGE false NotApplied
+        "The transaction's events are too large"
+        "A transaction is stored in one log entry, and its records do not fit into one replication message."
+        "Split the transaction, make its events smaller, or raise transport.max_message_bytes on every node.";
     UriTooLong "uri-too-long" URI_TOO_LONG false NotApplied
         "The address is too long"
         "The request line is longer than 8 KiB."
@@ -282,13 +295,14 @@ codes! {
     CommandRejected "command-rejected" UNPROCESSABLE_ENTITY false NotApplied
         "The domain refuses the command"
         "The command is well-formed, but the aggregate's rules forbid it in the current state. `rejection` \
-         is the domain's code, and the rejection's fields are further members of the problem."
+         is the domain's code, and the rejection's fields are further members of the problem. In a \
+         transaction, `index` says which command it is; the transaction's own rules have none."
         "See the type's rejections in /v1/types. The decision is not stored, so the same command may \
          succeed after the state changes.";
     IdempotencyKeyReused "idempotency-key-reused" UNPROCESSABLE_ENTITY false NotApplied
         "The idempotency key belongs to another command"
         "This Idempotency-Key was already used on this aggregate with another command or body or, under \
-         [auth], by another principal. Keys are kept for 24 hours by default."
+         [auth], by another principal. A transaction's key belongs to the first aggregate that it names. Keys are kept for 24 hours by default."
         "Use a new key for each new command, and the same key only for retries.";
     WhatIfFailed "what-if-failed" UNPROCESSABLE_ENTITY false NotApplied
         "The inserted events cannot be applied"

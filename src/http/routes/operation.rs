@@ -48,6 +48,10 @@ pub(crate) struct Tag(pub(crate) &'static str, pub(crate) &'static str);
 impl Tag {
     pub(crate) const AGGREGATES: Self =
         Self("aggregates", "Commands, states and histories of any type.");
+    pub(crate) const TRANSACTIONS: Self = Self(
+        "transactions",
+        "Commands to several aggregates of one partition, all or nothing.",
+    );
     pub(crate) const EVENTS: Self = Self("events", "Committed events of all aggregates.");
     pub(crate) const VIEWS: Self = Self("views", "Queries of read models.");
     pub(crate) const SUBSCRIPTIONS: Self = Self(
@@ -59,8 +63,9 @@ impl Tag {
     pub(crate) const DESCRIPTION: Self = Self("description", "Types, schemas and problem codes.");
     pub(crate) const OPERATION: Self = Self("operation", "Health, metrics and administration.");
     /// In the order of `/docs`.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::AGGREGATES,
+        Self::TRANSACTIONS,
         Self::EVENTS,
         Self::VIEWS,
         Self::SUBSCRIPTIONS,

@@ -52,6 +52,10 @@ pub(crate) enum Permission {
     Command,
     /// Some `command:` permission. The handler must call `access::require_body` for each command.
     PerCommand,
+    /// `transaction:` for the name in the path. The handler must call `access::require_transaction`.
+    Transaction,
+    /// Some `command:` or `read:` permission. The handler must check each item of the list.
+    PerItem,
     /// `operate`, or else some `command:` permission, for which the handler serves only the caller's own.
     OperateOrOwn,
     /// `read:` for the aggregate in the path.
@@ -97,6 +101,8 @@ impl Permission {
             }
             Self::Command
             | Self::PerCommand
+            | Self::Transaction
+            | Self::PerItem
             | Self::OperateOrOwn
             | Self::Read
             | Self::State

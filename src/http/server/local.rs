@@ -11,12 +11,13 @@ use http::{Request, StatusCode};
 use phalanx_actors::names::{InvalidId, Position, StreamName};
 use phalanx_actors::request::{Answer, StateView};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use tokio::time::{Instant, timeout};
 use tower_service::Service as _;
 
 use super::router;
 use crate::cluster::effects::outcome::Settlement;
-use crate::http::api::aggregates::{command, state};
+use crate::http::api::aggregates::{command, state, transaction};
 use crate::http::api::app::App;
 use crate::http::api::effects::wait;
 use crate::http::api::query_proxy::{InProcess, MAX_ANSWER};
@@ -83,11 +84,7 @@ impl LocalApi {
         wait_for: Option<Duration>,
     ) -> Result<(Answer, Settlement), Box<Problem>> {
         let app = &*self.app;
-        let (size, max) = (envelope.request.body.len(), app.limits.max_body_bytes);
-        if size > max {
-            let detail = format!("the command has {size} bytes; http.max_body_bytes is {max}");
-            return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
-        }
+        self.check_size("command", &envelope.request.body)?;
         envelope.is_internal = !command::is_public(app, &stream, &envelope.request.command);
         envelope.request.traceparent = current_traceparent();
         let (limit, within) = (app.limits.request_timeout(), app.limits.answer_within());
@@ -110,6 +107,36 @@ impl LocalApi {
             }
         }
         Ok((answer, settlement))
+    }
+
+    /// Runs a transaction. `Err` is a failure of the whole request.
+    pub(crate) async fn transact(
+        &self,
+        mut envelope: TransactionEnvelope,
+    ) -> Result<TransactionAnswer, Box<Problem>> {
+        self.check_size("transaction", &envelope.request.body)?;
+        envelope.request.traceparent = current_traceparent();
+        let answer = transaction::route(&self.app, &envelope).await;
+        let may_be_stored = match &answer {
+            Ok(TransactionAnswer::Accepted { results, .. }) => {
+                results.iter().any(|result| !result.events.is_empty())
+            }
+            Ok(_) => false,
+            Err(problem) => problem.may_be_applied(),
+        };
+        if may_be_stored && !envelope.request.dry_run {
+            note_stored();
+        }
+        answer
+    }
+
+    fn check_size(&self, what: &str, body: &[u8]) -> Result<(), Problem> {
+        let (size, max) = (body.len(), self.app.limits.max_body_bytes);
+        if size > max {
+            let detail = format!("the {what} has {size} bytes; http.max_body_bytes is {max}");
+            return Err(Problem::new(Code::ContentTooLarge, detail));
+        }
+        Ok(())
     }
 
     /// Reads a fresh state. Any write justifies that, also one to another aggregate.

@@ -2,6 +2,7 @@
 
 mod conditions;
 mod patterns;
+mod transactions;
 mod warnings;
 
 use std::fs;

@@ -35,6 +35,8 @@ fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
             "sendCommand",
             "account.Deposit",
             "sendBatch",
+            "runCommandsAtomically",
+            "transactions.MoveMoney",
             "readState",
             "readHistory",
             "askWhatIf",
@@ -58,7 +60,7 @@ fn neither_tenant_sees_or_changes_anything_of_the_other_on_any_route() {
 #[test]
 fn the_walk_finds_the_leaks_of_a_careless_role_and_a_route_that_it_cannot_reach() {
     let careless = r#"allow = [
-        "history:order/*", "view:orders", "command:transfer/{claim:tenant}:*/StartTransfer","#;
+        "history:order/*", "view:orders", "command:transfer/{claim:tenant}!*/StartTransfer","#;
     let site = Site::start(&manual_role().replacen("allow = [", careless, 1));
     let mut document = site.document();
     document["paths"]["/v1/later"] = json!({"get": {"operationId": "later"}});

@@ -8,7 +8,10 @@ use crate::cases::Fixture;
 /// `/openapi.json` of the sample node, without its text.
 const RELEASES: [&str; 1] = [include_str!("../../fixtures/openapi-0.2.0.json")];
 /// Constraints that were lifted on purpose.
-const LIFTED: [&str; 1] = ["/parameters/wait/schema/pattern"];
+const LIFTED: [&str; 2] = [
+    "/parameters/wait/schema/pattern",
+    "/parameters/id/schema/pattern",
+];
 
 /// Collects the places where `present` lacks something that `released` has, or requires more.
 fn compare(at: &str, released: &Value, present: &Value, breaks: &mut Vec<String>) {

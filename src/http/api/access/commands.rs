@@ -1,10 +1,11 @@
-//! Checks a command against the conditions that its sender's grants have on the body.
+//! Checks a command or a named transaction against the conditions that its sender's grants have on the body.
 //!
 //! Whatever takes a client's command calls [`require_body`] with the bytes that it passes on. The body is
 //! read only for a caller who has no grant without conditions.
 
 use http::request;
 use phalanx_actors::names::StreamName;
+use serde_json::Value;
 
 use super::{caller, forbidden, may, require};
 use crate::auth::{Fields, Need};
@@ -18,24 +19,28 @@ enum Verdict {
     Unreadable,
 }
 
-fn decide(
-    app: &App,
-    parts: &request::Parts,
-    target: &StreamName,
-    command: &str,
-    body: &[u8],
-) -> Verdict {
-    let (kind, id) = (target.aggregate_type(), target.id());
-    if may(app, parts, Need::Command(kind, id, command)) {
+/// The schema of the body of a command or a transaction.
+fn schema<'a>(app: &'a App, need: Need<'_>) -> Option<&'a Value> {
+    let types = app.router.types();
+    match need {
+        Need::Command(kind, _, command) => {
+            let mut commands = types.get(kind)?.commands.iter();
+            commands.find(|it| it.name == command).map(|it| &it.schema)
+        }
+        Need::Transaction(name) => types.transaction(name).map(|it| &it.schema),
+        _ => None,
+    }
+}
+
+fn decide(app: &App, parts: &request::Parts, need: Need<'_>, body: &[u8]) -> Verdict {
+    if may(app, parts, need) {
         return Verdict::Allowed;
     }
-    let described = app.router.types().get(kind);
-    let described = described.and_then(|it| it.commands.iter().find(|it| it.name == command));
-    let (Some(caller), Some(described)) = (caller(parts), described) else {
+    let (Some(caller), Some(schema)) = (caller(parts), schema(app, need)) else {
         return Verdict::Refused;
     };
-    match Fields::read(&described.schema, body) {
-        Some(fields) if caller.may_send(kind, id, command, &fields) => Verdict::Allowed,
+    match Fields::read(schema, body) {
+        Some(fields) if caller.may_send(need, &fields) => Verdict::Allowed,
         Some(_) => Verdict::Refused,
         None => Verdict::Unreadable,
     }
@@ -49,7 +54,8 @@ pub(crate) fn may_send(
     command: &str,
     body: &[u8],
 ) -> bool {
-    matches!(decide(app, parts, target, command, body), Verdict::Allowed)
+    let need = Need::Command(target.aggregate_type(), target.id(), command);
+    matches!(decide(app, parts, need, body), Verdict::Allowed)
 }
 
 /// Checks that the caller may send a command with this body.
@@ -63,24 +69,53 @@ pub(crate) fn require_body(
     command: &str,
     body: &[u8],
 ) -> Result<(), Box<Problem>> {
-    let verdict = decide(app, parts, target, command, body);
+    let (kind, id) = (target.aggregate_type(), target.id());
+    let need = Need::Command(kind, id, command);
+    let verdict = decide(app, parts, need, body);
     if matches!(verdict, Verdict::Allowed) {
         return Ok(());
     }
-    let (kind, id) = (target.aggregate_type(), target.id());
     require(app, parts, Need::SomeCommand(kind, id, command))?;
     if matches!(verdict, Verdict::Unreadable) {
         let checked = app.router.types().check_command(kind, command, body, false);
         checked.map_err(Problem::from)?;
     }
+    Err(unmet(app, parts, need, "command"))
+}
+
+/// Checks that the caller may run a named transaction with this body.
+///
+/// # Errors
+/// As [`require_body`].
+pub(crate) fn require_transaction(
+    app: &App,
+    parts: &request::Parts,
+    name: &str,
+    body: &[u8],
+) -> Result<(), Box<Problem>> {
+    let need = Need::Transaction(name);
+    let verdict = decide(app, parts, need, body);
+    if matches!(verdict, Verdict::Allowed) {
+        return Ok(());
+    }
+    require(app, parts, Need::SomeTransaction(name))?;
+    if matches!(verdict, Verdict::Unreadable) {
+        let (types, shards) = (app.router.types(), app.router.shards());
+        types
+            .participants(Some(name), body, shards)
+            .map_err(Problem::from)?;
+    }
+    Err(unmet(app, parts, need, "transaction"))
+}
+
+/// The 403 for a body that meets the conditions of no grant.
+fn unmet(app: &App, parts: &request::Parts, need: Need<'_>, what: &str) -> Box<Problem> {
     let (principal, fields) = caller(parts).map_or(("", Vec::new()), |caller| {
-        let fields = caller.restricted_fields(kind, id, command);
-        (caller.principal(), fields)
+        (caller.principal(), caller.restricted_fields(need))
     });
     let hint = format!(
-        "its roles allow the command only with certain values in `{}`, which /v1/whoami?permissions=true shows",
+        "its roles allow the {what} only with certain values in `{}`, which /v1/whoami?permissions=true shows",
         fields.join("` and `")
     );
-    let refused = forbidden(app, principal, Need::Command(kind, id, command));
-    Err(Box::new(refused.and(&hint)))
+    Box::new(forbidden(app, principal, need).and(&hint))
 }

@@ -38,6 +38,21 @@ pub(crate) fn refund_replay(parts: &request::Parts, reply: &Reply) {
     }
 }
 
+/// Counts the items of a transaction's list, of which the request itself was the first. They run together or not at
+/// all, so they may overdraw the limit, and the caller's next requests wait.
+pub(crate) fn count_items(parts: &request::Parts, items: usize) {
+    if let Some(caller) = caller(parts) {
+        caller.charge(items.saturating_sub(1));
+    }
+}
+
+/// Takes back what [`count_items`] has counted, if the reply is a stored one.
+pub(crate) fn refund_items(parts: &request::Parts, reply: &Reply, items: usize) {
+    for _ in 1..items {
+        refund_replay(parts, reply);
+    }
+}
+
 /// Takes what the request occupies out of the caller's share, for as long as `parts` lives. Routes that
 /// describe or operate the node take nothing, so operators get in under any load.
 ///

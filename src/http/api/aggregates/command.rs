@@ -81,7 +81,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 }
 
 /// Headers have neither `const` nor `format`: Python generators drop an operation that has such a header.
-fn parameters() -> Vec<Value> {
+pub(super) fn parameters() -> Vec<Value> {
     vec![
         query(
             "dry_run",
@@ -397,15 +397,23 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     if accepted.replayed {
         headers.insert(IDEMPOTENT_REPLAY, HeaderValue::from_static("true"));
     }
-    // A stored reply keeps the form that the first request asked for.
-    let has_data = accepted.events.iter().any(|event| event.data.is_some());
-    let honoured = match prefer {
-        Some(Return::Representation) => has_data || accepted.events.is_empty(),
-        Some(Return::Minimal) => !has_data,
-        None => false,
-    };
-    if let Some(prefer) = prefer.filter(|_| honoured) {
-        headers.insert(PREFERENCE_APPLIED, prefer.applied());
+    if let Some(applied) = applied_preference(prefer, std::slice::from_ref(accepted)) {
+        headers.insert(PREFERENCE_APPLIED, applied);
     }
     reply
+}
+
+/// The value of `Preference-Applied`, if any. A stored reply keeps the form that the first request asked for.
+pub(super) fn applied_preference(
+    prefer: Option<Return>,
+    results: &[Accepted],
+) -> Option<HeaderValue> {
+    let prefer = prefer?;
+    let mut events = results.iter().flat_map(|result| result.events.iter());
+    let has_data = events.any(|event| event.data.is_some());
+    let honoured = match prefer {
+        Return::Representation => has_data || results.iter().all(|it| it.events.is_empty()),
+        Return::Minimal => !has_data,
+    };
+    honoured.then(|| prefer.applied())
 }

@@ -64,7 +64,8 @@ async fn answer(
     let [prefix, limit, cursor] = query::parse(parts.uri.query(), ["prefix", "limit", "cursor"])?;
     let prefix = prefix.unwrap_or_default();
     if !can_begin_id(&prefix) {
-        let detail = "`prefix` is at most 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = -";
+        let detail = "`prefix` is at most 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and one `!` \
+                      after a partition";
         return Err(Box::new(Problem::query("prefix", detail)));
     }
     let limit = limit.map_or(Ok(DEFAULT_LIMIT), |text| {
@@ -148,7 +149,7 @@ async fn find_in(app: &App, search: &Search, ids: &Match) -> Result<Vec<Found>, 
 }
 
 fn can_begin_id(prefix: &str) -> bool {
-    matches!(prefix, "" | "." | "..") || is_valid_id(prefix)
+    matches!(prefix, "" | "." | "..") || is_valid_id(prefix) || is_valid_id(&format!("{prefix}x"))
 }
 
 fn read_cursor(aggregate_type: &'static str, text: &str) -> Result<StreamName, Problem> {

@@ -1,4 +1,4 @@
-//! `/v1/types`: the registered aggregate types and their JSON Schemas.
+//! `/v1/types`: the registered aggregate types and transactions, with their JSON Schemas.
 
 use axum::extract::State;
 use http::StatusCode;
@@ -21,7 +21,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Authenticated, NodeRole::Gateway)
             .describe("listTypes", Tag::DESCRIPTION, "List the aggregate types")
             .shared_body()
-            .reply_schema(200, "Each with its JSON Schemas.", any_object())
+            .reply_schema(
+                200,
+                "`types` and `transactions`, each with its JSON Schemas.",
+                any_object(),
+            )
             .problems(&[400]),
         Endpoint::get("/v1/types/{type}", one)
             .access(Permission::Authenticated, NodeRole::Gateway)
@@ -78,7 +82,16 @@ async fn event_schema(
 /// Renders `/v1/types`.
 pub(crate) fn render_all(registry: &TypeRegistry) -> String {
     let types: Vec<Value> = registry.iter().map(describe).collect();
-    json!({ "types": types }).to_string()
+    let transactions = registry.transactions().map(|transaction| {
+        json!({
+            "name": transaction.name,
+            "description": transaction.description,
+            "schema": transaction.schema,
+            "rejections": variants(&transaction.rejections),
+        })
+    });
+    let transactions: Vec<Value> = transactions.collect();
+    json!({"types": types, "transactions": transactions}).to_string()
 }
 
 fn describe(description: &TypeDescription) -> Value {

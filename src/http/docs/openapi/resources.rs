@@ -1,7 +1,8 @@
-//! The named schemas of projections, effects, batches and subscriptions.
+//! The named schemas of projections, effects, batches, transactions and subscriptions.
 //!
 //! They are not derived, because they require fewer members than are sent. Generated clients depend on that.
 
+use phalanx_actors::transaction::MAX_ITEMS;
 use serde_json::{Value, json};
 
 use crate::http::docs::asyncapi::cloud_event;
@@ -13,6 +14,7 @@ use crate::http::routes::operation::{
 pub(super) fn add(components: &mut Components) {
     add_projections(components);
     add_effects(components);
+    add_transactions(components);
     add_subscriptions(components);
 }
 
@@ -204,6 +206,30 @@ fn add_effects(components: &mut Components) {
     );
     let results = json!({"results": array(reference("BatchResult"))});
     components.add("BatchResults", object(&["results"], results));
+}
+
+fn add_transactions(components: &mut Components) {
+    let item = json!({
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "command": described(string(), "Without it, the item is only a condition and needs `if_match`."),
+        "body": any_object(),
+        "if_match": described(at_least(0), "The sequence number after the earlier items; 0 if it must not exist."),
+    });
+    let mut item = object(&["aggregate_type", "aggregate_id"], item);
+    item["additionalProperties"] = false.into();
+    let mut items = array(components.add("TransactionItem", item));
+    items["minItems"] = 1.into();
+    items["maxItems"] = MAX_ITEMS.into();
+    let mut list = object(&["commands"], json!({"commands": items}));
+    list["additionalProperties"] = false.into();
+    components.add("TransactionList", list);
+    let reply = json!({
+        "position": described(string(), "Covers every result; treat it as opaque."),
+        "results": described(array(reference("CommandReply")), "One for each item or command, in order."),
+        "settled": described(json!({"type": "boolean"}), "With `wait`: whether all effects have finished."),
+    });
+    components.add("TransactionReply", object(&["position", "results"], reply));
 }
 
 fn add_subscriptions(components: &mut Components) {

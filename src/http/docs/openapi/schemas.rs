@@ -60,6 +60,10 @@ fn problem() -> Value {
         ("rejection", text("Why a membership change is refused.")),
         ("current_sequence_number", json!({"type": "integer"})),
         (
+            "index",
+            json!({"type": "integer", "description": "The item of a transaction, from 0."}),
+        ),
+        (
             "justifications",
             json!({"type": "array", "items": reference("AnyObject")}),
         ),

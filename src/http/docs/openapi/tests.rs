@@ -3,6 +3,7 @@
 use serde_json::Map;
 
 use super::*;
+use crate::domain::move_money::MoveMoney;
 use crate::domain::{Account, Order, Prescription, WorkshopDay};
 
 fn sample() -> Value {
@@ -11,6 +12,7 @@ fn sample() -> Value {
     registry.register::<Order>().unwrap();
     registry.register::<Prescription>().unwrap();
     registry.register::<WorkshopDay>().unwrap();
+    registry.register_transaction::<MoveMoney>().unwrap();
     document(&registry, &[], &Callers::default(), &PublicUrl::default())
 }
 

@@ -1,14 +1,14 @@
 //! The schemas of one aggregate type: its state and commands, and its events and rejections as
-//! discriminated unions in each of their wire forms.
+//! discriminated unions in each of their wire forms. Likewise those of a transaction.
 
-use phalanx_actors::runtime::types::{TypeDescription, VariantDescription};
+use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, VariantDescription};
 use serde_json::{Map, Value, json};
 
 use super::schemas::{cloud_event, command_reply, inserted_event, rejection, reply_event};
 use crate::http::docs::schema::Components;
 use crate::http::routes::operation::{any_object, reference, string};
 
-/// What the slots of the aggregates' endpoints hold for any type.
+/// What the slots of the aggregates' endpoints hold for any type or transaction.
 pub(super) fn general_slots() -> Value {
     json!({
         "state": any_object(),
@@ -20,6 +20,8 @@ pub(super) fn general_slots() -> Value {
         "justification": string(),
         "justification_example": null,
         "at_sequence_example": 1,
+        "transaction": any_object(),
+        "own_rejections": [],
     })
 }
 
@@ -30,13 +32,17 @@ pub(super) fn slots(
 ) -> (Value, Vec<Value>) {
     let name = description.name;
     let state = components.import(name, "State", &description.state);
-    let mut import = |kind: &str, variants: &[VariantDescription]| {
-        let named = variants.iter().map(|one| (one.name.as_str(), &one.schema));
-        components.import_variants(&format!("{name}.{kind}"), &named.collect::<Vec<_>>())
-    };
-    let commands = import("command", &description.commands);
-    let events = import("event", &description.events);
-    let rejections = import("rejection", &description.rejections);
+    let commands = import(
+        components,
+        &format!("{name}.command"),
+        &description.commands,
+    );
+    let events = import(components, &format!("{name}.event"), &description.events);
+    let rejections = import(
+        components,
+        &format!("{name}.rejection"),
+        &description.rejections,
+    );
     let mut event_union = |form: &str, envelope: Value| {
         let variants = description.events.iter().zip(&events).map(|(event, data)| {
             let mut schema = envelope.clone();
@@ -71,6 +77,43 @@ pub(super) fn slots(
         "at_sequence_example": usable.is_none().then_some(1),
     });
     (slots, commands)
+}
+
+/// Adds the components of a transaction, and returns what the slots hold for it.
+pub(super) fn transaction_slots(
+    description: &TransactionDescription,
+    components: &mut Components,
+) -> Value {
+    let name = format!("transactions.{}", description.name);
+    let body = components.import(&name, "Body", &description.schema);
+    let rejections = import(
+        components,
+        &format!("{name}.rejection"),
+        &description.rejections,
+    );
+    let problems: Vec<Value> = rejections
+        .iter()
+        .map(|fields| rejection_with(fields, components))
+        .collect();
+    let problems = description.rejections.iter().zip(problems);
+    let own = (!rejections.is_empty()).then(|| {
+        union(
+            components,
+            &format!("{name}.Rejected"),
+            "rejection",
+            problems,
+        )
+    });
+    json!({"transaction": body, "own_rejections": Vec::from_iter(own)})
+}
+
+fn import(
+    components: &mut Components,
+    prefix: &str,
+    variants: &[VariantDescription],
+) -> Vec<Value> {
+    let named = variants.iter().map(|one| (one.name.as_str(), &one.schema));
+    components.import_variants(prefix, &named.collect::<Vec<_>>())
 }
 
 /// Adds each variant as `name.variant`, with its name as the value of the member `tag`, and their union

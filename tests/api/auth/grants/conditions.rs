@@ -214,7 +214,7 @@ fn the_customer_of_the_manual_pays_only_with_her_own_money() {
             403,
         ),
         // The ids and the rows of a tenant are out of a customer's reach.
-        ("ada", "transfer/ada:1", "StartTransfer", pay("ada"), 403),
+        ("ada", "transfer/ada!1", "StartTransfer", pay("ada"), 403),
         (
             "ada",
             "account/ada",

@@ -83,6 +83,28 @@ allow = ["command:transfer/*/*"]
     }
     assert_eq!(said.matches("policy.toml:").count(), warnings.len());
 
+    let payer = r#"[roles.payer]
+allow = [
+  "transaction:MoveMoney?to={subject}",
+  "transaction:MoveMoney?form={subject}",
+  "transaction:MoveMonkey",
+  "transaction:MoveMoney?from={subject}",
+]
+"#;
+    let (code, said) = check(payer);
+    assert_eq!(
+        (code, said.matches("policy.toml:").count()),
+        (0, 3),
+        "{said}"
+    );
+    for warning in [
+        r#":3: the role "payer" may send `MoveMoney` with anybody's account"#,
+        ":4: this node has no transaction `MoveMoney` with `form`",
+        ":5: this node has no transaction `MoveMonkey`",
+    ] {
+        assert!(said.contains(warning), "{warning}: {said}");
+    }
+
     let many = format!("{{ tenant = {:?} }}", Vec::from_iter(0..257));
     for (claims, mistake) in [
         ("\"acme\"", "`claims` must be a table"),

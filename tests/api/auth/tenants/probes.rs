@@ -86,8 +86,8 @@ impl Probe {
         request
     }
 
-    /// A command as the only item of a batch.
-    pub(super) fn in_batch(&self) -> Option<Self> {
+    /// A command as the only item of a batch or a transaction.
+    pub(super) fn as_item_of(&self, target: &str) -> Option<Self> {
         let path = self.target.strip_prefix("/v1/aggregates/")?;
         let [kind, id, "commands", command] = path.split('/').collect::<Vec<_>>()[..] else {
             return None;
@@ -96,7 +96,7 @@ impl Probe {
         let item =
             json!({"aggregate_type": kind, "aggregate_id": id, "command": command, "body": body});
         Some(Self {
-            target: "/v1/commands".to_owned(),
+            target: target.to_owned(),
             body: Some(json!({"commands": [item]}).to_string()),
             ..self.clone()
         })
@@ -243,6 +243,7 @@ impl<'a> Operation<'a> {
             "ticket" => TICKET,
             "type" | "aggregate_type" => "account",
             "command" => "Deposit",
+            "transaction" => "MoveMoney",
             "view" => "accounts",
             "publication" => "payments",
             "event_type" if self.template.starts_with("/v1/publications/") => "payment.received",
@@ -263,6 +264,12 @@ impl<'a> Operation<'a> {
             "Prefer" => "return=representation",
             "traceparent" => "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01",
             "insert" => return json!([]),
+            "commands" if self.template == "/v1/transactions" => {
+                return json!([
+                    {"aggregate_type": "account", "aggregate_id": "<id>", "command": "Deposit", "body": {"amount_cents": 1}},
+                    {"aggregate_type": "account", "aggregate_id": "<id>-none", "if_match": 0},
+                ]);
+            }
             _ => return self.sample_of_schema(schema),
         };
         json!(text)

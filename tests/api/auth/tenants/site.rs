@@ -90,7 +90,7 @@ impl Tenant {
         tenant.known = tenant.plant("known");
         tenant.absent = Names {
             owner: "initech".to_owned(),
-            id: format!("{name}:never"),
+            id: format!("{name}!never"),
             schedule: format!("{}0", tenant.known.schedule),
         };
         tenant
@@ -104,10 +104,10 @@ impl Tenant {
         self.http.borrow_mut().send_until_answered(request)
     }
 
-    /// Stores an aggregate of every type under the id `<tenant>:<suffix>`, and a pending schedule.
+    /// Stores an aggregate of every type under the id `<tenant>!<suffix>`, and a pending schedule.
     pub(super) fn plant(&self, suffix: &str) -> Names {
         let (name, secret) = (self.name, self.secret);
-        let id = format!("{name}:{suffix}");
+        let id = format!("{name}!{suffix}");
         let send = |kind: &str, command: &str, query: &str, key: &str, body: Value| {
             let target = command_target(kind, &id, command) + query;
             let answer = self.send(Request::post(&target, body.to_string()).key(key));

@@ -34,7 +34,7 @@ pub(super) enum Kind {
     ShowsExistence,
     /// A request for something of the other tenant was carried out.
     ServesForeignPath,
-    /// A refused request gets another answer with an optional parameter, or in a batch.
+    /// A refused request gets another answer with an optional parameter, in a batch or in a transaction.
     EvadesRefusal,
     /// What a tenant reads has changed by what the other did.
     Changed,
@@ -197,7 +197,7 @@ impl<'a, 't> Walk<'a, 't> {
             // A stream of one aggregate shows no other.
             let end = match target.contains(&reader.own.id) {
                 true => reader.own.id.clone(),
-                false => format!("{}:{LAST}", reader.name),
+                false => format!("{}!{LAST}", reader.name),
             };
             let thread = thread::spawn(move || read_until(stream, &end));
             streams.push((operation.id, thread));
@@ -239,7 +239,11 @@ impl<'a, 't> Walk<'a, 't> {
                 let answer = self.send(operation, walker, other, &probe, &other.known);
                 self.expect_refusal(operation, &probe, bare.status, u64::from(answer.status));
             }
-            if let Some(batch) = probe.in_batch() {
+            if let Some(list) = probe.as_item_of("/v1/transactions") {
+                let answer = self.send(operation, walker, other, &list, &other.known);
+                self.expect_refusal(operation, &list, bare.status, u64::from(answer.status));
+            }
+            if let Some(batch) = probe.as_item_of("/v1/commands") {
                 let results = self.send(operation, walker, other, &batch, &other.known);
                 let status = results.json()["results"][0]["status"].as_u64();
                 self.expect_refusal(operation, &batch, bare.status, status.unwrap_or(0));

@@ -14,6 +14,7 @@ import { overviewView } from "../views/overview.js";
 import { sagasView } from "../effects/sagas.js";
 import { signInView } from "../views/sign-in.js";
 import { subscriptionsView } from "../views/subscriptions.js";
+import { offeredTransactions, transactionsView } from "../views/transactions.js";
 import { viewsView } from "../views/views.js";
 import { verdict } from "./health.js";
 import { monitor, startMonitor } from "./monitor.js";
@@ -38,6 +39,7 @@ const SECTIONS = [
     view: aggregatesView,
     isOffered: () => session.types.some((type) => mayOpen(type.name, null)),
   },
+  { title: "Transactions", icon: "M4 8h15l-4-4M20 16H5l4 4", view: transactionsView, isOffered: () => offeredTransactions().length > 0 },
   { title: "Events", icon: "M13 3L5 14h6l-1 7 8-11h-6z", view: eventsView, isOffered: () => may("events", null) },
   { title: "Views", icon: "M4 5h16v14H4zM4 10h16M10 10v9", view: viewsView, isOffered: () => viewNames().length > 0 },
   { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates("/v1/sagas") },

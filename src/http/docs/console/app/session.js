@@ -4,7 +4,7 @@ import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { href } from "./router.js";
 
-/** @import { AggregateType, Schema } from "../lib/types.js" */
+/** @import { AggregateType, Schema, Variant } from "../lib/types.js" */
 /**
  * @typedef {{principal: string | null, roles: string[], permissions: string[],
  *   claims?: Record<string, string[]>, unbound?: {permission: string}[]}} Caller
@@ -18,19 +18,21 @@ export const session = {
   caller: { principal: null, roles: [], permissions: [] },
   /** @type {AggregateType[]} */
   types: [],
+  /** @type {Variant[]} */
+  transactions: [],
   /** @type {OpenApi} */
   api: { paths: {}, components: { schemas: {} } },
 };
 
 export async function load() {
   session.caller = await call("/v1/whoami?permissions=true");
-  /** @type {[OpenApi, {types: AggregateType[]}]} */
-  const [api, { types }] = await Promise.all([
+  /** @type {[OpenApi, {types: AggregateType[], transactions?: Variant[]}]} */
+  const [api, { types, transactions = [] }] = await Promise.all([
     call("/openapi.json"),
     // A node without the role `gateway` describes no types.
     call("/v1/types").catch((error) => (error.problem?.role ? { types: [] } : Promise.reject(error))),
   ]);
-  Object.assign(session, { api, types });
+  Object.assign(session, { api, types, transactions });
 }
 
 /** The parts of each permission of a kind, without its conditions, which the node applies. @param {string} kind */

@@ -13,7 +13,8 @@ import { aggregateView } from "./aggregate.js";
 
 const PAGE_SIZE = 25;
 const REFRESH_MS = 10_000;
-const ID = /^[\w.~:@+|=-]{1,200}$/;
+/** An id, or its beginning. */
+const PREFIX = /^(?=.{1,200}$)[\w.~:@+|=-]+(![\w.~:@+|=-]*)?$/;
 
 /** @param {Page} page */
 export function aggregatesView(page) {
@@ -29,10 +30,10 @@ export function aggregatesView(page) {
   const list = (prefix, limit, after) => call(path`/v1/aggregates/${type.name}?prefix=${prefix}&limit=${limit}&cursor=${after}`);
   const results = live(page.signal, async () => {
     const prefix = input.value.trim();
-    if (prefix && !ID.test(prefix)) return empty("No id looks like that", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -");
+    if (prefix && !PREFIX.test(prefix)) return empty("No id looks like that", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -, and one ! after a partition");
     if (!mayList(type.name)) return empty("Enter a whole id", `Listing needs the permission history:${type.name}/*.`);
     const found = await list(prefix, PAGE_SIZE, cursor);
-    const isNew = prefix && !cursor && found.aggregates[0]?.aggregate_id !== prefix && may("command", type.name, prefix, null);
+    const isNew = prefix && !prefix.endsWith("!") && !cursor && found.aggregates[0]?.aggregate_id !== prefix && may("command", type.name, prefix, null);
     const create = isNew && h("a", { href: href(["aggregates", type.name, prefix, "commands"]) }, `Create “${prefix}”`);
     if (!found.aggregates.length) {
       return prefix ? empty(`No id begins with “${prefix}”`, create) : empty(`No ${type.name} yet`, "To create one, enter a new id.");
@@ -52,9 +53,10 @@ export function aggregatesView(page) {
   // Opens the first match, which is the id itself if that exists.
   const open = async () => {
     const prefix = input.value.trim();
-    if (!ID.test(prefix)) return;
+    if (!PREFIX.test(prefix)) return;
     const found = mayList(type.name) ? await list(prefix, 1, "").catch(() => null) : null;
-    if (!page.signal.aborted) go(href(["aggregates", type.name, found?.aggregates[0]?.aggregate_id ?? prefix]));
+    const first = found?.aggregates[0]?.aggregate_id ?? prefix;
+    if (!page.signal.aborted && !first.endsWith("!")) go(href(["aggregates", type.name, first]));
   };
   const views = type.views.filter((view) => viewNames().includes(view) && may("view", view));
   const hint = views.length > 0 && ["To search by other fields:", views.map((view) => h("a", { class: "id", href: href(["views", view]) }, view))];

@@ -1,4 +1,4 @@
-// A form for each command, with dry run. One submission stores one command at most.
+// A form for each command or transaction, with dry run. One submission is stored once at most.
 
 import { remember } from "../app/router.js";
 import { may } from "../app/session.js";
@@ -9,9 +9,11 @@ import { parse, randomHex, stringify } from "../lib/json.js";
 import { inline } from "../lib/values.js";
 import { card, failure, field, form, notice, select } from "../lib/widgets.js";
 
-/** @import { Json } from "../lib/types.js" */
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Json, Variant } from "../lib/types.js" */
 /** @import { AggregatePage } from "./aggregate.js" */
-/** @typedef {{sequence_number: number, events: {type: string, data?: Json}[], isReplay?: boolean}} Reply */
+/** @typedef {{sequence_number: number, events: {type: string, data?: Json}[]}} Reply */
+/** @typedef {{stored: string | null, lines: Child}} Summary `stored` continues the word "Stored", and is null without events. */
 
 /** The same command within this time of its reply counts as the same submission. */
 const REPEAT_MS = 1000;
@@ -23,7 +25,7 @@ const REPEAT_MS = 1000;
  */
 const keys = new Map();
 
-/** @param {string} target @param {Json} body @returns {Promise<Reply>} */
+/** @param {string} target @param {Json} body @returns {Promise<{reply: unknown, isReplay: boolean}>} */
 async function submit(target, body) {
   const request = target + stringify(body);
   const isRepeat = keys.has(request);
@@ -32,9 +34,9 @@ async function submit(target, body) {
   keys.set(request, key);
   try {
     const response = await send(target, { method: "POST", body, headers: { "Idempotency-Key": key, Prefer: "return=representation" } });
-    const reply = /** @type {Reply} */ (parse(await response.text()));
+    const reply = parse(await response.text());
     setTimeout(forget, REPEAT_MS);
-    return { ...reply, isReplay: response.headers.has("Idempotent-Replay") };
+    return { reply, isReplay: response.headers.has("Idempotent-Replay") };
   } catch (error) {
     // A refusal says nothing of an earlier attempt.
     if (!isRepeat && wasRefused(error)) forget();
@@ -47,25 +49,44 @@ function wasRefused(error) {
   return error instanceof ApiError && error.problem.outcome === "not_applied";
 }
 
-/** @param {Reply} reply @param {boolean} isDryRun */
-function outcome({ sequence_number: sequence, events, isReplay }, isDryRun) {
-  const stored = events.length ? `${isReplay ? "Already stored" : "Stored"}, up to event ${sequence}.` : "Accepted without an event.";
-  return notice(isDryRun ? "info" : "good", h("strong", {}, isDryRun ? "Dry run: it would be accepted. Nothing was stored." : stored),
-    events.map((event) => h("div", {}, event.type, inline(event.data ?? {}))));
+/** @param {Summary} summary @param {boolean} isReplay @param {boolean} isDryRun */
+function outcome({ stored, lines }, isReplay, isDryRun) {
+  const title = stored === null ? "Accepted without an event." : `${isReplay ? "Already stored" : "Stored"}${stored}.`;
+  return notice(isDryRun ? "info" : "good", h("strong", {}, isDryRun ? "Dry run: it would be accepted. Nothing was stored." : title), lines);
+}
+
+/** @param {Reply} reply */
+export function eventLines({ events }) {
+  return events.map((event) => h("div", {}, event.type, inline(event.data ?? {})));
+}
+
+/** @param {unknown} answer */
+function summarizeCommand(answer) {
+  const reply = /** @type {Reply} */ (answer);
+  return { stored: reply.events.length ? `, up to event ${reply.sequence_number}` : null, lines: eventLines(reply) };
 }
 
 /** @param {AggregatePage} page */
 export function commandCard({ type, id, target, query }) {
   const commands = type.commands.filter(({ name }) => may("command", type.name, id, name));
-  const choice = select(commands.map(({ name }) => name), query.get("command"));
+  return card("Send a command", null, requestForm("Command", commands, query, (name) => target + path`/commands/${name}`, summarizeCommand));
+}
+
+/**
+ * @param {string} label Of the choice. In lower case, it is also its name in the page's query.
+ * @param {Variant[]} choices @param {URLSearchParams} query
+ * @param {(name: string) => string} addressOf @param {(reply: unknown) => Summary} summarize
+ */
+export function requestForm(label, choices, query, addressOf, summarize) {
+  const choice = select(choices.map(({ name }) => name), query.get(label.toLowerCase()));
   const [description, data, result] = [h("small"), h("div"), h("div", { class: "stack" })];
   let inputs = schemaFields({});
   let isBusy = false;
 
   const showFields = () => {
-    const command = commands.find(({ name }) => name === choice.value);
-    inputs = schemaFields(command?.schema ?? {});
-    replace(description, command?.description);
+    const chosen = choices.find(({ name }) => name === choice.value);
+    inputs = schemaFields(chosen?.schema ?? {});
+    replace(description, chosen?.description);
     replace(data, inputs.element);
     replace(result);
   };
@@ -76,10 +97,12 @@ export function commandCard({ type, id, target, query }) {
     isBusy = true;
     replace(result, h("p", { class: "loading" }, "Sending…"));
     try {
-      const [address, body] = [target + path`/commands/${choice.value}`, inputs.read()];
+      const [address, body] = [addressOf(choice.value), inputs.read()];
       const headers = { Prefer: "return=representation" };
-      const reply = isDryRun ? call(`${address}?dry_run=true`, { method: "POST", body, headers }) : submit(address, body);
-      replace(result, outcome(await reply, isDryRun));
+      const { reply, isReplay } = isDryRun
+        ? { reply: await call(`${address}?dry_run=true`, { method: "POST", body, headers }), isReplay: false }
+        : await submit(address, body);
+      replace(result, outcome(summarize(reply), isReplay, isDryRun));
     } catch (error) {
       const isUnknown = !isDryRun && error instanceof ApiError && !wasRefused(error);
       replace(result, failure(error), isUnknown && notice("warn", "It may have been stored. Send it again unchanged: it is stored once at most."));
@@ -91,12 +114,12 @@ export function commandCard({ type, id, target, query }) {
   sendButton.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
   dryRun.addEventListener("click", () => run(true));
   choice.addEventListener("change", () => {
-    remember({ command: choice.value });
+    remember({ [label.toLowerCase()]: choice.value });
     showFields();
   });
-  const chooser = field("Command", choice);
+  const chooser = field(label, choice);
   chooser.append(description);
   const element = form("stack", () => run(false), chooser, data, h("div", { class: "actions" }, sendButton, dryRun), result);
   showFields();
-  return card("Send a command", null, element);
+  return element;
 }

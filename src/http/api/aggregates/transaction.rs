@@ -1,0 +1,328 @@
+//! `POST /v1/transactions` and `POST /v1/transactions/{transaction}`: commands to several aggregates, all or nothing.
+//!
+//! A named transaction has one permission, which covers whatever it sends. In a client's list each item needs its own.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::future::join_all;
+use http::{HeaderMap, HeaderValue, request};
+use phalanx_actors::names::Position;
+use phalanx_actors::request::{Accepted, CommandRequest, Precondition};
+use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+use phalanx_actors::runtime::types::{ListItem, list_items};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::command;
+use crate::auth::Need;
+use crate::cluster::effects::outcome::Settlement;
+use crate::http::api::Endpoint;
+use crate::http::api::access::{self, limits};
+use crate::http::api::app::App;
+use crate::http::api::effects::wait;
+use crate::http::api::extract::{AppState, JsonText, Segments};
+use crate::http::api::segments::decode;
+use crate::http::request::headers::{
+    CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
+};
+use crate::http::request::query;
+use crate::http::response::answers::{timed_out, transaction_refusal};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, Reply, json, render};
+use crate::http::routes::operation::{JSON, Response, Tag, query, reference, slot, string};
+use crate::http::routes::{NodeRole, Permission};
+use crate::util::failpoints::crash_point;
+
+/// What a transaction shares with a command.
+const COMMAND_PARAMETERS: [&str; 4] = [
+    "Idempotency-Key",
+    "Prefer",
+    "traceparent",
+    "Phalanx-Occurred-At",
+];
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let list = Endpoint::post("/v1/transactions", run_list)
+        .access(Permission::PerItem, NodeRole::Gateway)
+        .describe(
+            "runCommandsAtomically",
+            Tag::TRANSACTIONS,
+            "Run a list of commands and conditions, all or nothing",
+        )
+        .details(
+            "The items run in order, and later ones see the events of earlier ones. All ids need the \
+             same partition, as in `acme!a-1`. The problem of an item has its `index`.",
+        )
+        .body_schema(reference("TransactionList"));
+    let named = Endpoint::post("/v1/transactions/{transaction}", run_named)
+        .access(Permission::Transaction, NodeRole::Gateway)
+        .describe(
+            "runTransaction",
+            Tag::TRANSACTIONS,
+            "Run a named transaction",
+        )
+        .details("The problem of a command that it sends has that command's `index`.")
+        .specialized_as("transaction")
+        .body_schema(slot("transaction"));
+    vec![
+        with_replies(
+            list,
+            json!({"oneOf": [reference("Rejection"), reference("Problem")]}),
+        ),
+        with_replies(
+            named,
+            json!({"anyOf": [slot("own_rejections"), reference("Rejection"), reference("Problem")]}),
+        ),
+    ]
+}
+
+/// Adds what both endpoints take and answer. `refused` is the schema of a 422.
+fn with_replies(endpoint: Endpoint, refused: Value) -> Endpoint {
+    let is_shared = |it: &Value| COMMAND_PARAMETERS.iter().any(|name| it["name"] == *name);
+    let accepted = Response::new(200, "All events are stored, or none were needed.")
+        .header(
+            "Phalanx-Position",
+            "Covers every result, for `after=` of a later read.",
+        )
+        .header(
+            "Idempotent-Replay",
+            "`true` on the stored reply of an earlier attempt.",
+        )
+        .content(JSON, reference("TransactionReply"));
+    endpoint
+        .parameters([
+            query(
+                "dry_run",
+                "Decide and reply without storing anything.",
+                json!({"type": "boolean", "default": false}),
+            ),
+            query(
+                "wait",
+                "Wait up to this long, such as `2s`, for the effects of all commands to finish.",
+                string(),
+            ),
+        ])
+        .parameters(command::parameters().into_iter().filter(is_shared))
+        .response(accepted)
+        .response(
+            Response::new(422, "command-rejected, idempotency-key-reused")
+                .content("application/problem+json", refused),
+        )
+        .problems(&[404, 412, 500, 503, 504, 507])
+}
+
+/// What the query and the headers of a transaction say.
+struct Options {
+    dry_run: bool,
+    wait: Option<Duration>,
+    headers: CommandHeaders,
+}
+
+impl Options {
+    fn read(app: &App, parts: &request::Parts) -> Result<Self, Problem> {
+        let [dry_run, wait] = query::parse(parts.uri.query(), ["dry_run", "wait"])?;
+        let dry_run = dry_run.map_or(Ok(false), |value| query::boolean("dry_run", &value))?;
+        let wait = wait
+            .map(|text| query::duration("wait", &text))
+            .transpose()?;
+        refuse_conditions(&parts.headers)?;
+        Ok(Self {
+            dry_run,
+            wait,
+            headers: CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?,
+        })
+    }
+}
+
+/// Such a header names no aggregate, and would silently protect nothing.
+fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
+    let mut names = ["If-Match", "If-None-Match"].into_iter();
+    match names.find(|name| headers.contains_key(*name)) {
+        Some(name) => {
+            let detail =
+                format!("a transaction takes no {name}; the items of a list take `if_match`");
+            Err(Problem::header(name, detail))
+        }
+        None => Ok(()),
+    }
+}
+
+async fn run_named(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    parts: request::Parts,
+    JsonText(body): JsonText,
+) -> Answered {
+    let described = decode(&name).and_then(|name| app.router.types().transaction(&name));
+    let name = described.map(|it| it.name).ok_or_else(|| {
+        let detail = "this node has no such transaction; /v1/types lists them";
+        Problem::new(Code::UnknownTransaction, detail)
+    })?;
+    let options = Options::read(&app, &parts)?;
+    access::require_transaction(&app, &parts, name, &body)?;
+    run(&app, name, body, options).await
+}
+
+async fn run_list(
+    State(app): AppState,
+    parts: request::Parts,
+    JsonText(body): JsonText,
+) -> Answered {
+    let options = Options::read(&app, &parts)?;
+    let items = authorize_list(&app, &parts, &body)?;
+    limits::count_items(&parts, items);
+    let reply = run(&app, "", body, options).await?;
+    limits::refund_items(&parts, &reply, items);
+    Ok(reply)
+}
+
+/// Checks the permission of each item, and returns how many it has checked: none without `[auth]`.
+fn authorize_list(app: &App, parts: &request::Parts, body: &[u8]) -> Result<usize, Box<Problem>> {
+    if app.callers.authenticator.is_none() {
+        return Ok(0);
+    }
+    let items = list_items(body).map_err(Problem::from)?;
+    for (index, item) in items.iter().enumerate() {
+        authorize_item(app, parts, item).map_err(|problem| of_item(*problem, index))?;
+    }
+    Ok(items.len())
+}
+
+/// Checks what the single route checks, in the same order.
+fn authorize_item(app: &App, parts: &request::Parts, item: &ListItem) -> Result<(), Box<Problem>> {
+    let (kind, id) = (item.stream.aggregate_type(), item.stream.id());
+    let Some(name) = item.command.as_deref() else {
+        return access::require(app, parts, Need::Read(kind, id));
+    };
+    access::require(app, parts, Need::SomeCommand(kind, id, name))?;
+    if app.router.types().get(kind).is_some() {
+        command::check_name(app, &item.stream, name)?;
+    }
+    access::require_body(app, parts, &item.stream, name, &item.body)
+}
+
+/// The problem of a command, as that of an item in the list.
+fn of_item(problem: Problem, index: usize) -> Problem {
+    let pointer = problem.member("pointer").and_then(Value::as_str);
+    let pointer = pointer.map(|pointer| format!("/commands/{index}/body{pointer}"));
+    let problem = problem.with("index", index);
+    match pointer {
+        Some(pointer) => problem.with("pointer", pointer),
+        None => problem,
+    }
+}
+
+/// Sends a transaction within the time that a request may take.
+///
+/// # Errors
+/// A failure of the whole request, such as 503 or 504.
+pub(crate) async fn route(
+    app: &App,
+    envelope: &TransactionEnvelope,
+) -> Result<TransactionAnswer, Box<Problem>> {
+    let (limit, dry_run) = (app.limits.request_timeout(), envelope.request.dry_run);
+    let answer = Box::pin(app.router.transact(envelope, app.limits.answer_within()));
+    let answer = tokio::time::timeout(limit, answer).await;
+    let answer = answer.map_err(|_| timed_out(!dry_run, limit))?;
+    let answer = answer.map_err(Problem::from)?;
+    if !dry_run && let TransactionAnswer::Accepted { results, .. } = &answer {
+        for result in results {
+            app.after_write.note(result);
+        }
+    }
+    Ok(answer)
+}
+
+/// `name` is empty for a list.
+async fn run(app: &App, name: &str, body: Bytes, options: Options) -> Answered {
+    let Options {
+        dry_run,
+        wait,
+        headers,
+    } = options;
+    let wait_until = wait.map(|wait| Instant::now() + wait.min(app.limits.answer_within()));
+    let envelope = TransactionEnvelope::new(CommandRequest {
+        command: name.to_owned(),
+        body,
+        idempotency_key: headers.idempotency_key,
+        key_is_new: false,
+        request_id: None,
+        precondition: Precondition::Any,
+        representation: headers.prefer == Some(Return::Representation),
+        dry_run,
+        traceparent: headers.trace.map(|trace| trace.as_str().into()),
+        origin: headers.origin,
+    });
+    let answer = route(app, &envelope).await;
+    crash_point!("http::before_reply");
+    let (position, replayed, results) = match answer? {
+        TransactionAnswer::Accepted {
+            position,
+            replayed,
+            results,
+        } => (position, replayed, results),
+        other => return Err(Box::new(transaction_refusal(other))),
+    };
+    let settlements: Option<Vec<Settlement>> = match wait_until {
+        None => None,
+        Some(_) if dry_run && !replayed => {
+            Some(results.iter().map(|_| Settlement::Settled(None)).collect())
+        }
+        Some(until) => Some(settle(app, &results, until).await),
+    };
+    let mut reply = render_results(position, &results, settlements.as_deref());
+    if replayed {
+        let replay = HeaderValue::from_static("true");
+        reply.headers_mut().insert(IDEMPOTENT_REPLAY, replay);
+    }
+    if let Some(applied) = command::applied_preference(headers.prefer, &results) {
+        reply.headers_mut().insert(PREFERENCE_APPLIED, applied);
+    }
+    Ok(reply)
+}
+
+/// How far the effects of each result come by `deadline`.
+async fn settle(app: &App, results: &[Accepted], deadline: Instant) -> Vec<Settlement> {
+    let mut waits = Vec::with_capacity(results.len());
+    for result in results {
+        waits.push(wait::until(app, result, deadline));
+    }
+    join_all(waits).await
+}
+
+/// `settlements` has one for each result.
+fn render_results(
+    position: Position,
+    results: &[Accepted],
+    settlements: Option<&[Settlement]>,
+) -> Reply {
+    let mut out = BytesMut::with_capacity(64 + 256 * results.len());
+    out.put_slice(b"{\"position\":\"");
+    render::put_position(&mut out, position);
+    out.put_slice(b"\",\"results\":[");
+    for (index, result) in results.iter().enumerate() {
+        if index > 0 {
+            out.put_u8(b',');
+        }
+        let body = render::accepted(result).body;
+        match settlements.and_then(|all| all.get(index)) {
+            Some(settlement) => out.put_slice(&wait::added_to(&body, settlement)),
+            None => out.put_slice(&body),
+        }
+    }
+    let is_settled = |all: &[Settlement]| all.iter().all(|it| matches!(it, Settlement::Settled(_)));
+    let end = match settlements.map(is_settled) {
+        None => "]}",
+        Some(true) => "],\"settled\":true}",
+        Some(false) => "],\"settled\":false}",
+    };
+    out.put_slice(end.as_bytes());
+    let mut reply = json(out.freeze());
+    if let Ok(position) = HeaderValue::try_from(position.to_string()) {
+        reply.headers_mut().insert(POSITION, position);
+    }
+    reply
+}

@@ -1,0 +1,161 @@
+//! A named transaction has one permission, and each item of a list its own.
+
+use harness::client::{self, deposit};
+use harness::http::Request;
+use serde_json::{Value, json};
+
+use super::super::{Secured, block, by};
+use super::{example, start};
+use crate::cases::assert_problem;
+use crate::transactions::{condition, item, list, move_money};
+
+/// Opens accounts with 100 cents each.
+fn open_accounts(secured: &Secured, ids: &[&str]) {
+    for id in ids {
+        secured.open(id, "ada");
+        let first = by("root", deposit(id, 100).key("first"));
+        client::store(&mut secured.node.client(), &first);
+    }
+}
+
+fn count_events(secured: &Secured, id: &str) -> usize {
+    let events = secured.get("root", &format!("/v1/aggregates/account/{id}/events"));
+    events.json().as_array().unwrap().len()
+}
+
+fn member(principal: &str, role: &str, tenant: &str) -> String {
+    let token = block(principal, role);
+    format!("{token}claims = {{ tenant = \"{tenant}\" }}\n")
+}
+
+#[test]
+fn a_named_transaction_needs_its_permission_and_no_other() {
+    let tokens = [block("bank!ada", "customer"), block("till", "teller")];
+    let secured = start(&format!("{}{}", example("Roles"), tokens.concat()));
+    open_accounts(&secured, &["bank!ada", "bank!bob"]);
+    let pay = move_money("", "bank!ada", "bank!bob", 1).key("k");
+    assert_eq!(secured.send("bank!ada", pay.clone()).status, 200);
+    let events = secured.get("root", "/v1/aggregates/account/bank!bob/events");
+    assert_eq!(events.json()[2]["authid"], "bank!ada");
+    assert_problem(
+        &secured.send("root", pay.clone()),
+        422,
+        "idempotency-key-reused",
+    );
+    let refused = secured.send("till", pay);
+    assert_problem(&refused, 403, "forbidden");
+    assert_eq!(refused.json()["permission"], "transaction:MoveMoney");
+
+    for query in ["", "?dry_run=true"] {
+        let refused = secured.send("bank!ada", move_money(query, "bank!bob", "bank!ada", 1));
+        assert_problem(&refused, 403, "forbidden");
+        assert!(refused.text().contains("`from`"), "{}", refused.text());
+    }
+    for (from, status) in [
+        (r#""\u0066rom":"bank!b\u006fb""#, 403),
+        (r#""from":"bank!ada","from":"bank!bob""#, 400),
+    ] {
+        let body = format!(r#"{{{from},"to":"bank!ada","amount_cents":1}}"#);
+        let answer = secured.send(
+            "bank!ada",
+            Request::post("/v1/transactions/%4DoveMoney", body),
+        );
+        assert_eq!(answer.status, status, "{}", answer.text());
+    }
+    // Its commands are not allowed singly.
+    let half = list("", &[item("bank!bob", "Deposit", 1)]);
+    assert_problem(&secured.send("bank!ada", half), 403, "forbidden");
+    assert_eq!(count_events(&secured, "bank!bob"), 3);
+}
+
+#[test]
+fn each_item_of_a_list_needs_its_permission() {
+    let roles = r#"
+[roles.clerk]
+allow = ["command:account/acme!*/Deposit", "command:account/acme!*/Withdraw?amount_cents=1", "read:account/acme!a"]
+[roles.reader]
+allow = ["read:account/*"]
+"#;
+    let tokens = [block("clerk", "clerk"), block("reader", "reader")];
+    let secured = start(&format!("{roles}{}", tokens.concat()));
+    open_accounts(&secured, &["acme!a", "acme!b"]);
+    let after_deposit = |second: Value| list("", &[item("acme!a", "Deposit", 1), second]);
+    for (second, permission) in [
+        (
+            item("acme!b", "ReceivePremium", 1),
+            "command:account/acme!b/ReceivePremium",
+        ),
+        (
+            item("acme!b", "Withdraw", 2),
+            "command:account/acme!b/Withdraw",
+        ),
+        (
+            item("globex!b", "Deposit", 1),
+            "command:account/globex!b/Deposit",
+        ),
+        (condition("acme!b", 2), "read:account/acme!b"),
+    ] {
+        let refused = secured.send("clerk", after_deposit(second));
+        assert_problem(&refused, 403, "forbidden");
+        assert_eq!(refused.json()["permission"], permission);
+        assert_eq!(refused.json()["index"], 1);
+    }
+    let twice = json!({"commands": [item("acme!a", "Deposit", 1), item("acme!b", "Withdraw", 7)]});
+    let twice = twice.to_string().replace(":7", r#":1,"amount_cents":7"#);
+    let refused = secured.send("clerk", Request::post("/v1/transactions", twice));
+    assert_problem(&refused, 400, "malformed-body");
+    let pointer = refused.json()["pointer"].to_string();
+    assert!(pointer.starts_with("\"/commands/1/body"), "{pointer}");
+    assert_eq!(count_events(&secured, "acme!a"), 2);
+
+    // A command's own `if_match` needs no `read:`, as on the single route.
+    let mut guarded = item("acme!b", "Withdraw", 1);
+    guarded["if_match"] = json!(2);
+    let allowed = list("", &[condition("acme!a", 2), guarded]);
+    assert_eq!(secured.send("clerk", allowed).status, 200);
+    let check = list("", &[condition("acme!a", 2), condition("acme!b", 3)]);
+    assert_eq!(secured.send("reader", check).status, 200);
+}
+
+#[test]
+fn a_claim_with_the_separator_reaches_no_other_tenant() {
+    let former = "[roles.former]\nallow = [\"history:account/{claim:tenant}:*\"]\n";
+    let tokens = [
+        member("ada", "tenant", "acme"),
+        member("eve", "tenant", "acme!eu"),
+        member("mallory", "former", "acme!eu"),
+    ];
+    let secured = start(&format!(
+        "{}{former}{}",
+        example("Tenants"),
+        tokens.concat()
+    ));
+    let (from, to) = ("acme!eu:1", "acme!eu:2");
+    open_accounts(&secured, &[from, to]);
+    let history = Request::get(&format!("/v1/aggregates/account/{from}/events"));
+    let pay = move_money("", from, to, 1);
+    for request in [history.clone(), pay, list("", &[item(from, "Withdraw", 1)])] {
+        assert_problem(&secured.send("eve", request.clone()), 403, "forbidden");
+        assert_eq!(secured.send("ada", request).status, 200);
+    }
+    let refused = secured.send("mallory", history);
+    assert_problem(&refused, 403, "forbidden");
+    assert!(
+        refused.text().contains("contains `!`"),
+        "{}",
+        refused.text()
+    );
+}
+
+#[test]
+fn every_item_counts_against_the_rate_limit() {
+    let role = "[roles.slow]\nallow = [\"command:account/*/*\"]\nrate_limit_per_second = 1\n";
+    let secured = start(&format!("{role}{}", block("slow", "slow")));
+    open_accounts(&secured, &["acme!a"]);
+    let hundred = list("", &vec![item("acme!a", "Deposit", 1); 100]);
+    assert_eq!(secured.send("slow", hundred).status, 200);
+    let refused = secured.send("slow", deposit("acme!a", 1));
+    assert_problem(&refused, 429, "rate-limited");
+    let seconds: u64 = refused.header("Retry-After").unwrap().parse().unwrap();
+    assert!((2..=100).contains(&seconds), "{seconds}");
+}
