@@ -52,6 +52,9 @@ pub(crate) async fn search(
     search: &Search,
     within: Duration,
 ) -> Result<Vec<Found>, Failure> {
+    if let Some(after) = &search.after {
+        router.check_id(after)?;
+    }
     let calls = stream::iter(0..router.shards()).map(|shard| ask(router, shard, search, within));
     let mut answers = calls.buffer_unordered(CONCURRENT_SHARDS);
     let mut found: Vec<Found> = Vec::new();

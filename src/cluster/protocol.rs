@@ -6,7 +6,7 @@
 //! length cannot make the decoder allocate.
 //!
 //! ```text
-//! envelope (codec) | request: stream, term, hops, time left, operation | body of the command
+//! envelope (codec) | request: stream, term, hops, time left, operation | body of the command or transaction
 //! envelope (codec) | response: responding node, result
 //! ```
 
@@ -36,7 +36,7 @@ pub use self::feed::{
     RecordsRequest, RecordsResponse, ReplicasRequest, ReplicasResponse, STREAMS_SINCE,
     StreamRequest, read_records, records,
 };
-pub(crate) use self::operation::{Operation, OperationRef};
+pub(crate) use self::operation::{Operation, OperationRef, Reply};
 pub use self::queries::{
     Header, QUERIES_SINCE, QueryRequest, QueryResponse, query_answer, read_query_answer,
 };
@@ -128,14 +128,14 @@ impl Response {
     }
 }
 
-/// What a node answers to an operation. `Ok` never holds [`Answer::Failed`].
-pub(crate) type OperationResult = Result<Response, RequestError>;
+/// What a node answers to an operation. `Ok` never holds the `Failed` of a command or a transaction.
+pub(crate) type OperationResult = Result<Reply, RequestError>;
 
 /// Writes what `node` answers.
 pub(crate) fn encode_result(node: NodeId, result: &OperationResult) -> Result<Bytes, WireError> {
     match result {
-        Ok(response) => responses::encode(node, response),
-        Err(error) => responses::encode(node, &Response::Answer(error.clone().into())),
+        Ok(reply) => responses::encode(node, reply),
+        Err(error) => responses::encode(node, &Reply::Answer(error.clone().into())),
     }
 }
 
@@ -145,8 +145,8 @@ pub(crate) fn decode_result(
     message: &[u8],
 ) -> Result<(NodeId, OperationResult), WireError> {
     Ok(match responses::decode(stream, message)? {
-        (node, Response::Answer(Answer::Failed(failure))) => (node, Err(failure.into())),
-        (node, response) => (node, Ok(response)),
+        (node, Reply::Answer(Answer::Failed(failure))) => (node, Err(failure.into())),
+        (node, reply) => (node, Ok(reply)),
     })
 }
 

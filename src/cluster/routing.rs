@@ -5,14 +5,14 @@
 //! attempt may have stored something, the result is that of a later attempt with the same key, or
 //! "outcome unknown". Invariants:
 //!
-//! - A command is forwarded with the term of its intended leader and takes effect in that term or
-//!   never. An attempt in a later term therefore sees all effects of earlier attempts.
+//! - A command or a transaction is forwarded with the term of its intended leader and takes effect
+//!   in that term or never. An attempt in a later term therefore sees all effects of earlier attempts.
 //! - All attempts of a request carry one idempotency key, generated here if the client sent none.
 //! - A request that is waiting or in flight holds a permit of this node.
 //!
 //! ```text
-//! submit, read_*, history -> here? -> CommandModel
-//!                            else  -> forwarding -> Peers -> receive -> CommandModel
+//! submit, transact, read_*, history -> here? -> CommandModel
+//!                                      else  -> forwarding -> Peers -> receive -> CommandModel
 //! ```
 
 mod forwarding;
@@ -24,6 +24,7 @@ mod released;
 mod spans;
 mod state_limit;
 mod versions;
+mod writes;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,8 +32,7 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
-use phalanx_actors::request::{Accepted, Answer, Failure, FailureKind, StateView};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Answer, Failure, FailureKind, StateView};
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -42,8 +42,9 @@ use self::forwarding::{ForwardingAttempts, Span, until};
 pub(crate) use self::leader_calls::LeaderService;
 use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
+use self::writes::Write;
 use super::protocol::{
-    OperationRef, OperationResult, PAGE_BYTES, RequestError, Response, history_weight,
+    OperationRef, OperationResult, PAGE_BYTES, Reply, RequestError, history_weight,
 };
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderCache;
@@ -163,95 +164,6 @@ impl Router {
         self.0.model.released_position(shard)
     }
 
-    /// Decides a command wherever its shard is led, within this time. Dropping the future does not
-    /// undo the command.
-    pub(crate) async fn submit(
-        &self,
-        stream: &StreamName,
-        command: &CommandEnvelope,
-        within: Duration,
-    ) -> Result<Answer, RequestError> {
-        let result = self.decide(stream, command, within).await;
-        let may_be_known = command.request.idempotency_key.is_some() && !command.request.dry_run;
-        match result {
-            // Its key may not have been looked up. A client that used it before and is told "not applied"
-            // would send the command again under another key.
-            // A failure that points at a decided event came after the lookup.
-            Err(RequestError::Plain(failure))
-                if failure.kind == FailureKind::Internal
-                    && failure.pointer.is_none()
-                    && may_be_known =>
-            {
-                let detail = format!(
-                    "{}; whether a command with this key was stored before is unknown",
-                    failure.detail
-                );
-                Err(RequestError::new(FailureKind::OutcomeUnknown, detail))
-            }
-            result => result,
-        }
-    }
-
-    async fn decide(
-        &self,
-        stream: &StreamName,
-        command: &CommandEnvelope,
-        within: Duration,
-    ) -> Result<Answer, RequestError> {
-        let model = &self.0.model;
-        let Some(cluster) = &self.0.cluster else {
-            return self.commit(SpanKind::Internal, None, stream, command).await;
-        };
-        if let Some(reason) = versions::id_too_new(cluster, stream, || cluster.peers.peers()) {
-            return Err(RequestError::new(FailureKind::NotReady, reason));
-        }
-        if versions::type_too_new(cluster, stream) {
-            return Err(RequestError::FormatGate);
-        }
-        let span = Span::from_now(within);
-        let (mut keyed, stores) = (command.clone(), !command.request.dry_run);
-        let has_own_key = command.request.idempotency_key.is_some();
-        if has_own_key {
-            keyed.request.request_id = Some(model.generate_request_id());
-        } else if stores {
-            keyed.request.idempotency_key = Some(model.generate_key());
-            keyed.request.key_is_new = true;
-        }
-        let shard = stream.shard(model.shards());
-        let mut unknown_in = None;
-        if let Some(term) = model.serving_term(shard)
-            && cluster.is_here(model.node_id(), shard, stores)
-        {
-            let sent = self.commit(SpanKind::Internal, Some(term), stream, &keyed);
-            let result = sent.await;
-            match failed(&result) {
-                Some(FailureKind::OutcomeUnknown) => unknown_in = Some(term),
-                // Nothing was stored, and somebody else may lead the shard soon.
-                Some(FailureKind::NoLeader | FailureKind::NotReady) => {}
-                Some(_) | None => return result,
-            }
-        }
-        keyed.request.key_is_new = false;
-        let forward = self.start_forward(stream, &mut keyed.request);
-        let question = OperationRef::Command(&keyed);
-        let mut course = ForwardingAttempts::new(self, cluster, stream, question, span);
-        if let Some(term) = unknown_in {
-            course = course.after(term);
-        }
-        let may_be_stored = unknown_in.is_some();
-        let (said, node) = self.follow(course, question, may_be_stored).await;
-        let result = said.and_then(expect_answer);
-        spans::end_forward(forward, &result, node);
-        match result {
-            // Nobody but this request has had the key.
-            Ok(Answer::Accepted(accepted)) if !has_own_key => Ok(Answer::Accepted(Accepted {
-                replayed: false,
-                ..accepted
-            })),
-            result => result,
-        }
-    }
-
     /// Reads an aggregate's state from memory, wherever its shard is led; gives the node that
     /// answered as well.
     pub(crate) async fn read_fresh(
@@ -310,7 +222,7 @@ impl Router {
                 limit: limit - all.events.len(),
             };
             let course = ForwardingAttempts::new(self, cluster, stream, question, span);
-            let Response::History(page) = self.follow(course, question, false).await.0? else {
+            let Reply::History(page) = self.follow(course, question, false).await.0? else {
                 return Err(mixed_up().into());
             };
             bytes += page.events.iter().map(history_weight).sum::<usize>();
@@ -365,11 +277,12 @@ impl Router {
         let course = ForwardingAttempts::new(self, cluster, stream, question, span);
         let (result, node) = self.follow(course, question, false).await;
         match result? {
-            Response::Compared(compared) => Ok((Some(compared), node)),
-            Response::Answer(Answer::NotFound) => Ok((None, node)),
-            Response::Answer(_) | Response::History(_) | Response::NotHere { .. } => {
-                Err(mixed_up())
-            }
+            Reply::Compared(compared) => Ok((Some(compared), node)),
+            Reply::Answer(Answer::NotFound) => Ok((None, node)),
+            Reply::Answer(_)
+            | Reply::Transaction(_)
+            | Reply::History(_)
+            | Reply::NotHere { .. } => Err(mixed_up()),
         }
     }
 
@@ -433,7 +346,7 @@ impl Router {
         }
     }
 
-    /// Answers from this node, a command only in `term` if one is given. What looks into the past is boxed, so
+    /// Answers from this node, a write only in `term` if one is given. What looks into the past is boxed, so
     /// that commands and reads stay small.
     async fn here(
         &self,
@@ -444,28 +357,30 @@ impl Router {
         let model = &self.0.model;
         match question {
             OperationRef::Command(command) => {
-                let result = self.commit(SpanKind::Server, term, stream, command).await;
-                result.map(Response::Answer)
+                let write = Write::Command(command.clone());
+                self.commit(SpanKind::Server, term, stream, write).await
+            }
+            OperationRef::Transaction(transaction) => {
+                let write = Write::Transaction(transaction.clone());
+                self.commit(SpanKind::Server, term, stream, write).await
             }
             OperationRef::Read => {
-                RequestError::check(model.read(stream.clone()).await).map(Response::Answer)
+                RequestError::check(model.read(stream.clone()).await).map(Reply::Answer)
             }
             OperationRef::History {
                 from_sequence,
                 limit,
             } => {
                 let page = Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES));
-                Ok(Response::History(cut(page.await?)))
+                Ok(Reply::History(cut(page.await?)))
             }
             OperationRef::Past(at) => {
                 let view = Box::pin(model.state_at(stream, at)).await?;
-                Ok(Response::Answer(
-                    view.map_or(Answer::NotFound, Answer::State),
-                ))
+                Ok(Reply::Answer(view.map_or(Answer::NotFound, Answer::State)))
             }
             OperationRef::Compare(comparison) => {
                 let compared = Box::pin(model.compare(stream, comparison)).await?;
-                Ok(compared.map_or(Response::Answer(Answer::NotFound), Response::Compared))
+                Ok(compared.map_or(Reply::Answer(Answer::NotFound), Reply::Compared))
             }
         }
     }
@@ -517,14 +432,16 @@ fn no_majority(shard: ShardId) -> String {
     format!("this node leads shard {shard} and has no connection to a majority of its voters")
 }
 
-fn failed(result: &Result<Answer, RequestError>) -> Option<FailureKind> {
+fn failed<T>(result: &Result<T, RequestError>) -> Option<FailureKind> {
     result.as_ref().err().map(RequestError::kind)
 }
 
-fn expect_answer(response: Response) -> Result<Answer, RequestError> {
-    match response {
-        Response::Answer(answer) => Ok(answer),
-        Response::History(_) | Response::Compared(_) | Response::NotHere { .. } => Err(mixed_up()),
+fn expect_answer(reply: Reply) -> Result<Answer, RequestError> {
+    match reply {
+        Reply::Answer(answer) => Ok(answer),
+        Reply::Transaction(_) | Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. } => {
+            Err(mixed_up())
+        }
     }
 }
 

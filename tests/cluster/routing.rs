@@ -10,6 +10,7 @@ mod drains;
 mod failures;
 mod moves;
 mod overload;
+mod partitions;
 mod resident;
 mod sameness;
 mod tour;

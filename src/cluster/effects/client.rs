@@ -108,6 +108,7 @@ impl EffectsClient<'_> {
     ) -> Result<Listed, Failure> {
         let shards = match listing {
             Listing::Of(source) => {
+                self.router.check_id(source)?;
                 let shard = source.shard(self.router.shards());
                 shard..shard + 1
             }
@@ -147,6 +148,7 @@ impl EffectsClient<'_> {
         id: EffectId,
         resolution: Resolution,
     ) -> Result<Resolved, Failure> {
+        self.router.check_id(&id.source)?;
         let shard = id.source.shard(self.router.shards());
         (self.call(shard, &Call::Resolve(id, resolution), self.within)).await
     }

@@ -177,3 +177,4 @@ mod released;
 mod requests;
 mod responses;
 mod status;
+mod transactions;

@@ -1,11 +1,14 @@
-//! What a node can be asked about a stream, as it travels inside a node. A new kind of request is a
-//! variant here.
+//! What a node can be asked about a stream, and what it replies, as they travel inside a node. A new kind of
+//! request is a variant here.
 
-use phalanx_actors::replay::history::{At, Comparison};
+use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
+use phalanx_actors::request::{Accepted, Answer};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
+use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 
 use crate::net::handshake::{PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
+use crate::net::leader_cache::LeaderHint;
 use crate::net::rpc::transport::{CallKind, Lane};
 
 /// What a node is asked about a stream.
@@ -13,6 +16,8 @@ use crate::net::rpc::transport::{CallKind, Lane};
 pub(crate) enum OperationRef<'a> {
     /// Decide a command.
     Command(&'a CommandEnvelope),
+    /// Decide a transaction whose first participant is the stream.
+    Transaction(&'a TransactionEnvelope),
     /// Read the state from memory.
     Read,
     /// Read events.
@@ -33,6 +38,7 @@ impl OperationRef<'_> {
     pub(crate) fn known_since(self) -> u32 {
         match self {
             Self::Command(command) if command.is_trusted() => PROTOCOL_WITH_FORMAT_3,
+            Self::Transaction(_) => PROTOCOL_WITH_FORMAT_3,
             // An older node would take it for an ordinary key.
             Self::Command(command) if command.is_lasting() => PROTOCOL_WITH_FORMAT_2,
             Self::Command(_)
@@ -46,7 +52,7 @@ impl OperationRef<'_> {
     /// What the transport calls it.
     pub(crate) fn kind(self) -> CallKind {
         match self {
-            Self::Command(_) => CallKind::Command,
+            Self::Command(_) | Self::Transaction(_) => CallKind::Command,
             Self::Read => CallKind::Read,
             Self::History { .. } => CallKind::History,
             Self::Past(_) | Self::Compare(_) => CallKind::Past,
@@ -56,20 +62,25 @@ impl OperationRef<'_> {
     /// Which connection it takes.
     pub(crate) fn lane(self) -> Lane {
         match self {
-            Self::Command(_) | Self::Read | Self::Past(_) => Lane::Command,
+            Self::Command(_) | Self::Transaction(_) | Self::Read | Self::Past(_) => Lane::Command,
             Self::History { .. } | Self::Compare(_) => Lane::Bulk,
         }
     }
 
     /// Whether the answer may tell of something that was stored by asking.
     pub(crate) fn stores(self) -> bool {
-        matches!(self, Self::Command(command) if !command.request.dry_run)
+        match self {
+            Self::Command(command) => !command.request.dry_run,
+            Self::Transaction(transaction) => !transaction.request.dry_run,
+            Self::Read | Self::History { .. } | Self::Past(_) | Self::Compare(_) => false,
+        }
     }
 
     /// Bytes that it counts for while it is in flight.
     pub(crate) fn weight(self) -> usize {
         match self {
             Self::Command(command) => weight(&command.request),
+            Self::Transaction(transaction) => transaction.weight(),
             Self::Read | Self::History { .. } | Self::Past(_) => 256,
             Self::Compare(comparison) => comparison_weight(comparison),
         }
@@ -81,6 +92,8 @@ impl OperationRef<'_> {
 pub(crate) enum Operation {
     /// See [`OperationRef::Command`].
     Command(CommandEnvelope),
+    /// See [`OperationRef::Transaction`].
+    Transaction(TransactionEnvelope),
     /// See [`OperationRef::Read`].
     Read,
     /// See [`OperationRef::History`].
@@ -101,6 +114,7 @@ impl Operation {
     pub(crate) fn borrowed(&self) -> OperationRef<'_> {
         match self {
             Self::Command(command) => OperationRef::Command(command),
+            Self::Transaction(transaction) => OperationRef::Transaction(transaction),
             Self::Read => OperationRef::Read,
             Self::History {
                 from_sequence,
@@ -111,6 +125,40 @@ impl Operation {
             },
             Self::Past(at) => OperationRef::Past(*at),
             Self::Compare(comparison) => OperationRef::Compare(comparison),
+        }
+    }
+}
+
+/// What a node replies to an operation, unless it fails.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// To a command or a read.
+    Answer(Answer),
+    /// To a transaction. Boxed, so that the other replies stay small.
+    Transaction(Box<TransactionAnswer>),
+    /// To a question for the history.
+    History(HistoryPage),
+    /// To a question for two states.
+    Compared(Compared),
+    /// The node does not serve the shard in the term of the question, and did nothing.
+    NotHere {
+        /// Whom it takes for the leader.
+        leader: Option<LeaderHint>,
+        /// Why it does not serve.
+        reason: String,
+    },
+}
+
+impl Reply {
+    /// The result of an accepted command, or those of an accepted transaction.
+    pub(crate) fn results_mut(&mut self) -> Option<&mut [Accepted]> {
+        match self {
+            Self::Answer(Answer::Accepted(accepted)) => Some(std::slice::from_mut(accepted)),
+            Self::Transaction(answer) => match &mut **answer {
+                TransactionAnswer::Accepted { results, .. } => Some(results.as_mut_slice()),
+                _ => None,
+            },
+            _ => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::CommandRequest;
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 
-use super::{Operation, RequestHeader, Response, WireError, requests, responses};
+use super::{Operation, Reply, RequestHeader, Response, WireError, requests, responses};
 use crate::net::NodeId;
 use crate::net::rpc::transport::{CallKind, Lane};
 
@@ -146,6 +146,7 @@ pub fn read_question(message: &Bytes) -> Result<(RequestHeader, Request), WireEr
             idempotency_key: command.released_key().map(Cow::into_owned),
             ..command.request
         }),
+        Operation::Transaction(_) => return Err(WireError::Impossible { what: "form" }),
         Operation::Read => Request::Read,
         Operation::History {
             from_sequence,
@@ -165,7 +166,7 @@ pub fn read_question(message: &Bytes) -> Result<(RequestHeader, Request), WireEr
 /// # Errors
 /// When it is longer than a message can be.
 pub fn said(node: NodeId, said: &Response, _protocol: u32) -> Result<Bytes, WireError> {
-    responses::encode(node, said)
+    responses::encode_released(node, said)
 }
 
 /// Reads what a node said, about this stream; gives the node as well.
@@ -173,5 +174,13 @@ pub fn said(node: NodeId, said: &Response, _protocol: u32) -> Result<Bytes, Wire
 /// # Errors
 /// See [`WireError`].
 pub fn read_said(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Response), WireError> {
-    responses::decode(stream, message)
+    let (node, reply) = responses::decode(stream, message)?;
+    let response = match reply {
+        Reply::Answer(answer) => Response::Answer(answer),
+        Reply::History(page) => Response::History(page),
+        Reply::Compared(compared) => Response::Compared(compared),
+        Reply::NotHere { leader, reason } => Response::NotHere { leader, reason },
+        Reply::Transaction(_) => return Err(WireError::Impossible { what: "form" }),
+    };
+    Ok((node, response))
 }

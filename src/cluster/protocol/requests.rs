@@ -9,6 +9,7 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use serde::{Deserialize, Serialize};
 
 use super::{Operation, OperationRef, RequestHeader, WireError, open, seal};
@@ -68,6 +69,15 @@ enum What<'a> {
         is_internal: bool,
         request_digest: Option<[u8; 16]>,
     },
+    /// Its name stands for the command's, and its body follows. Since protocol 8.
+    Transaction {
+        #[serde(borrow)]
+        command: Command<'a>,
+        principal: Option<&'a str>,
+        occurred_at_us: Option<i64>,
+        request_id: Option<u64>,
+        request_digest: Option<[u8; 16]>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -80,7 +90,18 @@ struct Command<'a> {
     traceparent: Option<&'a str>,
 }
 
-impl Command<'_> {
+impl<'a> Command<'a> {
+    fn of(request: &'a CommandRequest, key: Option<&'a str>) -> Self {
+        Self {
+            command: &request.command,
+            key,
+            precondition: request.precondition.into(),
+            representation: request.representation,
+            dry_run: request.dry_run,
+            traceparent: request.traceparent.as_deref(),
+        }
+    }
+
     fn request(self, body: Bytes) -> CommandRequest {
         CommandRequest {
             command: self.command.to_owned(),
@@ -141,6 +162,7 @@ pub(crate) fn encode(
             key = envelope.released_key();
             (command(envelope, key.as_deref()), &*envelope.request.body)
         }
+        OperationRef::Transaction(envelope) => (transaction(envelope), &*envelope.request.body),
         OperationRef::Read => (What::Read, &[][..]),
         OperationRef::History {
             from_sequence,
@@ -183,18 +205,8 @@ pub(crate) fn encode(
 
 fn command<'a>(envelope: &'a CommandEnvelope, key: Option<&'a str>) -> What<'a> {
     let request = &envelope.request;
-    let command = Command {
-        command: &request.command,
-        key,
-        precondition: request.precondition.into(),
-        representation: request.representation,
-        dry_run: request.dry_run,
-        traceparent: request.traceparent.as_deref(),
-    };
-    let origin = request.origin.as_deref();
-    let principal = origin.and_then(|origin| origin.principal.as_deref());
-    let occurred_at = origin.and_then(|origin| origin.occurred_at);
-    let occurred_at_us = occurred_at.map(Timestamp::as_microsecond);
+    let command = Command::of(request, key);
+    let (principal, occurred_at_us) = of_origin(request);
     match request.request_id {
         request_id if envelope.is_trusted() => What::Trusted {
             command,
@@ -210,13 +222,33 @@ fn command<'a>(envelope: &'a CommandEnvelope, key: Option<&'a str>) -> What<'a> 
             occurred_at_us,
             request_id,
         },
-        None if origin.is_some() => What::CommandWith {
+        None if request.origin.is_some() => What::CommandWith {
             command,
             principal,
             occurred_at_us,
         },
         None => What::Command(command),
     }
+}
+
+fn transaction(envelope: &TransactionEnvelope) -> What<'_> {
+    let request = &envelope.request;
+    let (principal, occurred_at_us) = of_origin(request);
+    What::Transaction {
+        command: Command::of(request, request.idempotency_key.as_deref()),
+        principal,
+        occurred_at_us,
+        request_id: request.request_id,
+        request_digest: envelope.request_digest,
+    }
+}
+
+/// The principal, and the real-world time in microseconds.
+fn of_origin(request: &CommandRequest) -> (Option<&str>, Option<i64>) {
+    let origin = request.origin.as_deref();
+    let principal = origin.and_then(|origin| origin.principal.as_deref());
+    let occurred_at = origin.and_then(|origin| origin.occurred_at);
+    (principal, occurred_at.map(Timestamp::as_microsecond))
 }
 
 fn origin(
@@ -244,6 +276,7 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             | What::CommandWith { .. }
             | What::Attempt { .. }
             | What::Trusted { .. }
+            | What::Transaction { .. }
             | What::Hypothetical
     );
     if !rest.is_empty() && !has_body {
@@ -287,6 +320,21 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             envelope.is_internal = is_internal;
             envelope.request_digest = request_digest;
             Operation::Command(envelope)
+        }
+        What::Transaction {
+            command,
+            principal,
+            occurred_at_us,
+            request_id,
+            request_digest,
+        } => {
+            let mut envelope = TransactionEnvelope::new(CommandRequest {
+                origin: origin(principal, occurred_at_us)?,
+                request_id,
+                ..command.request(body())
+            });
+            envelope.request_digest = request_digest;
+            Operation::Transaction(envelope)
         }
         What::Read => Operation::Read,
         What::History {

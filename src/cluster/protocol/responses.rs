@@ -1,5 +1,8 @@
 //! Encodes and decodes the responses to forwarded requests.
 
+mod transactions;
+
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,8 +13,9 @@ use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind, StateView};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 
-use super::{Response, WireError, open, seal};
+use super::{Reply, Response, WireError, open, seal};
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;
 
@@ -33,12 +37,8 @@ enum What<'a> {
         #[serde(borrow)]
         events: Vec<Event<'a>>,
     },
-    Rejected {
-        code: &'a str,
-        detail: &'a str,
-        /// A JSON object.
-        fields: std::borrow::Cow<'a, str>,
-    },
+    #[serde(borrow)]
+    Rejected(Rejection<'a>),
     SequenceMismatch(u64),
     State {
         sequence_number: u64,
@@ -50,12 +50,8 @@ enum What<'a> {
     },
     NotFound,
     KeyReused,
-    Failed {
-        kind: u8,
-        detail: &'a str,
-        retry_after_ms: Option<u64>,
-        pointer: Option<&'a str>,
-    },
+    #[serde(borrow)]
+    Failed(Failed<'a>),
     /// The history of protocol version 1. It only holds the numbers of the variants below.
     Retired,
     NotHere {
@@ -75,6 +71,71 @@ enum What<'a> {
         events: Vec<RecordedWith<'a>>,
         next_sequence: Option<u64>,
     },
+    /// Since protocol 8.
+    #[serde(borrow)]
+    Transaction(transactions::Outcome<'a>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Rejection<'a> {
+    code: &'a str,
+    detail: &'a str,
+    /// A JSON object.
+    fields: Cow<'a, str>,
+}
+
+impl<'a> Rejection<'a> {
+    fn new(code: &'a str, detail: &'a str, fields: &Map<String, Value>) -> Result<Self, WireError> {
+        let fields = serde_json::to_string(fields)
+            .map_err(|_| WireError::Impossible { what: "rejection" })?;
+        Ok(Self {
+            code,
+            detail,
+            fields: fields.into(),
+        })
+    }
+
+    fn to_answer(&self) -> Result<Answer, WireError> {
+        Ok(Answer::Rejected {
+            code: self.code.to_owned(),
+            detail: self.detail.to_owned(),
+            fields: serde_json::from_str(&self.fields)
+                .map_err(|_| WireError::Impossible { what: "rejection" })?,
+        })
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Failed<'a> {
+    kind: u8,
+    detail: &'a str,
+    retry_after_ms: Option<u64>,
+    pointer: Option<&'a str>,
+}
+
+impl<'a> Failed<'a> {
+    fn new(failure: &'a Failure) -> Self {
+        let number = KINDS.iter().find(|(kind, _)| *kind == failure.kind);
+        Self {
+            kind: number.map_or(0, |(_, number)| *number),
+            detail: &failure.detail,
+            retry_after_ms: failure
+                .retry_after
+                .map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
+            pointer: failure.pointer.as_deref(),
+        }
+    }
+
+    fn to_failure(&self) -> Result<Failure, WireError> {
+        let known = KINDS.iter().find(|(_, number)| *number == self.kind);
+        let (kind, _) = known.ok_or(WireError::Impossible { what: "failure" })?;
+        Ok(Failure {
+            kind: *kind,
+            detail: self.detail.to_owned(),
+            retry_after: self.retry_after_ms.map(Duration::from_millis),
+            pointer: self.pointer.map(str::to_owned),
+        })
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -136,32 +197,31 @@ const KINDS: [(FailureKind, u8); 12] = [
     (FailureKind::Hypothesis, 12),
 ];
 
-pub(crate) fn encode(node: NodeId, said: &Response) -> Result<Bytes, WireError> {
-    let (what, capacity) = match said {
-        Response::Answer(answer) => of_answer(answer)?,
-        Response::History(page) => {
-            let bytes: usize = page.events.iter().map(weight).sum();
-            (of_history(page), bytes)
-        }
-        Response::Compared(compared) => {
-            let Compared {
-                before,
-                after,
-                events,
-            } = compared;
-            let bytes = before.state.get().len() + after.state.get().len() + 48 * events.len();
-            let what = What::Compared {
-                before: state(before),
-                after: state(after),
-                events: events.iter().map(of_event).collect(),
-            };
-            (what, 128 + bytes)
-        }
-        Response::NotHere { leader, reason } => {
-            let leader = leader.map(|led| (led.node, led.term));
-            (What::NotHere { leader, reason }, 64)
-        }
+/// A form, and about the bytes that it takes.
+type Weighed<'a> = (What<'a>, usize);
+
+pub(crate) fn encode(node: NodeId, reply: &Reply) -> Result<Bytes, WireError> {
+    let form = match reply {
+        Reply::Answer(answer) => of_answer(answer)?,
+        Reply::Transaction(answer) => transactions::encode(answer)?,
+        Reply::History(page) => of_history(page),
+        Reply::Compared(compared) => of_compared(compared),
+        Reply::NotHere { leader, reason } => not_here(*leader, reason),
     };
+    write(node, form)
+}
+
+pub(super) fn encode_released(node: NodeId, response: &Response) -> Result<Bytes, WireError> {
+    let form = match response {
+        Response::Answer(answer) => of_answer(answer)?,
+        Response::History(page) => of_history(page),
+        Response::Compared(compared) => of_compared(compared),
+        Response::NotHere { leader, reason } => not_here(*leader, reason),
+    };
+    write(node, form)
+}
+
+fn write(node: NodeId, (what, capacity): Weighed<'_>) -> Result<Bytes, WireError> {
     let message = Message { node, what };
     seal(ValueType::Said, 128 + capacity, |out| {
         codec::append(out, &message)
@@ -180,35 +240,50 @@ pub(crate) fn weight(event: &RecordedEvent) -> usize {
         + 64
 }
 
-fn of_history(page: &HistoryPage) -> What<'_> {
-    What::HistoryWith {
-        events: page.events.iter().map(recorded_with).collect(),
-        next_sequence: page.next_sequence,
-    }
+fn events_weight(events: &[EventView]) -> usize {
+    let data = |event: &EventView| event.data.as_ref().map_or(0, |data| data.get().len());
+    events.iter().map(|event| data(event) + 48).sum()
 }
 
-fn of_answer(answer: &Answer) -> Result<(What<'_>, usize), WireError> {
+fn of_history(page: &HistoryPage) -> Weighed<'_> {
+    let what = What::HistoryWith {
+        events: page.events.iter().map(recorded_with).collect(),
+        next_sequence: page.next_sequence,
+    };
+    (what, page.events.iter().map(weight).sum())
+}
+
+fn of_compared(compared: &Compared) -> Weighed<'_> {
+    let Compared {
+        before,
+        after,
+        events,
+    } = compared;
+    let bytes = before.state.get().len() + after.state.get().len() + 48 * events.len();
+    let what = What::Compared {
+        before: state(before),
+        after: state(after),
+        events: events.iter().map(of_event).collect(),
+    };
+    (what, 128 + bytes)
+}
+
+fn not_here(leader: Option<LeaderHint>, reason: &str) -> Weighed<'_> {
+    let leader = leader.map(|led| (led.node, led.term));
+    (What::NotHere { leader, reason }, 64)
+}
+
+fn of_answer(answer: &Answer) -> Result<Weighed<'_>, WireError> {
     Ok(match answer {
-        Answer::Accepted(accepted) => {
-            let data = |event: &EventView| event.data.as_ref().map_or(0, |data| data.get().len());
-            let bytes: usize = accepted.events.iter().map(|e| data(e) + 48).sum();
-            (of_accepted(accepted), bytes)
-        }
+        Answer::Accepted(accepted) => (of_accepted(accepted), events_weight(&accepted.events)),
         Answer::Rejected {
             code,
             detail,
             fields,
         } => {
-            let fields = serde_json::to_string(fields)
-                .map_err(|_| WireError::Impossible { what: "rejection" })?;
-            let bytes = fields.len() + detail.len();
-            let fields = fields.into();
-            let what = What::Rejected {
-                code,
-                detail,
-                fields,
-            };
-            (what, bytes)
+            let rejection = Rejection::new(code, detail, fields)?;
+            let bytes = rejection.fields.len() + detail.len();
+            (What::Rejected(rejection), bytes)
         }
         Answer::SequenceMismatch {
             current_sequence_number,
@@ -225,7 +300,7 @@ fn of_answer(answer: &Answer) -> Result<(What<'_>, usize), WireError> {
         }
         Answer::NotFound => (What::NotFound, 0),
         Answer::KeyReused => (What::KeyReused, 0),
-        Answer::Failed(failure) => (of_failure(failure), failure.detail.len()),
+        Answer::Failed(failure) => of_failure(failure),
     })
 }
 
@@ -258,16 +333,8 @@ fn of_event(event: &EventView) -> Event<'_> {
     }
 }
 
-fn of_failure(failure: &Failure) -> What<'_> {
-    let number = KINDS.iter().find(|(kind, _)| *kind == failure.kind);
-    What::Failed {
-        kind: number.map_or(0, |(_, number)| *number),
-        detail: &failure.detail,
-        retry_after_ms: failure
-            .retry_after
-            .map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
-        pointer: failure.pointer.as_deref(),
-    }
+fn of_failure(failure: &Failure) -> Weighed<'_> {
+    (What::Failed(Failed::new(failure)), failure.detail.len())
 }
 
 fn recorded(event: &RecordedEvent) -> Recorded<'_> {
@@ -294,7 +361,7 @@ fn recorded_with(event: &RecordedEvent) -> RecordedWith<'_> {
     }
 }
 
-pub(crate) fn decode(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Response), WireError> {
+pub(crate) fn decode(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Reply), WireError> {
     let payload = open(ValueType::Said, message)?;
     let (message, rest): (Message<'_>, _) = codec::take_borrowed(payload)?;
     if !rest.is_empty() {
@@ -303,9 +370,9 @@ pub(crate) fn decode(stream: &StreamName, message: &[u8]) -> Result<(NodeId, Res
     Ok((message.node, to_said(stream, message.what)?))
 }
 
-fn to_said(stream: &StreamName, what: What<'_>) -> Result<Response, WireError> {
+fn to_said(stream: &StreamName, what: What<'_>) -> Result<Reply, WireError> {
     let position = |shard, number| Position { shard, number };
-    Ok(Response::Answer(match what {
+    Ok(Reply::Answer(match what {
         What::Accepted {
             sequence_number,
             shard,
@@ -324,16 +391,7 @@ fn to_said(stream: &StreamName, what: What<'_>) -> Result<Response, WireError> {
                 events: events?.into(),
             })
         }
-        What::Rejected {
-            code,
-            detail,
-            fields,
-        } => Answer::Rejected {
-            code: code.to_owned(),
-            detail: detail.to_owned(),
-            fields: serde_json::from_str(&fields)
-                .map_err(|_| WireError::Impossible { what: "rejection" })?,
-        },
+        What::Rejected(rejection) => rejection.to_answer()?,
         What::SequenceMismatch(current_sequence_number) => Answer::SequenceMismatch {
             current_sequence_number,
         },
@@ -353,20 +411,9 @@ fn to_said(stream: &StreamName, what: What<'_>) -> Result<Response, WireError> {
         }),
         What::NotFound => Answer::NotFound,
         What::KeyReused => Answer::KeyReused,
-        What::Failed {
-            kind,
-            detail,
-            retry_after_ms,
-            pointer,
-        } => {
-            let known = KINDS.iter().find(|(_, number)| *number == kind);
-            let (kind, _) = known.ok_or(WireError::Impossible { what: "failure" })?;
-            Answer::Failed(Failure {
-                kind: *kind,
-                detail: detail.to_owned(),
-                retry_after: retry_after_ms.map(Duration::from_millis),
-                pointer: pointer.map(str::to_owned),
-            })
+        What::Failed(failed) => Answer::Failed(failed.to_failure()?),
+        What::Transaction(outcome) => {
+            return Ok(Reply::Transaction(Box::new(transactions::decode(outcome)?)));
         }
         What::Retired => return Err(WireError::Impossible { what: "form" }),
         What::HistoryWith {
@@ -379,14 +426,14 @@ fn to_said(stream: &StreamName, what: What<'_>) -> Result<Response, WireError> {
             events,
         } => {
             let events: Result<Vec<EventView>, WireError> = events.iter().map(to_event).collect();
-            return Ok(Response::Compared(Compared {
+            return Ok(Reply::Compared(Compared {
                 before: to_view(stream, &before)?,
                 after: to_view(stream, &after)?,
                 events: events?,
             }));
         }
         What::NotHere { leader, reason } => {
-            return Ok(Response::NotHere {
+            return Ok(Reply::NotHere {
                 leader: leader.map(|(node, term)| LeaderHint { node, term }),
                 reason: reason.to_owned(),
             });
@@ -397,9 +444,9 @@ fn to_said(stream: &StreamName, what: What<'_>) -> Result<Response, WireError> {
 fn history(
     events: impl Iterator<Item = Result<RecordedEvent, WireError>>,
     next_sequence: Option<u64>,
-) -> Result<Response, WireError> {
+) -> Result<Reply, WireError> {
     let events: Result<Vec<RecordedEvent>, WireError> = events.collect();
-    Ok(Response::History(HistoryPage {
+    Ok(Reply::History(HistoryPage {
         events: events?,
         next_sequence,
     }))

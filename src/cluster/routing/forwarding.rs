@@ -9,16 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::request::{Answer, Failure, FailureKind};
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::admission::Permit;
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_actors::runtime::transaction::TransactionAnswer;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::versions::{id_too_new, too_old};
+use super::writes::stores_nothing;
 use super::{Cluster, Router, no_majority, removed};
 use crate::cluster::protocol::{
-    self, OperationRef, OperationResult, RequestError, RequestHeader, Response,
+    self, OperationRef, OperationResult, Reply, RequestError, RequestHeader,
 };
 use crate::net::NodeId;
 use crate::net::leader_cache::{LeaderHint, LeaderInfo};
@@ -177,6 +179,9 @@ impl<'a> ForwardingAttempts<'a> {
             ));
             return (failed, me);
         };
+        if let Err(failure) = self.router.check_members(self.stream, self.question) {
+            return (Err(failure.into()), me);
+        }
         loop {
             if self.is_too_late() {
                 return (Err(self.ending().into()), me);
@@ -285,7 +290,7 @@ impl<'a> ForwardingAttempts<'a> {
             term,
             indirect: hops > 0,
         };
-        let unknown = too_old(self.cluster, to, self.question);
+        let unknown = too_old(self.cluster, to, self.stream, self.question);
         if let Some(reason) = unknown.or_else(|| id_too_new(self.cluster, self.stream, || vec![to]))
         {
             return Step::Nobody(reason);
@@ -306,7 +311,7 @@ impl<'a> ForwardingAttempts<'a> {
         let answered = self.send(to, term, message, news).await;
         match answered {
             Ok(bytes) => match protocol::decode_result(self.stream, &bytes) {
-                Ok((_, Ok(Response::NotHere { leader, reason }))) => {
+                Ok((_, Ok(Reply::NotHere { leader, reason }))) => {
                     if self.is_clients() {
                         self.cluster.metrics.not_here.increment(1);
                     }
@@ -437,16 +442,21 @@ impl<'a> ForwardingAttempts<'a> {
                 | FailureKind::Hypothesis
                 | FailureKind::StorageFull => Some(Err(error)),
             },
-            Ok(Response::NotHere { leader, reason }) => {
+            Ok(Reply::NotHere { leader, reason }) => {
                 if let Some(led) = leader {
                     self.cluster.leaders.hear(self.shard, led);
                 }
                 self.last = Some(reason);
                 None
             }
-            other @ Ok(Response::Answer(_) | Response::History(_) | Response::Compared(_)) => {
-                Some(other)
-            }
+            Ok(Reply::Transaction(answer)) => match &*answer {
+                // This, too, is found before the key is looked up.
+                TransactionAnswer::Invalid(invalid) if self.unresolved.any() => {
+                    Some(Err(unknown(&invalid.to_string()).into()))
+                }
+                _ => Some(Ok(Reply::Transaction(answer))),
+            },
+            other @ Ok(Reply::Answer(_) | Reply::History(_) | Reply::Compared(_)) => Some(other),
         }
     }
 
@@ -552,22 +562,6 @@ fn in_passing(step: Step) -> Step {
             Step::Nobody(error.to_string())
         }
         step => step,
-    }
-}
-
-/// Whether a leader has looked the key up and decided to store nothing. With another command under the
-/// same key, no attempt has an effect.
-fn stores_nothing(said: &OperationResult) -> bool {
-    match said {
-        Ok(Response::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. })) => true,
-        Ok(Response::Answer(Answer::Accepted(accepted))) => accepted.events.is_empty(),
-        Ok(
-            Response::Answer(_)
-            | Response::History(_)
-            | Response::Compared(_)
-            | Response::NotHere { .. },
-        ) => false,
-        Err(error) => error.kind() == FailureKind::StorageFull,
     }
 }
 

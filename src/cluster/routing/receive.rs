@@ -17,7 +17,7 @@ use super::forwarding::{TERM_START_TIMEOUT, superseded};
 use super::versions::too_old;
 use super::{Cluster, Router};
 use crate::cluster::protocol::{
-    self, Operation, OperationResult, RequestError, RequestHeader, Response,
+    self, Operation, OperationResult, Reply, RequestError, RequestHeader,
 };
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;
@@ -98,8 +98,8 @@ impl Router {
             Way::Soon | Way::None => Ok(not_here(cluster, shard)),
         };
         let charge = match &said {
-            Ok(Response::Answer(Answer::State(view))) => view.charge.clone(),
-            Ok(Response::Compared(compared)) => compared.after.charge.clone(),
+            Ok(Reply::Answer(Answer::State(view))) => view.charge.clone(),
+            Ok(Reply::Compared(compared)) => compared.after.charge.clone(),
             _ => None,
         };
         let message = self.fitting(said, cluster.limits.answer_bytes)?;
@@ -125,7 +125,7 @@ impl Router {
             Err(error) => error.to_string(),
         };
         tracing::warn!(%reason, "a response is too long to send to another node");
-        let Ok(Response::Answer(Answer::Accepted(accepted))) = &mut said else {
+        let Some(results) = said.as_mut().ok().and_then(Reply::results_mut) else {
             return self.written(&Err(RequestError::new(FailureKind::Internal, reason)));
         };
         // It is stored, so it is answered: without the events' data, which the client may read.
@@ -133,7 +133,9 @@ impl Router {
             data: None,
             ..event.clone()
         };
-        accepted.events = accepted.events.iter().map(bare).collect();
+        for accepted in results {
+            accepted.events = accepted.events.iter().map(bare).collect();
+        }
         let message = self.written(&said)?;
         if message.len() <= most {
             return Ok(message);
@@ -208,7 +210,7 @@ impl Router {
         left: Duration,
     ) -> Result<Bytes, ReceiveError> {
         let question = asked.borrowed();
-        if let Some(reason) = too_old(cluster, to, question) {
+        if let Some(reason) = too_old(cluster, to, &heading.stream, question) {
             let said = Err(RequestError::new(FailureKind::NoLeader, reason));
             return self.written(&said);
         }
@@ -249,7 +251,7 @@ impl Router {
     }
 }
 
-fn not_here(cluster: &Cluster, shard: ShardId) -> Response {
+fn not_here(cluster: &Cluster, shard: ShardId) -> Reply {
     let known = cluster.leaders.known(shard);
     let reason = match known.leader {
         Some(node) => format!(
@@ -259,7 +261,7 @@ fn not_here(cluster: &Cluster, shard: ShardId) -> Response {
         ),
         None => format!("no leader of shard {shard} is known in term {}", known.term),
     };
-    Response::NotHere {
+    Reply::NotHere {
         leader: known.led(),
         reason,
     }

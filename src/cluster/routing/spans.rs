@@ -1,14 +1,15 @@
-//! The spans of a command: `forward` at the node that received it, and `commit` at the leader.
+//! The spans of a command or a transaction: `forward` at the node that received it, and `commit` at the leader.
 //!
-//! Each becomes the command's `traceparent`, so the events store that of `commit`. A command without
+//! Each becomes the request's `traceparent`, so the events store that of `commit`. A request without
 //! one, as the node's own are, starts no trace.
 
-use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::{Answer, FailureKind};
+use phalanx_actors::runtime::transaction::TransactionAnswer;
 
 use super::Router;
-use crate::cluster::protocol::RequestError;
+use super::writes::Write;
+use crate::cluster::protocol::{OperationResult, Reply};
 use crate::net::NodeId;
 use crate::telemetry::trace::{Span, SpanKind, TraceContext, Tracer};
 
@@ -23,50 +24,28 @@ impl Router {
         self.0.tracer.get()
     }
 
-    /// Decides a command at this node, only in `term` if one is given. The span lasts until the reply is
-    /// released: for stored events, until a quorum has synced them.
-    pub(super) async fn commit(
-        &self,
-        kind: SpanKind,
-        term: Option<u64>,
-        stream: &StreamName,
-        command: &CommandEnvelope,
-    ) -> Result<Answer, RequestError> {
-        let span = self.start_span("commit", kind, stream, &command.request);
-        let command = below(span.as_ref(), command.clone());
-        let model = &self.0.model;
-        let result = RequestError::check(model.submit(term, stream.clone(), command).await);
-        if let Some(mut span) = span {
-            record(&mut span, &result);
-        }
-        result
-    }
-
-    /// Starts the span that covers all attempts to reach the leader.
-    pub(super) fn start_forward(
-        &self,
-        stream: &StreamName,
-        request: &mut CommandRequest,
-    ) -> Option<Span> {
-        let span = self.start_span("forward", SpanKind::Client, stream, request)?;
-        request.traceparent = Some(span.context().to_string().into());
-        Some(span)
-    }
-
-    fn start_span(
+    /// Starts the span of a step, and makes it the parent of what follows.
+    pub(super) fn start_span(
         &self,
         step: &str,
         kind: SpanKind,
         stream: &StreamName,
-        request: &CommandRequest,
+        write: &mut Write,
     ) -> Option<Span> {
         let tracer = self.tracer()?;
-        let parent = TraceContext::parse(request.traceparent.as_deref()?)?;
-        let (aggregate_type, command) = (stream.aggregate_type(), &request.command);
+        let parent = TraceContext::parse(write.request().traceparent.as_deref()?)?;
+        let aggregate_type = stream.aggregate_type();
+        let (subject, separator, name) = match &*write {
+            Write::Command(command) => (aggregate_type, ".", command.request.command.as_str()),
+            Write::Transaction(transaction) => match transaction.name() {
+                Some(name) => ("transaction", " ", name),
+                None => ("transaction", "", ""),
+            },
+        };
         let mut span = tracer.start(
             kind,
             Some(parent),
-            format_args!("{step} {aggregate_type}.{command}"),
+            format_args!("{step} {subject}{separator}{name}"),
         )?;
         span.set("phalanx.aggregate.type", aggregate_type.to_owned());
         // The id of a claim or a scheduled command is made from a body or a header.
@@ -74,46 +53,70 @@ impl Router {
             span.set("phalanx.aggregate.id", stream.id().to_owned());
         }
         span.set("phalanx.shard", i64::from(stream.shard(self.shards())));
+        write.request_mut().traceparent = Some(span.context().to_string().into());
         Some(span)
     }
 }
 
 /// Ends a `forward` span with the result, and the node that gave it.
-pub(super) fn end_forward(span: Option<Span>, result: &Result<Answer, RequestError>, node: NodeId) {
+pub(super) fn end_forward(span: Option<Span>, result: &OperationResult, node: NodeId) {
     let Some(mut span) = span else { return };
     span.set("phalanx.answered_by", node.to_string());
     record(&mut span, result);
 }
 
-fn below(span: Option<&Span>, mut command: CommandEnvelope) -> CommandEnvelope {
-    if let Some(span) = span {
-        command.request.traceparent = Some(span.context().to_string().into());
+/// Leaves out the details of rejections and failures, which may quote the body.
+pub(super) fn record(span: &mut Span, result: &OperationResult) {
+    let outcome = match result {
+        Ok(Reply::Answer(answer)) => of_command(span, answer),
+        Ok(Reply::Transaction(answer)) => of_transaction(span, answer),
+        Ok(Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. }) => None,
+        Err(error) => Some(failed(span, error.kind())),
+    };
+    if let Some(outcome) = outcome {
+        span.set("phalanx.outcome", outcome);
     }
-    command
 }
 
-/// Leaves out the details of rejections and failures, which may quote the body.
-fn record(span: &mut Span, result: &Result<Answer, RequestError>) {
-    let outcome = match result {
-        Ok(Answer::Accepted(accepted)) => {
-            span.set("phalanx.position", accepted.position.to_string());
-            if accepted.replayed {
-                "replayed"
-            } else {
-                "accepted"
-            }
-        }
-        Ok(Answer::Rejected { code, .. }) => {
+fn of_command(span: &mut Span, answer: &Answer) -> Option<&'static str> {
+    Some(match answer {
+        Answer::Accepted(it) => accepted(span, it.position, it.replayed),
+        Answer::Rejected { code, .. } => {
             span.set("phalanx.rejection", code.clone());
             "rejected"
         }
-        Err(error) => {
-            span.fail(format!("{:?}", error.kind()));
+        Answer::SequenceMismatch { .. } => "sequence-mismatch",
+        Answer::KeyReused => "key-reused",
+        Answer::Failed(failure) => failed(span, failure.kind),
+        Answer::State(_) | Answer::NotFound => return None,
+    })
+}
+
+fn of_transaction(span: &mut Span, answer: &TransactionAnswer) -> Option<&'static str> {
+    Some(match answer {
+        TransactionAnswer::Accepted {
+            position, replayed, ..
+        } => accepted(span, *position, *replayed),
+        TransactionAnswer::Aborted { answer, .. } => return of_command(span, answer),
+        TransactionAnswer::KeyReused => "key-reused",
+        TransactionAnswer::Invalid(_) => {
+            span.fail("InvalidTransaction");
             "failed"
         }
-        Ok(Answer::SequenceMismatch { .. }) => "sequence-mismatch",
-        Ok(Answer::KeyReused) => "key-reused",
-        Ok(Answer::State(_) | Answer::NotFound | Answer::Failed(_)) => return,
-    };
-    span.set("phalanx.outcome", outcome);
+        TransactionAnswer::TooLarge { .. } => {
+            span.fail("TransactionTooLarge");
+            "failed"
+        }
+        TransactionAnswer::Failed(failure) => failed(span, failure.kind),
+    })
+}
+
+fn accepted(span: &mut Span, position: Position, replayed: bool) -> &'static str {
+    span.set("phalanx.position", position.to_string());
+    if replayed { "replayed" } else { "accepted" }
+}
+
+fn failed(span: &mut Span, kind: FailureKind) -> &'static str {
+    span.fail(format!("{kind:?}"));
+    "failed"
 }

@@ -6,7 +6,7 @@
 use phalanx_actors::request::Answer;
 
 use super::Cluster;
-use crate::cluster::protocol::{OperationResult, RequestError, Response};
+use crate::cluster::protocol::{OperationResult, Reply, RequestError};
 
 /// An upper bound for what a message holds besides its states, and for each event of a comparison.
 const ENVELOPE_BYTES: usize = 1024;
@@ -21,15 +21,15 @@ impl Cluster {
     }
 
     /// The same for any response.
-    pub(super) fn limit_response(&self, response: Response) -> OperationResult {
+    pub(super) fn limit_response(&self, response: Reply) -> OperationResult {
         match response {
-            Response::Answer(answer) => self.limit_answer(answer).map(Response::Answer),
-            Response::Compared(compared) => {
+            Reply::Answer(answer) => self.limit_answer(answer).map(Reply::Answer),
+            Reply::Compared(compared) => {
                 let states = compared.before.state.get().len() + compared.after.state.get().len();
                 self.check_size(states + compared.events.len() * ENVELOPE_BYTES)?;
-                Ok(Response::Compared(compared))
+                Ok(Reply::Compared(compared))
             }
-            Response::History(_) | Response::NotHere { .. } => Ok(response),
+            Reply::Transaction(_) | Reply::History(_) | Reply::NotHere { .. } => Ok(response),
         }
     }
 

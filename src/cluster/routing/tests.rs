@@ -17,11 +17,12 @@ mod leaders;
 mod order;
 mod outcomes;
 mod readiness;
+mod transactions;
 
 use self::support::{MemoryJournal, Options, World};
 use super::*;
-use crate::cluster::protocol::{self, RequestHeader, RequestRef};
-use crate::net::handshake::PROTOCOL_MAX;
+use crate::cluster::protocol::{self, RequestHeader, RequestRef, Response};
+use crate::net::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_FORMAT_2};
 use crate::net::leader_cache::LeaderInfo;
 use crate::net::rpc::peers::answering::Answering;
 use crate::net::rpc::transport::{CallError, CallKind, Lane};
@@ -53,6 +54,8 @@ struct Net {
     routers: Arc<OnceLock<Vec<Router>>>,
     /// Nodes that this one cannot reach.
     cut: Mutex<Vec<NodeId>>,
+    /// Nodes that run release 0.2.0.
+    older: Mutex<Vec<NodeId>>,
     fates: Mutex<VecDeque<Fate>>,
     /// Whom it has called.
     calls: Mutex<Vec<NodeId>>,
@@ -65,6 +68,14 @@ impl Answering for Net {
 
     fn is_away(&self, peer: NodeId) -> bool {
         self.cut.lock().contains(&peer)
+    }
+
+    fn speaks(&self, peer: NodeId) -> u32 {
+        if self.older.lock().contains(&peer) {
+            PROTOCOL_WITH_FORMAT_2
+        } else {
+            PROTOCOL_MAX
+        }
     }
 
     fn answer(
@@ -137,6 +148,11 @@ impl Cell {
     }
 
     async fn leaderless() -> Self {
+        Self::with_limits(LIMITS).await
+    }
+
+    /// Three nodes without a leader.
+    async fn with_limits(limits: RouterLimits) -> Self {
         let journal: Arc<MemoryJournal> = Arc::default();
         let all = Arc::new(OnceLock::new());
         let (mut worlds, mut nets, mut boards, mut routers) = (vec![], vec![], vec![], vec![]);
@@ -146,13 +162,14 @@ impl Cell {
                 me: node,
                 routers: Arc::clone(&all),
                 cut: Mutex::default(),
+                older: Mutex::default(),
                 fates: Mutex::default(),
                 calls: Mutex::default(),
             });
             let board = Arc::new(LeaderCache::new(node, vec![vec![1, 2, 3]]));
             let peers: Arc<dyn Peers> = Arc::clone(&net) as _;
             let model = world.model.clone();
-            routers.push(Router::new(model, peers, Arc::clone(&board), LIMITS));
+            routers.push(Router::new(model, peers, Arc::clone(&board), limits));
             worlds.push(world);
             nets.push(net);
             boards.push(board);

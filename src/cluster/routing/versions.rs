@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::forwarding::FORMAT_GATE_WAIT;
@@ -11,7 +12,9 @@ use super::{Cluster, Router};
 use crate::cluster::membership::members::Members;
 use crate::cluster::protocol::OperationRef;
 use crate::net::NodeId;
-use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_WIDE_IDS};
+use crate::net::handshake::{
+    PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_WIDE_IDS,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -25,12 +28,60 @@ impl Router {
         }
         self.0.model.accepted_format() >= 3
     }
+
+    /// Refuses an id with a partition while a member is known to run a release without partitions.
+    ///
+    /// # Errors
+    /// [`FailureKind::NotReady`], which names that member.
+    pub(crate) fn check_id(&self, stream: &StreamName) -> Result<(), Failure> {
+        match stream.partition() {
+            Some(_) => self.refuse_beside_older_member("`!` in an id"),
+            None => Ok(()),
+        }
+    }
+
+    /// As [`Self::check_id`], and likewise any transaction. The leader's format gate would refuse them too, but
+    /// only after a wait, and without naming the member.
+    pub(super) fn check_members(
+        &self,
+        stream: &StreamName,
+        question: OperationRef<'_>,
+    ) -> Result<(), Failure> {
+        match question {
+            OperationRef::Transaction(_) => self.refuse_beside_older_member("transactions"),
+            _ => self.check_id(stream),
+        }
+    }
+
+    fn refuse_beside_older_member(&self, what: &str) -> Result<(), Failure> {
+        // Once the gate is open, an older version is only what a member spoke before its upgrade.
+        let is_closed = self.0.model.accepted_format() < 3;
+        let Some(Cluster { peers, .. }) = self.0.cluster.as_ref().filter(|_| is_closed) else {
+            return Ok(());
+        };
+        let is_older = |node: &NodeId| peers.protocol(*node) < PROTOCOL_WITH_FORMAT_3;
+        let Some(node) = peers.peers().into_iter().find(is_older) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "node {node} runs a release that does not accept {what}. Upgrade that node; nothing was stored"
+        );
+        Err(Failure::new(FailureKind::NotReady, detail))
+    }
 }
 
-/// Why a node cannot be asked this, if its release is older than the question.
-pub(crate) fn too_old(cluster: &Cluster, to: NodeId, question: OperationRef<'_>) -> Option<String> {
+/// Why a node cannot be asked this, if its release is older than the question or the stream's id.
+pub(crate) fn too_old(
+    cluster: &Cluster,
+    to: NodeId,
+    stream: &StreamName,
+    question: OperationRef<'_>,
+) -> Option<String> {
     let spoken = cluster.peers.protocol(to);
-    let needed = question.known_since();
+    let needed = match stream.partition() {
+        Some(_) => question.known_since().max(PROTOCOL_WITH_FORMAT_3),
+        None => question.known_since(),
+    };
     (spoken < needed).then(|| {
         format!(
             "node {to} must serve this request but speaks version {spoken} of the protocol \

@@ -1,0 +1,240 @@
+//! Routes commands and transactions. They take one path, which gives each its key, its request id and its term.
+
+use std::time::Duration;
+
+use phalanx_actors::CommandModel;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+
+use super::forwarding::{ForwardingAttempts, Span};
+use super::{Router, expect_answer, failed, mixed_up, spans, versions};
+use crate::cluster::protocol::{OperationRef, OperationResult, Reply, RequestError};
+use crate::telemetry::trace::SpanKind;
+
+/// A request that may store events.
+#[derive(Debug, Clone)]
+pub(super) enum Write {
+    Command(CommandEnvelope),
+    Transaction(TransactionEnvelope),
+}
+
+impl Write {
+    pub(super) fn request(&self) -> &CommandRequest {
+        match self {
+            Self::Command(command) => &command.request,
+            Self::Transaction(transaction) => &transaction.request,
+        }
+    }
+
+    pub(super) fn request_mut(&mut self) -> &mut CommandRequest {
+        match self {
+            Self::Command(command) => &mut command.request,
+            Self::Transaction(transaction) => &mut transaction.request,
+        }
+    }
+
+    fn operation(&self) -> OperationRef<'_> {
+        match self {
+            Self::Command(command) => OperationRef::Command(command),
+            Self::Transaction(transaction) => OperationRef::Transaction(transaction),
+        }
+    }
+
+    /// Makes its attempts recognisable as one request: by a key if it has none, and otherwise by a request id.
+    fn identify(&mut self, model: &CommandModel) {
+        let request = self.request_mut();
+        if request.idempotency_key.is_some() {
+            request.request_id = Some(model.generate_request_id());
+        } else if !request.dry_run {
+            request.idempotency_key = Some(model.generate_key());
+            request.key_is_new = true;
+        }
+    }
+}
+
+impl Router {
+    /// Decides a command wherever its shard is led, within this time. Dropping the future does not
+    /// undo the command.
+    pub(crate) async fn submit(
+        &self,
+        stream: &StreamName,
+        command: &CommandEnvelope,
+        within: Duration,
+    ) -> Result<Answer, RequestError> {
+        let write = Write::Command(command.clone());
+        let result = self.write(stream, write, within).await;
+        let result = result.and_then(expect_answer);
+        result.map_err(|error| unknown_if_key_unchecked(error, &command.request))
+    }
+
+    /// The same for a transaction, which goes where its first participant is. `Ok` never holds
+    /// [`TransactionAnswer::Failed`].
+    pub(crate) async fn transact(
+        &self,
+        transaction: &TransactionEnvelope,
+        within: Duration,
+    ) -> Result<TransactionAnswer, RequestError> {
+        let (name, request) = (transaction.name(), &transaction.request);
+        let participants = match (self.types()).participants(name, &request.body, self.shards()) {
+            Ok(participants) => participants,
+            Err(invalid) => return Ok(TransactionAnswer::Invalid(invalid)),
+        };
+        let Some(first) = participants.first() else {
+            let detail = "the transaction has no participant";
+            return Err(RequestError::new(FailureKind::Internal, detail));
+        };
+        let write = Write::Transaction(transaction.clone());
+        match Box::pin(self.write(first, write, within)).await {
+            Ok(Reply::Transaction(answer)) => Ok(*answer),
+            Ok(_) => Err(unknown_if_key_unchecked(mixed_up(), request)),
+            Err(error) => Err(unknown_if_key_unchecked(error, request)),
+        }
+    }
+
+    /// Decides a transaction wherever its shard is led, within this time. Dropping the future does not undo it.
+    #[doc(hidden)]
+    pub async fn transaction(
+        &self,
+        transaction: &TransactionEnvelope,
+        within: Duration,
+    ) -> TransactionAnswer {
+        let result = self.transact(transaction, within).await;
+        result.unwrap_or_else(|error| TransactionAnswer::Failed(error.into()))
+    }
+
+    async fn write(
+        &self,
+        stream: &StreamName,
+        mut write: Write,
+        within: Duration,
+    ) -> OperationResult {
+        let model = &self.0.model;
+        let Some(cluster) = &self.0.cluster else {
+            return self.commit(SpanKind::Internal, None, stream, write).await;
+        };
+        if let Some(reason) = versions::id_too_new(cluster, stream, || cluster.peers.peers()) {
+            return Err(RequestError::new(FailureKind::NotReady, reason));
+        }
+        if versions::type_too_new(cluster, stream) {
+            return Err(RequestError::FormatGate);
+        }
+        let span = Span::from_now(within);
+        let has_own_key = write.request().idempotency_key.is_some();
+        write.identify(model);
+        let shard = stream.shard(model.shards());
+        let mut unknown_in = None;
+        if let Some(term) = model.serving_term(shard)
+            && cluster.is_here(model.node_id(), shard, write.operation().stores())
+        {
+            let sent = self.commit(SpanKind::Internal, Some(term), stream, write.clone());
+            let result = sent.await;
+            match failed(&result) {
+                Some(FailureKind::OutcomeUnknown) => unknown_in = Some(term),
+                // Nothing was stored, and somebody else may lead the shard soon.
+                Some(FailureKind::NoLeader | FailureKind::NotReady) => {}
+                Some(_) | None => return result,
+            }
+        }
+        write.request_mut().key_is_new = false;
+        let forward = self.start_span("forward", SpanKind::Client, stream, &mut write);
+        let question = write.operation();
+        let mut course = ForwardingAttempts::new(self, cluster, stream, question, span);
+        if let Some(term) = unknown_in {
+            course = course.after(term);
+        }
+        let may_be_stored = unknown_in.is_some();
+        let (mut result, node) = self.follow(course, question, may_be_stored).await;
+        spans::end_forward(forward, &result, node);
+        // Nobody but this request has had the key.
+        if !has_own_key && let Ok(reply) = &mut result {
+            mark_as_original(reply);
+        }
+        result
+    }
+
+    /// Decides at this node, only in `term` if one is given. The span lasts until the reply is
+    /// released: for stored events, until a quorum has synced them.
+    pub(super) async fn commit(
+        &self,
+        kind: SpanKind,
+        term: Option<u64>,
+        stream: &StreamName,
+        mut write: Write,
+    ) -> OperationResult {
+        let span = self.start_span("commit", kind, stream, &mut write);
+        let model = &self.0.model;
+        let result = match write {
+            Write::Command(command) => {
+                let answer = model.submit(term, stream.clone(), command).await;
+                RequestError::check(answer).map(Reply::Answer)
+            }
+            // Boxed, so that commands stay small.
+            Write::Transaction(transaction) => {
+                match Box::pin(model.transact(term, transaction)).await {
+                    TransactionAnswer::Failed(failure) => Err(failure.into()),
+                    answer => Ok(Reply::Transaction(Box::new(answer))),
+                }
+            }
+        };
+        if let Some(mut span) = span {
+            spans::record(&mut span, &result);
+        }
+        result
+    }
+}
+
+/// After an internal failure, a client's key may not have been looked up. A client that used it before and is
+/// told "not applied" would send the request again under another key.
+fn unknown_if_key_unchecked(error: RequestError, request: &CommandRequest) -> RequestError {
+    let may_be_known = request.idempotency_key.is_some() && !request.dry_run;
+    match error {
+        // A failure that points at a decided event came after the lookup.
+        RequestError::Plain(failure)
+            if failure.kind == FailureKind::Internal
+                && failure.pointer.is_none()
+                && may_be_known =>
+        {
+            let detail = format!(
+                "{}; whether a command with this key was stored before is unknown",
+                failure.detail
+            );
+            RequestError::new(FailureKind::OutcomeUnknown, detail)
+        }
+        error => error,
+    }
+}
+
+fn mark_as_original(reply: &mut Reply) {
+    if let Reply::Transaction(answer) = reply
+        && let TransactionAnswer::Accepted { replayed, .. } = &mut **answer
+    {
+        *replayed = false;
+    }
+    for accepted in reply.results_mut().unwrap_or_default() {
+        accepted.replayed = false;
+    }
+}
+
+/// Whether a leader has looked the key up and decided to store nothing. With another request under the
+/// same key, no attempt has an effect.
+pub(super) fn stores_nothing(said: &OperationResult) -> bool {
+    match said {
+        Ok(Reply::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. })) => true,
+        Ok(Reply::Answer(Answer::Accepted(accepted))) => accepted.events.is_empty(),
+        Ok(Reply::Transaction(answer)) => match &**answer {
+            TransactionAnswer::Aborted { .. } | TransactionAnswer::TooLarge { .. } => true,
+            TransactionAnswer::Accepted { results, .. } => {
+                results.iter().all(|result| result.events.is_empty())
+            }
+            TransactionAnswer::Invalid(_)
+            | TransactionAnswer::KeyReused
+            | TransactionAnswer::Failed(_) => false,
+        },
+        Ok(Reply::Answer(_) | Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. }) => {
+            false
+        }
+        Err(error) => error.kind() == FailureKind::StorageFull,
+    }
+}
