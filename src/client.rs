@@ -4,12 +4,14 @@
 //! fail with its problems. It is trusted code, so no permission or row filter applies to it, and it
 //! may send the commands that `#[schemars(skip)]` hides from HTTP. It reaches no hidden type.
 
+mod draft;
 mod error;
 mod identity;
 mod positions;
 mod send;
 mod sql;
 mod state;
+mod transact;
 mod view;
 
 use std::future::poll_fn;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 use phalanx_actors::Aggregate;
 use phalanx_actors::projection::Projection;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::transaction::Transaction;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
@@ -28,11 +31,12 @@ pub use self::positions::Positions;
 pub use self::send::{Outcome, SendCommand, Sent};
 pub use self::sql::{Parameter, Sql};
 pub use self::state::ReadState;
+pub use self::transact::{ParticipantRejection, SendTransaction, TransactError, Transacted};
 pub use self::view::{Page, ViewQuery};
 use crate::http::{App, LocalApi};
 use crate::settings::{AppSettings, AppSettingsError};
 
-/// Sends commands and reads states and views, wherever in the cluster they are. Cheap to clone.
+/// Sends commands and transactions, and reads states and views, wherever in the cluster they are. Cheap to clone.
 ///
 /// Nothing happens until a request is awaited, which any executor may do. Each ends within
 /// `http.request_timeout_ms`.
@@ -68,6 +72,14 @@ impl Client {
         A::Rejection: DeserializeOwned,
     {
         SendCommand::new(self, id, &command)
+    }
+
+    /// Prepares a transaction that [`NodeBuilder::transaction`](crate::node::NodeBuilder::transaction) has added.
+    pub fn transact<T: Transaction + Serialize>(&self, transaction: T) -> SendTransaction<'_, T>
+    where
+        T::Rejection: DeserializeOwned,
+    {
+        SendTransaction::new(self, &transaction)
     }
 
     /// Prepares a fresh read of the aggregate `id`. It needs [`after`](ReadState::after) or

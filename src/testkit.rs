@@ -153,6 +153,12 @@ impl TestNode {
         self.request("POST", &path).json(body)
     }
 
+    /// Prepares a request for the transaction `name`. `body` is JSON, as for a [command](Self::command).
+    pub fn transaction(&self, name: &str, body: impl Display) -> TestRequest {
+        let path = format!("/v1/transactions/{}", utf8_percent_encode(name, SEGMENT));
+        self.request("POST", &path).json(body)
+    }
+
     #[track_caller]
     fn wait_until_ready(&self) {
         let deadline = Instant::now() + READY_TIMEOUT;

@@ -7,6 +7,7 @@ use http::StatusCode;
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::variant::code_and_fields;
 use phalanx_actors::request::Answer;
+use serde::Serialize;
 
 use crate::http::{Code, Problem, refusal, sequence_mismatch};
 
@@ -32,6 +33,18 @@ impl Error {
         Self {
             cause: Some(cause.to_string()),
             ..Self::new(Problem::new(Code::Internal, detail).not_applied())
+        }
+    }
+
+    /// The problem that the HTTP API has for a rejection.
+    pub(super) fn rejected<R: Serialize + fmt::Display>(rejection: &R) -> Self {
+        match code_and_fields(rejection) {
+            Ok((code, fields)) => Self::new(refusal(Answer::Rejected {
+                code,
+                detail: rejection.to_string(),
+                fields,
+            })),
+            Err(error) => Self::internal("the rejection has no JSON form", &error),
         }
     }
 
@@ -122,14 +135,7 @@ impl<A: Aggregate> SendError<A> {
 impl<A: Aggregate> From<SendError<A>> for Error {
     fn from(error: SendError<A>) -> Self {
         match error {
-            SendError::Rejected(rejection) => match code_and_fields(&rejection) {
-                Ok((code, fields)) => Self::new(refusal(Answer::Rejected {
-                    code,
-                    detail: rejection.to_string(),
-                    fields,
-                })),
-                Err(error) => Self::internal("the rejection has no JSON form", &error),
-            },
+            SendError::Rejected(rejection) => Self::rejected(&rejection),
             SendError::Conflict(current) => Self::new(sequence_mismatch(current)),
             SendError::NotApplied(error) | SendError::Unknown(error) => error,
         }

@@ -8,14 +8,13 @@ use bytes::Bytes;
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::variant::{parse_variant, variant_fields, variant_name};
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView, Origin, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Accepted, Answer, EventView, Precondition};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use super::draft::{Draft, amend};
 use super::{Client, Error, IdempotencyKey, Positions, Principal, SendError};
-use crate::auth::is_fit_for_principal;
 use crate::cluster::effects::outcome::Settlement;
 use crate::http::refusal;
 
@@ -24,16 +23,9 @@ use crate::http::refusal;
 #[must_use = "a command is sent only when it is awaited"]
 pub struct SendCommand<'a, A> {
     client: &'a Client,
-    /// The first mistake takes its place.
-    draft: Result<Draft, Error>,
-    aggregate: PhantomData<fn() -> A>,
-}
-
-#[derive(Debug)]
-struct Draft {
-    stream: StreamName,
-    envelope: CommandEnvelope,
+    draft: Result<(StreamName, Draft), Error>,
     wait: Option<Duration>,
+    aggregate: PhantomData<fn() -> A>,
 }
 
 impl<'a, A: Aggregate> SendCommand<'a, A> {
@@ -43,11 +35,12 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
     {
         let draft = encode(command).and_then(|(name, body)| {
             let stream = client.api().stream(A::TYPE, id).map_err(Error::new)?;
-            Ok(Draft::new(stream, name, body))
+            Ok((stream, Draft::new(name, body)))
         });
         Self {
             client,
             draft,
+            wait: None,
             aggregate: PhantomData,
         }
     }
@@ -72,11 +65,7 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         key: impl Into<IdempotencyKey>,
         request: &R,
     ) -> Self {
-        let key: IdempotencyKey = key.into();
-        if key.as_str().is_none() {
-            return self.key(key);
-        }
-        self.change(|draft| draft.set_key_for(key, serde_json::to_value(request)))
+        self.change(|draft| draft.set_key_for(key.into(), request))
     }
 
     /// Runs only if the aggregate does not exist yet; else [`SendError::Conflict`].
@@ -99,26 +88,20 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
 
     /// Waits up to this long for the command's effects, and theirs, but not beyond
     /// `http.request_timeout_ms`. [`Sent::settled`] says whether they have finished.
-    pub fn wait(self, timeout: Duration) -> Self {
-        self.change(|draft| {
-            draft.wait = Some(timeout);
-            Ok(())
-        })
+    pub fn wait(mut self, timeout: Duration) -> Self {
+        self.wait = Some(timeout);
+        self
     }
 
     fn only_if(self, precondition: Precondition) -> Self {
         self.change(|draft| {
-            draft.envelope.request.precondition = precondition;
+            draft.request.precondition = precondition;
             Ok(())
         })
     }
 
     fn change(mut self, change: impl FnOnce(&mut Draft) -> Result<(), Error>) -> Self {
-        if let Ok(draft) = &mut self.draft
-            && let Err(error) = change(draft)
-        {
-            self.draft = Err(error);
-        }
+        amend(&mut self.draft, |(_, draft)| change(draft));
         self
     }
 }
@@ -131,64 +114,19 @@ where
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { client, draft, .. } = self;
+        let Self {
+            client,
+            draft,
+            wait,
+            ..
+        } = self;
         Box::pin(async move {
-            match submit(client, draft).await {
+            match submit(client, draft, wait).await {
                 Ok((Answer::Accepted(accepted), settlement)) => Ok(Sent::new(accepted, settlement)),
                 Ok((refused, _)) => Err(decode_refusal::<A>(refused)),
                 Err(error) => Err(SendError::failed(error)),
             }
         })
-    }
-}
-
-impl Draft {
-    fn new(stream: StreamName, name: &str, body: Bytes) -> Self {
-        let envelope = CommandEnvelope::new(CommandRequest {
-            command: name.to_owned(),
-            body,
-            idempotency_key: None,
-            key_is_new: false,
-            request_id: None,
-            precondition: Precondition::Any,
-            representation: true,
-            dry_run: false,
-            traceparent: None,
-            origin: None,
-        });
-        Self {
-            stream,
-            envelope,
-            wait: None,
-        }
-    }
-
-    fn set_principal(&mut self, principal: Option<&str>) -> Result<(), Error> {
-        if principal.is_some_and(|name| !is_fit_for_principal(name)) {
-            let cause = "it is empty, too long, or has a control character";
-            return Err(Error::internal("the principal is not allowed", &cause));
-        }
-        self.envelope.request.origin = Origin::said(principal.map(str::to_owned), None);
-        Ok(())
-    }
-
-    fn set_key(&mut self, key: IdempotencyKey) -> Result<(), Error> {
-        self.envelope.request.idempotency_key = key.checked()?.into_inner();
-        self.envelope.request_digest = None;
-        Ok(())
-    }
-
-    fn set_key_for(
-        &mut self,
-        key: IdempotencyKey,
-        request: serde_json::Result<Value>,
-    ) -> Result<(), Error> {
-        let request =
-            request.map_err(|error| Error::internal("the request has no JSON form", &error))?;
-        let (key, digest) = key.checked()?.for_request(request).unzip();
-        self.envelope.request.idempotency_key = key;
-        self.envelope.request_digest = digest;
-        Ok(())
     }
 }
 
@@ -204,10 +142,11 @@ fn encode<C: Serialize>(command: &C) -> Result<(&'static str, Bytes), Error> {
 
 async fn submit(
     client: &Client,
-    draft: Result<Draft, Error>,
+    draft: Result<(StreamName, Draft), Error>,
+    wait: Option<Duration>,
 ) -> Result<(Answer, Settlement), Error> {
-    let draft = draft?;
-    let sent = Box::pin(client.api().send(draft.stream, draft.envelope, draft.wait));
+    let (stream, draft) = draft?;
+    let sent = Box::pin(client.api().send(stream, draft.into_command(), wait));
     client.run(sent).await.map_err(Error::new)
 }
 
@@ -217,10 +156,9 @@ where
     A::Rejection: DeserializeOwned,
 {
     let typed = match &answer {
-        Answer::Rejected { code, fields, .. } => rejection_forms(code, fields)
-            .into_iter()
-            .find_map(|form| serde_json::from_value(form).ok())
-            .map(SendError::Rejected),
+        Answer::Rejected { code, fields, .. } => {
+            decode_rejection(&rejection_forms(code, fields)).map(SendError::Rejected)
+        }
         Answer::SequenceMismatch {
             current_sequence_number,
         } => Some(SendError::Conflict(*current_sequence_number)),
@@ -231,12 +169,25 @@ where
 
 /// What a rejection with this code and these fields may have been in JSON: a variant with named fields,
 /// with unnamed ones, or with none.
-fn rejection_forms(code: &str, fields: &Map<String, Value>) -> Vec<Value> {
+pub(super) fn rejection_forms(code: &str, fields: &Map<String, Value>) -> Vec<Value> {
     let variant = |content| Value::Object(Map::from_iter([(code.to_owned(), content)]));
     let mut forms = vec![variant(Value::Object(fields.clone()))];
     forms.extend(fields.get("value").cloned().map(variant));
     forms.push(Value::from(code));
     forms
+}
+
+/// The rejection of the first form that fits.
+pub(super) fn decode_rejection<R: DeserializeOwned>(forms: &[Value]) -> Option<R> {
+    forms.iter().find_map(|form| R::deserialize(form).ok())
+}
+
+pub(super) fn decode_event<A: Aggregate>(event: &EventView) -> Result<A::Event, Error> {
+    const UNREADABLE: &str = "the command is stored, but its events cannot be read";
+    let missing = || Error::internal(UNREADABLE, &"the stored reply has no data");
+    let data = event.data.as_ref().ok_or_else(missing)?;
+    parse_variant(&event.event_type, data.get().as_bytes())
+        .map_err(|mismatch| Error::internal(UNREADABLE, &mismatch.detail))
 }
 
 /// The reply to a command that was accepted. A read takes it as `after(&sent)`.
@@ -317,14 +268,7 @@ impl<A: Aggregate> Sent<A> {
     /// When another build has decided them in a form that this one does not have, or the reply is
     /// that of an HTTP request which did not ask for their data. They are stored all the same.
     pub fn events(&self) -> Result<Vec<A::Event>, Error> {
-        const UNREADABLE: &str = "the command is stored, but its events cannot be read";
-        let decode = |event: &EventView| -> Result<A::Event, Error> {
-            let missing = || Error::internal(UNREADABLE, &"the stored reply has no data");
-            let data = event.data.as_ref().ok_or_else(missing)?;
-            parse_variant(&event.event_type, data.get().as_bytes())
-                .map_err(|mismatch| Error::internal(UNREADABLE, &mismatch.detail))
-        };
-        self.accepted.events.iter().map(decode).collect()
+        self.accepted.events.iter().map(decode_event::<A>).collect()
     }
 
     /// Whether all effects finished within [`wait`](SendCommand::wait). Without it, `false`.

@@ -19,7 +19,10 @@ use phalanx_actors::replay::ports::{Clock, SystemClock};
 use phalanx_actors::runtime::inboxes::{InboxError, InboxRegistry};
 use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistry};
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_actors::runtime::types::{CallSetupError, RegistrationError, TypeRegistry};
+use phalanx_actors::runtime::types::{
+    CallSetupError, RegistrationError, TransactionSetupError, TypeRegistry,
+};
+use phalanx_actors::transaction::Transaction;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 
@@ -76,12 +79,13 @@ enum Stopped {
     ToRestart,
 }
 
-/// Collects a node's aggregate types, reactors, projections, publications and inboxes.
+/// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]
 pub struct NodeBuilder {
     types: TypeRegistry,
     refused: Option<RegistrationError>,
     refused_call: Option<CallSetupError>,
+    refused_transaction: Option<TransactionSetupError>,
     projections: ProjectionRegistry,
     refused_projection: Option<ProjectionError>,
     publications: PublicationRegistry,
@@ -103,6 +107,16 @@ impl NodeBuilder {
         let _reported_later = metrics::install();
         if let Err(error) = self.types.register::<A>() {
             self.refused.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Adds a transaction, which is then served at `POST /v1/transactions/NAME`. The types of its participants
+    /// must be added too, before or after.
+    #[must_use]
+    pub fn transaction<T: Transaction>(mut self) -> Self {
+        if let Err(error) = self.types.register_transaction::<T>() {
+            self.refused_transaction.get_or_insert(error);
         }
         self
     }
@@ -144,8 +158,8 @@ impl NodeBuilder {
     }
 
     /// Refuses a client's command that violates its JSON Schema, such as `#[schemars(range(max = 99))]`, with
-    /// 400 and a pointer. It holds for all types, added before or after. Effects are not checked, and a retry
-    /// still gets its stored reply.
+    /// 400 and a pointer. It holds for all types and transactions, added before or after. Effects are not
+    /// checked, and a retry still gets its stored reply.
     #[must_use]
     pub fn validate_commands(mut self) -> Self {
         self.validates_commands = true;
@@ -362,6 +376,9 @@ impl NodeBuilder {
         self.check_calls(&self.extra)?;
         if let Some(error) = self.refused {
             return Err(NodeError::from(error).into());
+        }
+        if let Some(error) = self.refused_transaction {
+            return Err(error.into());
         }
         if let Some(error) = self.refused_projection {
             return Err(NodeError::from(error).into());

@@ -7,7 +7,7 @@ use phalanx_actors::projection::ProjectionError;
 use phalanx_actors::runtime::inboxes::InboxError;
 use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
-use phalanx_actors::runtime::types::{RegistrationError, SchemaError};
+use phalanx_actors::runtime::types::{RegistrationError, SchemaError, TransactionSetupError};
 
 use super::builder::application::ApplicationError;
 use super::members::other_clusters::OtherCluster;
@@ -134,6 +134,8 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Call(#[from] phalanx_actors::runtime::types::CallSetupError),
     #[error(transparent)]
+    Transaction(#[from] TransactionSetupError),
+    #[error(transparent)]
     InboxSetup(#[from] InboxSetupError),
     #[error(transparent)]
     Application(#[from] ApplicationError),
@@ -172,6 +174,7 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Publication(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Inbox(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Call(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Transaction(error) => io::Error::new(InvalidInput, error),
             NodeFailure::InboxSetup(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Application(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Schema(error) => io::Error::new(InvalidInput, error),

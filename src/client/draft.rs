@@ -1,0 +1,92 @@
+//! What a command and a transaction have in common before they are sent: name, body, sender and key.
+
+use bytes::Bytes;
+use phalanx_actors::request::{CommandRequest, Origin, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::runtime::transaction::TransactionEnvelope;
+use serde::Serialize;
+
+use super::{Error, IdempotencyKey};
+use crate::auth::is_fit_for_principal;
+
+#[derive(Debug)]
+pub(super) struct Draft {
+    pub(super) request: CommandRequest,
+    request_digest: Option<[u8; 16]>,
+}
+
+impl Draft {
+    pub(super) fn new(name: &str, body: Bytes) -> Self {
+        let request = CommandRequest {
+            command: name.to_owned(),
+            body,
+            idempotency_key: None,
+            key_is_new: false,
+            request_id: None,
+            precondition: Precondition::Any,
+            representation: true,
+            dry_run: false,
+            traceparent: None,
+            origin: None,
+        };
+        Self {
+            request,
+            request_digest: None,
+        }
+    }
+
+    pub(super) fn set_principal(&mut self, principal: Option<&str>) -> Result<(), Error> {
+        if principal.is_some_and(|name| !is_fit_for_principal(name)) {
+            let cause = "it is empty, too long, or has a control character";
+            return Err(Error::internal("the principal is not allowed", &cause));
+        }
+        self.request.origin = Origin::said(principal.map(str::to_owned), None);
+        Ok(())
+    }
+
+    pub(super) fn set_key(&mut self, key: IdempotencyKey) -> Result<(), Error> {
+        self.request.idempotency_key = key.checked()?.into_inner();
+        self.request_digest = None;
+        Ok(())
+    }
+
+    pub(super) fn set_key_for<R: Serialize + ?Sized>(
+        &mut self,
+        key: IdempotencyKey,
+        request: &R,
+    ) -> Result<(), Error> {
+        if key.as_str().is_none() {
+            return self.set_key(key);
+        }
+        let request = serde_json::to_value(request)
+            .map_err(|error| Error::internal("the request has no JSON form", &error))?;
+        let (key, digest) = key.checked()?.for_request(request).unzip();
+        self.request.idempotency_key = key;
+        self.request_digest = digest;
+        Ok(())
+    }
+
+    pub(super) fn into_command(self) -> CommandEnvelope {
+        let mut envelope = CommandEnvelope::new(self.request);
+        envelope.request_digest = self.request_digest;
+        envelope
+    }
+
+    pub(super) fn into_transaction(self) -> TransactionEnvelope {
+        let mut envelope = TransactionEnvelope::new(self.request);
+        envelope.request_digest = self.request_digest;
+        envelope
+    }
+}
+
+/// Changes a request that is being prepared. The first mistake takes its place.
+pub(super) fn amend<T>(
+    prepared: &mut Result<T, Error>,
+    change: impl FnOnce(&mut T) -> Result<(), Error>,
+) {
+    if let Ok(value) = prepared
+        && let Err(error) = change(value)
+    {
+        *prepared = Err(error);
+    }
+}

@@ -1,0 +1,270 @@
+//! Transactions, and their typed replies and rejections.
+
+use std::marker::PhantomData;
+use std::pin::Pin;
+
+use axum::response::{IntoResponse, Response};
+use phalanx_actors::Aggregate;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::{Accepted, Answer};
+use phalanx_actors::runtime::transaction::TransactionAnswer;
+use phalanx_actors::transaction::Transaction;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::draft::{Draft, amend};
+use super::send::{decode_event, decode_rejection, rejection_forms};
+use super::{Client, Error, IdempotencyKey, Positions, Principal};
+use crate::http::transaction_refusal;
+
+/// A transaction that is sent when it is awaited. Dropping the future does not undo it.
+#[derive(Debug)]
+#[must_use = "a transaction is sent only when it is awaited"]
+pub struct SendTransaction<'a, T> {
+    client: &'a Client,
+    draft: Result<Draft, Error>,
+    transaction: PhantomData<fn() -> T>,
+}
+
+impl<'a, T: Transaction> SendTransaction<'a, T> {
+    pub(super) fn new(client: &'a Client, transaction: &T) -> Self
+    where
+        T: Serialize,
+    {
+        let draft = match serde_json::to_vec(transaction) {
+            Ok(body) => Ok(Draft::new(T::NAME, body.into())),
+            Err(error) => Err(Error::internal("the transaction has no JSON form", &error)),
+        };
+        Self {
+            client,
+            draft,
+            transaction: PhantomData,
+        }
+    }
+
+    /// Names the sender, whom the transaction and its participants see as their principal. It grants and
+    /// restricts nothing.
+    pub fn by(mut self, principal: impl Principal) -> Self {
+        amend(&mut self.draft, |it| {
+            it.set_principal(principal.principal())
+        });
+        self
+    }
+
+    /// Makes a retry safe: the same key and transaction get the stored reply. The key belongs to the first
+    /// participant.
+    pub fn key(mut self, key: impl Into<IdempotencyKey>) -> Self {
+        amend(&mut self.draft, |it| it.set_key(key.into()));
+        self
+    }
+
+    /// Like [`key`](Self::key), but a retry is recognised by the caller's `request` and the transaction's name, as
+    /// [for a command](super::SendCommand::key_for). Its fields may then differ between attempts, but its first
+    /// participant may not.
+    pub fn key_for<R: Serialize + ?Sized>(
+        mut self,
+        key: impl Into<IdempotencyKey>,
+        request: &R,
+    ) -> Self {
+        amend(&mut self.draft, |it| it.set_key_for(key.into(), request));
+        self
+    }
+}
+
+impl<'a, T: Transaction> IntoFuture for SendTransaction<'a, T>
+where
+    T::Rejection: DeserializeOwned,
+{
+    type Output = Result<Transacted, TransactError<T>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { client, draft, .. } = self;
+        Box::pin(async move {
+            match submit(client, draft).await {
+                Ok(TransactionAnswer::Accepted {
+                    position,
+                    replayed,
+                    results,
+                }) => Ok(Transacted {
+                    position,
+                    replayed,
+                    results,
+                }),
+                Ok(refused) => Err(decode_refusal::<T>(refused)),
+                Err(error) => Err(TransactError::failed(error)),
+            }
+        })
+    }
+}
+
+async fn submit(client: &Client, draft: Result<Draft, Error>) -> Result<TransactionAnswer, Error> {
+    let sent = Box::pin(client.api().transact(draft?.into_transaction()));
+    client.run(sent).await.map_err(Error::new)
+}
+
+/// An own rejection that this build cannot read, as from a newer leader, stays a problem with its code.
+fn decode_refusal<T: Transaction>(answer: TransactionAnswer) -> TransactError<T>
+where
+    T::Rejection: DeserializeOwned,
+{
+    let rejected = match &answer {
+        TransactionAnswer::Aborted {
+            item,
+            answer: Answer::Rejected { code, fields, .. },
+        } => Some((item.clone(), rejection_forms(code, fields))),
+        _ => None,
+    };
+    let error = Error::new(transaction_refusal(answer));
+    match rejected {
+        Some((Some((index, stream)), forms)) => TransactError::Participant(ParticipantRejection {
+            index,
+            stream,
+            forms,
+            error,
+        }),
+        Some((None, forms)) => match decode_rejection(&forms) {
+            Some(rejection) => TransactError::Rejected(rejection),
+            None => TransactError::failed(error),
+        },
+        None => TransactError::failed(error),
+    }
+}
+
+/// The reply to a transaction that was accepted. A read takes it as `after(&transacted)`.
+#[derive(Debug)]
+pub struct Transacted {
+    position: Position,
+    replayed: bool,
+    /// One for each command, in order.
+    results: Vec<Accepted>,
+}
+
+impl Transacted {
+    /// Whether this is the stored reply of an earlier attempt with the same key.
+    #[must_use]
+    pub fn replayed(&self) -> bool {
+        self.replayed
+    }
+
+    /// A participant's sequence number after the transaction; `None` if it was sent no command.
+    #[must_use]
+    pub fn sequence_number<A: Aggregate>(&self, id: &str) -> Option<u64> {
+        let results = self.results_of(A::TYPE, id);
+        results.iter().map(|result| result.sequence_number).max()
+    }
+
+    /// The events that the transaction stored in a participant, in order.
+    ///
+    /// # Errors
+    /// When another build has decided them in a form that this one does not have, or they were too large to
+    /// travel between nodes. They are stored all the same.
+    pub fn events<A: Aggregate>(&self, id: &str) -> Result<Vec<A::Event>, Error> {
+        let mut events = Vec::new();
+        for result in self.results_of(A::TYPE, id) {
+            for event in result.events.iter() {
+                events.push(decode_event::<A>(event)?);
+            }
+        }
+        Ok(events)
+    }
+
+    /// The position that covers all of its events.
+    #[must_use]
+    pub fn positions(&self) -> Positions {
+        self.position.into()
+    }
+
+    fn results_of(&self, aggregate_type: &str, id: &str) -> Vec<&Accepted> {
+        let is_its =
+            |it: &&Accepted| it.stream.id() == id && it.stream.aggregate_type() == aggregate_type;
+        self.results.iter().filter(is_its).collect()
+    }
+}
+
+/// Why a transaction was not accepted. `?` turns it into an [`Error`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactError<T: Transaction> {
+    /// Its own rules rejected it.
+    #[error("{0}")]
+    Rejected(T::Rejection),
+    /// A participant rejected one of its commands.
+    #[error(transparent)]
+    Participant(ParticipantRejection),
+    /// It failed, and nothing was stored.
+    #[error(transparent)]
+    NotApplied(Error),
+    /// All of it is stored or none. A retry with the same idempotency key finds out.
+    #[error(transparent)]
+    Unknown(Error),
+}
+
+impl<T: Transaction> TransactError<T> {
+    fn failed(error: Error) -> Self {
+        if error.may_be_applied() {
+            Self::Unknown(error)
+        } else {
+            Self::NotApplied(error)
+        }
+    }
+}
+
+impl<T: Transaction> From<TransactError<T>> for Error {
+    fn from(error: TransactError<T>) -> Self {
+        match error {
+            TransactError::Rejected(rejection) => Self::rejected(&rejection),
+            TransactError::Participant(rejected) => rejected.error,
+            TransactError::NotApplied(error) | TransactError::Unknown(error) => error,
+        }
+    }
+}
+
+impl<T: Transaction> IntoResponse for TransactError<T> {
+    fn into_response(self) -> Response {
+        Error::from(self).into_response()
+    }
+}
+
+/// A participant's rejection of a command that a transaction sent it.
+#[derive(Debug, thiserror::Error)]
+#[error("{stream}: {error}")]
+pub struct ParticipantRejection {
+    index: usize,
+    stream: StreamName,
+    forms: Vec<Value>,
+    error: Error,
+}
+
+impl ParticipantRejection {
+    /// Which of the transaction's commands it was, from 0.
+    #[must_use]
+    pub fn index(&self) -> usize {
+        self.index
+    }
+
+    /// The participant's type.
+    #[must_use]
+    pub fn aggregate_type(&self) -> &str {
+        self.stream.aggregate_type()
+    }
+
+    /// The participant's id.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.stream.id()
+    }
+
+    /// The rejection; `None` if the participant is no `A`, or this build's `A` has no such rejection.
+    #[must_use]
+    pub fn rejection<A: Aggregate>(&self) -> Option<A::Rejection>
+    where
+        A::Rejection: DeserializeOwned,
+    {
+        if self.aggregate_type() != A::TYPE {
+            return None;
+        }
+        decode_rejection(&self.forms)
+    }
+}

@@ -1,0 +1,232 @@
+//! Transactions through the typed client, on one node and on every node of a cluster.
+
+use harness::wait;
+use phalanx::axum::Router;
+use phalanx::axum::extract::State;
+use phalanx::axum::routing::post;
+use phalanx::client::{Error, TransactError};
+use phalanx::domain::Account;
+use phalanx::prelude::*;
+use serde_json::json;
+
+use super::SOON;
+use super::cart::{self, Cart, CartRow, Carts, Command, Event, Rejection};
+use crate::members::Members;
+
+/// Opens both carts, and adds the same amount to each.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+struct OpenPair {
+    first: String,
+    second: String,
+    #[schemars(range(max = 1000))]
+    cents: i64,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+enum PairRejection {
+    #[error("together they hold {total}")]
+    TooMuch { total: i64 },
+}
+
+impl Transaction for OpenPair {
+    const NAME: &'static str = "OpenPair";
+    type Rejection = PairRejection;
+
+    fn participants(&self, all: &mut Participants) {
+        all.add::<Cart>(&self.first).add::<Cart>(&self.second);
+    }
+
+    fn decide(self, tx: &mut Tx<'_>) -> Result<(), Abort<PairRejection>> {
+        let mut total = 0;
+        for id in [&self.first, &self.second] {
+            tx.send::<Cart>(id, super::open("Ada"))?;
+            tx.send::<Cart>(id, Command::Add { cents: self.cents })?;
+            total += tx.state::<Cart>(id)?.cents;
+        }
+        if total > 150 {
+            return Err(PairRejection::TooMuch { total }.into());
+        }
+        Ok(())
+    }
+}
+
+fn program() -> NodeBuilder {
+    cart::program().transaction::<OpenPair>()
+}
+
+fn pair(first: &str, second: &str, cents: i64) -> OpenPair {
+    OpenPair {
+        first: first.to_owned(),
+        second: second.to_owned(),
+        cents,
+    }
+}
+
+/// What must hold whichever node leads the partition. `retrying` is another node's client.
+async fn use_everything(client: &Client, retrying: &Client, partition: &str) -> Result<(), Error> {
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|id| format!("{partition}!{id}"));
+    let too_much = client.transact(pair(&a, &b, 80)).await.unwrap_err();
+    assert!(
+        matches!(
+            too_much,
+            TransactError::Rejected(PairRejection::TooMuch { total: 160 })
+        ),
+        "{too_much:?}"
+    );
+
+    let done = client.transact(pair(&a, &b, 5)).by("ada").key("k").await?;
+    let again = retrying
+        .transact(pair(&a, &b, 5))
+        .by("ada")
+        .key("k")
+        .await?;
+    assert!(!done.replayed() && again.replayed());
+    assert_eq!(again.positions(), done.positions());
+    let (owner, by) = ("Ada".to_owned(), Some("ada".to_owned()));
+    let events = [Event::Opened { owner, by }, Event::Added { cents: 5 }];
+    for reply in [&done, &again] {
+        assert_eq!(reply.events::<Cart>(&b)?, events);
+        assert_eq!(reply.sequence_number::<Cart>(&a), Some(2));
+        assert_eq!(reply.sequence_number::<Cart>(&c), None);
+        assert!(reply.events::<Account>(&a)?.is_empty());
+    }
+    assert_eq!(retrying.state::<Cart>(&b).after(&done).await?.cents, 5);
+    let carts = retrying.view::<Carts>().after(&done);
+    let row = carts.row::<CartRow>(&b).await?;
+    assert_eq!(row.map(|row| row.cents), Some(5));
+    let reused = retrying.transact(pair(&a, &b, 6)).key("k").await;
+    let reused = Error::from(reused.unwrap_err());
+    assert_eq!(reused.code(), "idempotency-key-reused");
+
+    let refused = client.transact(pair(&c, &b, 5)).await.unwrap_err();
+    let TransactError::Participant(it) = &refused else {
+        return Err(refused.into());
+    };
+    assert_eq!((it.index(), it.aggregate_type(), it.id()), (2, "cart", &*b));
+    assert_eq!(it.rejection::<Cart>(), Some(Rejection::AlreadyOpen));
+    assert_eq!(it.rejection::<Account>(), None);
+    let untouched = client.state::<Cart>(&c).after(&done).optional().await?;
+    assert!(untouched.is_none());
+
+    let request = json!({"article": "tea"});
+    let first = client.transact(pair(&c, &d, 1)).key_for("k", &request);
+    assert!(!first.await?.replayed());
+    let retry = retrying.transact(pair(&c, &d, 2)).key_for("k", &request);
+    assert_eq!(
+        retry.await?.events::<Cart>(&d)?[1],
+        Event::Added { cents: 1 }
+    );
+    Ok(())
+}
+
+#[test]
+fn a_transaction_gives_typed_events_and_rejections() {
+    let node = TestNode::start(program());
+    let client = node.client();
+    node.block_on(use_everything(&client, &client, "acme"))
+        .unwrap();
+}
+
+#[test]
+fn a_transaction_works_on_every_node() {
+    let members = Members::new(program);
+    let nodes = members.start_all();
+    for (at, node) in nodes.iter().enumerate() {
+        // Transactions wait for the format gate of their leader, and a view for its first catch-up.
+        let (client, partition) = (node.client(), format!("tenant-{at}"));
+        let [x, y] = ["x", "y"].map(|id| format!("{partition}!{id}"));
+        let retrying = nodes[(at + 1) % 3].client();
+        wait::until("a transaction in the view", SOON, || {
+            node.block_on(async {
+                let done = client.transact(pair(&x, &y, 1)).key("k").await.ok()?;
+                let page = retrying.view::<Carts>().after(&done).page::<CartRow>();
+                page.await.ok()
+            })
+        });
+        // Of two clients one forwards, whichever node leads.
+        node.block_on(use_everything(&client, &retrying, &partition))
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn bad_input_is_refused_with_its_cause_and_stores_nothing() {
+    let node = TestNode::start_with(program().validate_commands(), |settings| {
+        settings.cluster.shards = 2;
+        settings.http.max_body_bytes = 4096;
+    });
+    let without = TestNode::start(cart::program());
+    let (client, without) = (node.client(), without.client());
+    let send = |second: &str, cents| client.transact(pair("acme!a", second, cents));
+    for (transaction, code) in [
+        (send("other!b", 1), "cross-partition"),
+        (send("b", 1), "cross-partition"),
+        (send("acme!b!c", 1), "invalid-id"),
+        (send(&"x".repeat(5000), 1), "content-too-large"),
+        (send("acme!b", 1001), "malformed-body"),
+        (send("acme!b", 1).key("two words"), "invalid-header"),
+        (send("acme!b", 1).by("line\nbreak"), "internal"),
+        (without.transact(pair("a", "b", 1)), "unknown-transaction"),
+    ] {
+        let refused = transaction.await.unwrap_err();
+        assert!(
+            matches!(&refused, TransactError::NotApplied(it) if it.code() == code),
+            "{code}: {refused:?}"
+        );
+    }
+    let first = client.state::<Cart>("acme!a").justified("checkout");
+    assert!(first.optional().await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_node_does_not_start_with_two_transactions_of_one_name() {
+    let directory = harness::temp_dir();
+    let mut settings = Settings::default();
+    settings.node.data_dir = directory.path().join("node");
+    settings.http.listen = "127.0.0.1:0".parse().unwrap();
+    settings.cluster.listen = "127.0.0.1:0".parse().unwrap();
+    let started = Box::pin(program().transaction::<OpenPair>().start(settings)).await;
+    let error = started.map(drop).unwrap_err().to_string();
+    assert!(
+        error.contains("two transactions called `OpenPair`"),
+        "{error}"
+    );
+}
+
+async fn open_pair(
+    State(client): State<Client>,
+    cents: String,
+) -> Result<(), TransactError<OpenPair>> {
+    client
+        .transact(pair("a", "b", cents.parse().unwrap()))
+        .await?;
+    Ok(())
+}
+
+#[test]
+fn a_handlers_error_is_the_problem_of_the_http_api() {
+    let node = TestNode::start(program().public_routes("/shop", |client: Client| {
+        Router::new()
+            .route("/pair", post(open_pair))
+            .with_state(client)
+    }));
+    for (cents, rejection, index) in [(80, "too-much", None), (101, "too-dear", Some(1))] {
+        let own = node.request("POST", "/shop/pair").json(cents).send().json();
+        assert_eq!(own["rejection"], rejection, "{own}");
+        assert_eq!(own["index"].as_u64(), index);
+        let body = json!({"first": "a", "second": "b", "cents": cents});
+        let built_in = node.transaction("OpenPair", body).send().json();
+        for member in [
+            "status",
+            "code",
+            "detail",
+            "rejection",
+            "index",
+            "total",
+            "max",
+        ] {
+            assert_eq!(own[member], built_in[member], "{member}");
+        }
+    }
+}
