@@ -4,6 +4,7 @@ pub mod calls;
 pub mod catalog;
 pub mod codec;
 pub mod effects;
+pub mod group;
 #[doc(hidden)]
 pub mod idempotency;
 pub mod json_patch;

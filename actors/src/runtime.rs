@@ -18,4 +18,5 @@ pub mod shard_term;
 mod spare_actors;
 mod state_cache;
 pub mod tasks;
+pub mod transaction;
 pub mod types;

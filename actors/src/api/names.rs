@@ -3,6 +3,7 @@
 //! A stream name is validated once, on entry; all later code relies on its form.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -16,6 +17,9 @@ pub type ShardId = u32;
 /// The maximum length of an aggregate id, in bytes.
 pub const MAX_ID_BYTES: usize = 200;
 
+/// Ends the partition of an id. Format 3.
+pub(crate) const PARTITION_END: u8 = b'!';
+
 /// A stream's name in the form in which it is hashed, looked up and stored: `type NUL id`.
 ///
 /// Neither part can hold a NUL, so the order of bytes groups a type's streams together and no two
@@ -27,9 +31,10 @@ impl StreamName {
     /// Joins a type name and an id.
     ///
     /// # Errors
-    /// [`InvalidId`] when the id does not match `[A-Za-z0-9._~:@+|=-]{1,200}` or is `.` or `..`.
+    /// [`InvalidId`] when the id does not match `[A-Za-z0-9._~:@+|=-]{1,200}` or is `.` or `..`. One `!` may
+    /// stand between two of those characters, and ends the [partition](Self::partition).
     pub fn new(aggregate_type: &str, id: &str) -> Result<Self, InvalidId> {
-        if !is_valid_id(id) {
+        if !is_valid_name(aggregate_type, id) {
             return Err(InvalidId);
         }
         let mut name = String::with_capacity(aggregate_type.len() + 1 + id.len());
@@ -63,8 +68,8 @@ impl StreamName {
     /// Reads a stored name.
     #[must_use]
     pub fn from_stored(name: &str) -> Option<Self> {
-        let (_, id) = name.split_once('\0')?;
-        is_valid_id(id).then(|| Self(name.into()))
+        let (aggregate_type, id) = name.split_once('\0')?;
+        is_valid_name(aggregate_type, id).then(|| Self(name.into()))
     }
 
     /// The aggregate's type.
@@ -79,14 +84,21 @@ impl StreamName {
         self.0.split_once('\0').map_or("", |(_, id)| id)
     }
 
+    /// The text before the `!` of the id, if it has one: `acme` of `acme!a-1`. The aggregates of a partition
+    /// share a shard, whatever their types and the number of shards.
+    #[must_use]
+    pub fn partition(&self) -> Option<&str> {
+        self.0.get(partition_range(self.0.as_bytes())?)
+    }
+
     /// `type NUL id`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`. A scheduled command belongs to
-    /// the shard of its target.
+    /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`, or `xxh3_64(partition) % shards` if
+    /// it has a partition. A scheduled command belongs to the shard of its target.
     #[must_use]
     pub fn shard(&self, shards: u32) -> ShardId {
         shard_of(self.0.as_bytes(), shards)
@@ -108,7 +120,22 @@ pub fn shard_of(name: &[u8], shards: u32) -> ShardId {
 }
 
 fn shard_hash(name: &[u8]) -> u64 {
-    schedule_id::target_hash(name).unwrap_or_else(|| hash_name(name))
+    match partition_range(name).and_then(|range| name.get(range)) {
+        Some(partition) => hash_name(partition),
+        None => schedule_id::target_hash(name).unwrap_or_else(|| hash_name(name)),
+    }
+}
+
+/// Where the partition is in `type NUL id`.
+fn partition_range(name: &[u8]) -> Option<Range<usize>> {
+    // Most names have none, and `contains` is the fastest way to learn that.
+    if !name.contains(&PARTITION_END) {
+        return None;
+    }
+    let start = name.iter().position(|&byte| byte == 0)? + 1;
+    let id = name.get(start..)?;
+    let length = id.iter().position(|&byte| byte == PARTITION_END)?;
+    Some(start..start + length)
 }
 
 pub(crate) fn hash_name(name: &[u8]) -> u64 {
@@ -150,13 +177,21 @@ impl fmt::Debug for StreamName {
 #[must_use]
 pub fn is_valid_id(id: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._~:@+|=-".contains(&b);
-    (1..=MAX_ID_BYTES).contains(&id.len()) && id.bytes().all(allowed) && !matches!(id, "." | "..")
+    let is_part = |part: &[u8]| !part.is_empty() && part.iter().copied().all(allowed);
+    let mut parts = id.as_bytes().splitn(2, |&byte| byte == PARTITION_END);
+    id.len() <= MAX_ID_BYTES && parts.all(is_part) && !matches!(id, "." | "..")
+}
+
+/// Hidden types place their streams by rules of their own, so they have no partitions.
+fn is_valid_name(aggregate_type: &str, id: &str) -> bool {
+    is_valid_id(id) && !(aggregate_type.starts_with('_') && id.as_bytes().contains(&PARTITION_END))
 }
 
 /// The id does not have the allowed form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an id is 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and neither `.` nor `..`"
+    "an id is 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and neither `.` nor `..`; one `!` \
+     with text on both sides may name its partition"
 )]
 pub struct InvalidId;
 
@@ -214,6 +249,11 @@ mod tests {
             "é",
             "a b",
             "a%20",
+            "!",
+            "a!",
+            "!a",
+            "a!!b",
+            "a!b!c",
         ] {
             assert_eq!(StreamName::new("account", bad), Err(InvalidId), "{bad:?}");
         }
@@ -224,6 +264,28 @@ mod tests {
             (name.aggregate_type(), name.id()),
             ("account", "north@2026-11-21")
         );
+    }
+
+    #[test]
+    fn a_partition_shares_a_shard_at_every_count() {
+        let name = |kind, id| StreamName::new(kind, id).unwrap();
+        let (account, order) = (name("account", "acme!a-1"), name("order", "acme!o-7"));
+        assert_eq!(account.partition(), Some("acme"));
+        assert_eq!(StreamName::from_stored(order.as_str()), Some(order.clone()));
+        for shards in 1..100 {
+            let expected = xxhash_rust::xxh3::xxh3_64(b"acme") % u64::from(shards);
+            assert_eq!(u64::from(account.shard(shards)), expected);
+            assert_eq!(u64::from(shard_of(b"order\0acme!o-7", shards)), expected);
+        }
+        assert_eq!(StreamName::new("_claim", "acme!a-1"), Err(InvalidId));
+    }
+
+    #[test]
+    fn an_id_without_a_partition_is_hashed_with_its_type() {
+        let name = StreamName::new("account", "acme:a-1").unwrap();
+        assert_eq!(name.partition(), None);
+        let hash = xxhash_rust::xxh3::xxh3_64(b"account\0acme:a-1");
+        assert_eq!(name.shard_hash(), hash);
     }
 
     #[test]

@@ -19,8 +19,8 @@ use super::record::{
 use crate::api::names::{Position, StreamName};
 use crate::api::request::Precondition;
 
-/// The hidden type of receipts and of records that update pending effects. Such a stream is never
-/// loaded, and lies in the shard that wrote it, wherever its name hashes.
+/// The hidden type of receipts, of the headers of [groups](super::group), and of records that update pending
+/// effects. Such a stream is never loaded, and lies in the shard that wrote it, wherever its name hashes.
 pub const BOOKKEEPING_TYPE: &str = "_effects";
 
 /// What a record says about effects.
@@ -365,7 +365,7 @@ pub fn dependencies(record: &Record) -> Result<Vec<Position>, CodecError> {
 }
 
 /// The stream that a record's idempotency key, and its shard, belong to: its own, but the target's for a
-/// receipt.
+/// receipt, and the first participant's for the header of a group.
 ///
 /// # Errors
 /// When the record is damaged.

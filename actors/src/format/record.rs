@@ -18,7 +18,8 @@
 //! An event is `variant index, fields` in bincode, or
 //! `0xFF, variant index (bincode), fields (MessagePack)`. The command metadata may be followed,
 //! within its length, by the fingerprint of the command's canonical body (a bincode
-//! `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`.
+//! `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`, which in the header of a
+//! [group](super::group) is followed by its content.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -288,6 +289,22 @@ impl Draft {
         canonical_fingerprint: Option<[u8; 16]>,
         section: Option<(&Section, Option<StepId>)>,
     ) -> Result<Self, CodecError> {
+        let append_section = |out: &mut Vec<u8>| match section {
+            Some((section, None)) => codec::append_sized_behind(out, &[], section),
+            Some(with_step) => codec::append_sized_behind(out, &[], &with_step),
+            None => Ok(()),
+        };
+        Self::build_with(head, events, behind, canonical_fingerprint, append_section)
+    }
+
+    /// The same with a function that writes the effects section and its length.
+    pub(super) fn build_with(
+        head: &RecordHead<'_>,
+        events: &EncodedEvents,
+        behind: RecordTrailer<'_>,
+        canonical_fingerprint: Option<[u8; 16]>,
+        append_section: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+    ) -> Result<Self, CodecError> {
         let RecordTrailer {
             circumstances,
             request_id,
@@ -309,11 +326,7 @@ impl Draft {
             if let Some(id) = request_id {
                 out.extend_from_slice(&id.to_le_bytes());
             }
-            match section {
-                Some((section, None)) => codec::append_sized_behind(out, &[], section)?,
-                Some(with_step) => codec::append_sized_behind(out, &[], &with_step)?,
-                None => {}
-            }
+            append_section(out)?;
             if let Some(state) = state {
                 state.append(out);
             }
@@ -447,7 +460,7 @@ impl<'a> RecordView<'a> {
     }
 
     /// The effects section, and what stands behind its fields.
-    fn section(&self) -> Result<(Section, &'a [u8]), CodecError> {
+    pub(super) fn section(&self) -> Result<(Section, &'a [u8]), CodecError> {
         if self.head.flags & FLAG_EFFECTS == 0 {
             return Ok((Section::default(), &[]));
         }

@@ -3,6 +3,9 @@
 //! An id is `<the hash of the target's name, 16 hex digits>-<rest>`, and that hash stands in for the hash of
 //! the schedule's own name. So both are in one shard whatever the number of shards. This is format 3; an id of
 //! format 2 has no hash, and its schedule is in any shard.
+//!
+//! For a target with a partition it is `<the partition's hash>-<the hash of the target's name>.<rest>`. The
+//! first hash places it, and the second keeps the schedules of the partition's aggregates apart.
 
 use crate::api::names::{StreamName, hash_name};
 
@@ -13,10 +16,14 @@ const HASH_DIGITS: usize = 16;
 /// The length of `type NUL hash -`.
 const GROUP_BYTES: usize = SCHEDULE_TYPE.len() + 1 + HASH_DIGITS + 1;
 
-/// The id of a schedule in the shard of `target`.
+/// The id of a schedule in the shard of `target`. `rest` has no `.`.
 #[must_use]
 pub fn beside(target: &StreamName, rest: &str) -> String {
-    format!("{:016x}-{rest}", hash_name(target.as_str().as_bytes()))
+    let hash = hash_name(target.as_str().as_bytes());
+    match target.partition() {
+        Some(_) => format!("{:016x}-{hash:016x}.{rest}", target.shard_hash()),
+        None => format!("{hash:016x}-{rest}"),
+    }
 }
 
 /// The start of the name that a schedule shares with all others for its target; `None` for any other stream,
@@ -24,7 +31,10 @@ pub fn beside(target: &StreamName, rest: &str) -> String {
 #[must_use]
 pub fn group(stream: &StreamName) -> Option<&str> {
     target_hash(stream.as_str().as_bytes())?;
-    stream.as_str().get(..GROUP_BYTES)
+    let name = stream.as_str();
+    let with_partition = name.get(..=GROUP_BYTES + HASH_DIGITS);
+    let with_partition = with_partition.filter(|start| start.ends_with('.'));
+    with_partition.or_else(|| name.get(..GROUP_BYTES))
 }
 
 /// The hash in the name of a schedule.
@@ -47,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_schedule_is_in_its_targets_shard_at_every_count() {
-        for id in ["a", "b", "a-1"] {
+        for id in ["a", "b", "a-1", "acme!a-1"] {
             let target = name("account", id);
             let [first, second] =
                 ["1", "2"].map(|rest| name(SCHEDULE_TYPE, &beside(&target, rest)));
@@ -56,6 +66,13 @@ mod tests {
                 assert_eq!(first.shard(shards), target.shard(shards));
             }
         }
+    }
+
+    #[test]
+    fn the_targets_of_a_partition_have_groups_of_their_own() {
+        let [first, second] = ["acme!a-1", "acme!a-2"]
+            .map(|id| name(SCHEDULE_TYPE, &beside(&name("account", id), "1")));
+        assert_ne!(group(&first), group(&second));
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl StateHash {
 }
 
 /// Takes hashes of one aggregate's states, no more often than it can be afforded.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Hasher {
     /// Bytes of the last state that was encoded.
     last: usize,

@@ -1,7 +1,9 @@
 //! The data format that a record needs. A replica raises its directory to it before it stores the record.
 
+use super::effects::{self, Action, Section, StoredEffect};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
-use super::{calls, schedule_id};
+use super::{calls, group, schedule_id};
+use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
@@ -23,6 +25,9 @@ pub fn required(record: &Record) -> u32 {
         || has_step_id
         || calls::is_in(record)
         || schedule_id::group(&record.stream).is_some()
+        || group::members(record) > 0
+        || record.stream.partition().is_some()
+        || effects::section(record).is_ok_and(|section| names_partition(&section))
     {
         3
     } else if record.flags & (FLAG_EFFECTS | FLAG_LASTING_KEY) != 0 {
@@ -30,4 +35,19 @@ pub fn required(record: &Record) -> u32 {
     } else {
         1
     }
+}
+
+fn names_partition(section: &Section) -> bool {
+    let (cause, receipt) = (section.cause.as_ref(), section.receipt.as_ref());
+    targets_partition(&section.effects)
+        || cause.is_some_and(|cause| cause.event_id.as_bytes().contains(&PARTITION_END))
+        || receipt.is_some_and(|receipt| receipt.target.partition().is_some())
+}
+
+/// Whether an effect goes to an id with a partition.
+pub(crate) fn targets_partition(effects: &[StoredEffect]) -> bool {
+    effects.iter().any(|effect| match &effect.action {
+        Action::Deliver(delivery) => delivery.target.partition().is_some(),
+        Action::Cancel(_) => false,
+    })
 }

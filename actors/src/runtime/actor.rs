@@ -8,7 +8,9 @@
 //! it is passivated; a later activation tries again. Commands stored earlier remain valid, and
 //! their retries still get their replies.
 
+mod decision;
 mod keys;
+mod lending;
 mod live;
 mod lookup;
 mod message;
@@ -25,6 +27,8 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
 use self::keys::Keys;
+pub(crate) use self::keys::stored_views;
+pub(crate) use self::lending::{Lend, TransactionRequest};
 pub(crate) use self::live::Live;
 use self::lookup::{Lookup, Stored};
 pub(crate) use self::message::{AggregateMessage, CommandMessage, Key};
@@ -155,9 +159,14 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
             Some(lookup) => Box::pin(lookup.run(&state.shard_term, &state.stream)).await,
             None => Ok(Stored::default()),
         };
-        match stored {
-            Ok(stored) => state.handle(message, &stored),
-            Err(error) => message.fail(LoadError::from(error).into_failure(&state.stream)),
+        match (stored, message) {
+            (Ok(stored), AggregateMessage::Lend(lend)) => {
+                Box::pin(state.lend(lend, stored)).await?;
+            }
+            (Ok(stored), message) => state.handle(message, &stored),
+            (Err(error), message) => {
+                message.fail(LoadError::from(error).into_failure(&state.stream));
+            }
         }
         state.report_size();
         Ok(())
@@ -236,11 +245,57 @@ impl<A: Aggregate> AggregateState<A> {
             AggregateMessage::Read(reply) => {
                 live.read(&self.stream, &self.shard_term, &self.occupancy, reply)
             }
-            AggregateMessage::Passivate | AggregateMessage::Assign(_) => Ok(()),
+            AggregateMessage::Lend(_)
+            | AggregateMessage::Passivate
+            | AggregateMessage::Assign(_) => Ok(()),
         };
         if let Err(reason) = result {
             self.quarantine(reason);
         }
+    }
+
+    /// Takes part in a transaction.
+    ///
+    /// # Errors
+    /// When the state does not come back, which takes a panic of the runtime. It may have had events that are
+    /// not committed, so the shard must start again from its log.
+    async fn lend(&mut self, lend: Lend, stored: Stored) -> Result<(), ActorProcessingErr> {
+        let keys = match &self.phase {
+            Phase::Live(live) => Some(&live.keys),
+            Phase::Quarantined(_, keys, _) => Some(keys),
+            Phase::Cold => None,
+        };
+        if let (Some(keys), Some(request)) = (keys, lend.own_request()) {
+            let earlier = keys
+                .earlier_transaction(&self.stream, &self.shard_term, request, &stored.records)
+                .await;
+            match earlier {
+                Ok(None) => {}
+                Ok(Some(earlier)) => {
+                    lend.answer_again(earlier);
+                    return Ok(());
+                }
+                Err(failure) => {
+                    lend.decline(0, failure);
+                    return Ok(());
+                }
+            }
+        }
+        match std::mem::replace(&mut self.phase, Phase::Cold) {
+            Phase::Live(live) => {
+                let (loan, returned) = live.lend(&self.stream, &self.metrics, &self.occupancy);
+                lend.grant(loan);
+                let live = returned.await?;
+                self.phase = Phase::Live(live);
+            }
+            Phase::Quarantined(reason, keys, ticket) => {
+                let detail = format!("{} is quarantined: {reason}", self.stream);
+                lend.decline(ticket, Failure::new(FailureKind::Quarantined, detail));
+                self.phase = Phase::Quarantined(reason, keys, ticket);
+            }
+            Phase::Cold => lend.decline(0, Failure::new(FailureKind::Internal, "not activated")),
+        }
+        Ok(())
     }
 
     fn quarantine(&mut self, reason: String) {

@@ -106,6 +106,7 @@ impl Admission {
             node: Arc::clone(self),
             shard: Arc::clone(shard),
             aggregate: None,
+            participants: Vec::new(),
             elsewhere: None,
             bytes,
         })
@@ -168,13 +169,15 @@ pub struct Permit {
     node: Arc<Admission>,
     shard: Arc<Gauge>,
     aggregate: Option<Arc<Occupancy>>,
+    /// The further aggregates of a transaction.
+    participants: Vec<Arc<Occupancy>>,
     elsewhere: Option<StreamName>,
     bytes: usize,
 }
 
 impl Permit {
     /// Adds the aggregate's share. Call it while the registry entry is locked, so that passivation
-    /// cannot miss it.
+    /// cannot miss it. A transaction calls it for each participant.
     ///
     /// # Errors
     /// When the aggregate has too much in flight already.
@@ -183,7 +186,10 @@ impl Permit {
         if !aggregate.in_flight.try_add(1, limit) {
             return Err(Exhausted::Aggregate);
         }
-        self.aggregate = Some(Arc::clone(aggregate));
+        let earlier = self.aggregate.replace(Arc::clone(aggregate));
+        if let Some(earlier) = earlier {
+            self.participants.push(earlier);
+        }
         Ok(())
     }
 
@@ -211,7 +217,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        if let Some(aggregate) = &self.aggregate {
+        for aggregate in self.aggregate.iter().chain(&self.participants) {
             aggregate.in_flight.sub(1);
         }
         if let Some(stream) = self.elsewhere.take()

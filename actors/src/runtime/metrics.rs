@@ -39,6 +39,27 @@ const CACHE_ENTRIES: &str = "phalanx_state_cache_entries";
 const CACHE_HITS_TOTAL: &str = "phalanx_state_cache_hits_total";
 const CACHE_EVICTIONS_TOTAL: &str = "phalanx_state_cache_evictions_total";
 const RESIDENT_BYTES: &str = "phalanx_actors_resident_bytes";
+const TRANSACTIONS_TOTAL: &str = "phalanx_transactions_total";
+
+/// Handles of the transactions that this node has answered as a leader.
+#[derive(Debug)]
+pub(crate) struct TransactionMetrics {
+    pub(crate) accepted: Counter,
+    pub(crate) rejected: Counter,
+    pub(crate) replayed: Counter,
+}
+
+impl Default for TransactionMetrics {
+    fn default() -> Self {
+        describe_counter!(TRANSACTIONS_TOTAL, "Transactions by outcome");
+        let outcome = |outcome: &'static str| counter!(TRANSACTIONS_TOTAL, "outcome" => outcome);
+        Self {
+            accepted: outcome("accepted"),
+            rejected: outcome("rejected"),
+            replayed: outcome("replayed"),
+        }
+    }
+}
 
 /// Handles of the state cache, and of the size of resident states.
 #[derive(Debug)]

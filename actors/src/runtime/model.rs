@@ -4,6 +4,7 @@
 //! reply. It holds no aggregate state itself.
 
 mod past;
+mod transact;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,8 +15,9 @@ use tokio::sync::Semaphore;
 pub use self::past::comparison_weight;
 use super::activation_queue::ActivationPermit;
 use super::actor::Key;
+use super::actor::room::check_partition_gate;
 use super::admission::Permit;
-use super::envelope::CommandEnvelope;
+use super::envelope::{CommandEnvelope, Lasting};
 use super::leadership::Leadership;
 use super::sequencer::Reply;
 use super::shard::ShardHandle;
@@ -282,21 +284,23 @@ impl CommandModel {
             Ok(admitted) => admitted,
             Err(failure) => return Answer::Failed(failure),
         };
-        let mut key = match request.idempotency_key.take() {
-            Some(key) => Key::new(key, request.key_is_new, true, request.request_id, lasting),
-            None => Key::new(self.generate_key(), true, false, None, None),
-        };
+        let mut key = self.take_key(&mut request, lasting);
         key.is_internal = is_internal;
         key.request_digest = request_digest;
         let receiver = admitted.enter(|erased, shard_term, reply| {
             erased.command(shard_term, &stream, request, key, reply);
         });
-        receiver.await.unwrap_or_else(|_| {
-            Answer::Failed(Failure::new(
-                FailureKind::OutcomeUnknown,
-                "the shard stopped before it could answer; retry with the same idempotency key",
-            ))
-        })
+        receiver
+            .await
+            .unwrap_or_else(|_| Answer::Failed(unanswered()))
+    }
+
+    /// Takes the key out of a request, or makes one up.
+    fn take_key(&self, request: &mut CommandRequest, lasting: Option<Arc<Lasting>>) -> Key {
+        match request.idempotency_key.take() {
+            Some(key) => Key::new(key, request.key_is_new, true, request.request_id, lasting),
+            None => Key::new(self.generate_key(), true, false, None, None),
+        }
     }
 
     /// Reads an aggregate's state from memory.
@@ -332,21 +336,8 @@ impl CommandModel {
         bytes: usize,
     ) -> Result<Admitted<'_>, Failure> {
         let erased = self.erased(kind)?;
-        let (handle, shard_term) = self.serving(stream)?;
-        if term.is_some_and(|term| term != shard_term.term()) {
-            return Err(Failure::new(
-                FailureKind::NoLeader,
-                "the shard's leader changed; nothing was stored",
-            ));
-        }
-        let services = &self.0.services;
-        let permit = services
-            .admission
-            .admit(handle.load(), bytes)
-            .map_err(|exhausted| overloaded(services, exhausted))?;
-        let has_room =
-            services.resident() < services.hard_bound() || shard_term.is_resident(stream);
-        let turn = if !has_room || services.turns.is_taken(stream) {
+        let (shard_term, permit) = self.admit_to_shard(stream, term, bytes)?;
+        let turn = if self.must_queue(&shard_term, stream) {
             // Boxed, so that the usual way stays small.
             Some(Box::pin(self.wait_for_room(&shard_term, stream)).await?)
         } else {
@@ -360,6 +351,36 @@ impl CommandModel {
             receiver,
             _turn: turn,
         })
+    }
+
+    /// Takes the permits of the node and of the stream's shard, if this node leads it in `term`.
+    fn admit_to_shard(
+        &self,
+        stream: &StreamName,
+        term: Option<u64>,
+        bytes: usize,
+    ) -> Result<(Arc<ShardTerm>, Permit), Failure> {
+        let (handle, shard_term) = self.serving(stream)?;
+        if term.is_some_and(|term| term != shard_term.term()) {
+            return Err(Failure::new(
+                FailureKind::NoLeader,
+                "the shard's leader changed; nothing was stored",
+            ));
+        }
+        let services = &self.0.services;
+        let permit = services
+            .admission
+            .admit(handle.load(), bytes)
+            .map_err(|exhausted| overloaded(services, exhausted))?;
+        Ok((shard_term, permit))
+    }
+
+    /// Whether a request must [wait for room](Self::wait_for_room), or behind others that do.
+    fn must_queue(&self, shard_term: &ShardTerm, stream: &StreamName) -> bool {
+        let services = &self.0.services;
+        let has_room =
+            services.resident() < services.hard_bound() || shard_term.is_resident(stream);
+        !has_room || services.turns.is_taken(stream)
     }
 
     async fn wait_for_room(
@@ -415,6 +436,7 @@ impl CommandModel {
         }
         let handle = self.handle(stream)?;
         if let Some(shard_term) = handle.serving() {
+            check_partition_gate(&shard_term, stream)?;
             return Ok((handle, shard_term));
         }
         Err(match handle.refusal() {
@@ -460,6 +482,14 @@ impl CommandModel {
 #[must_use]
 pub fn weight(request: &CommandRequest) -> usize {
     request.body.len() + request.command.len() + 256
+}
+
+/// What is said of a write whose reply was dropped.
+fn unanswered() -> Failure {
+    Failure::new(
+        FailureKind::OutcomeUnknown,
+        "the shard stopped before it could answer; retry with the same idempotency key",
+    )
 }
 
 /// The refusal of a node that is shutting down.

@@ -24,6 +24,7 @@ use super::admission::Permit;
 use super::metrics::SequencerMetrics;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Accepted, Answer, Failure, FailureKind};
+use crate::format::group::Tracker;
 use crate::format::record::{Draft, Record};
 use crate::replay::ports::{Batch, Journal, Proposed, Replicator};
 
@@ -218,6 +219,17 @@ impl Sequencer {
     pub fn append(
         &self,
         record: NewRecord,
+        accepted: Accepted,
+        reply: Reply,
+    ) -> Option<(Ticket, Accepted)> {
+        self.append_group([record], accepted, reply)
+    }
+
+    /// The same for a [header and its members](crate::format::group), with nothing between them. The
+    /// ticket and the position are those of the last record.
+    pub(crate) fn append_group(
+        &self,
+        records: impl IntoIterator<Item = NewRecord>,
         mut accepted: Accepted,
         reply: Reply,
     ) -> Option<(Ticket, Accepted)> {
@@ -227,26 +239,28 @@ impl Sequencer {
             reply.fail(closed());
             return None;
         }
-        let first_position = inner.next_position;
-        let event_count = record.draft.event_count;
-        inner.next_position += u64::from(event_count);
-        inner.issued += 1;
+        for record in records {
+            let first_position = inner.next_position;
+            let event_count = record.draft.event_count;
+            inner.next_position += u64::from(event_count);
+            inner.issued += 1;
+            inner.queue.push_back(Record {
+                stream: record.stream,
+                first_sequence: record.first_sequence,
+                event_count,
+                first_position,
+                time_us: record.time_us,
+                key_hash: record.key_hash,
+                flags: record.flags,
+                bytes: record.draft.finish(first_position),
+            });
+        }
         let ticket = Ticket {
             number: inner.issued,
             last_position: inner.next_position - 1,
         };
         accepted.position.number = ticket.last_position;
         let answer = Answer::Accepted(accepted.clone());
-        inner.queue.push_back(Record {
-            stream: record.stream,
-            first_sequence: record.first_sequence,
-            event_count,
-            first_position,
-            time_us: record.time_us,
-            key_hash: record.key_hash,
-            flags: record.flags,
-            bytes: record.draft.finish(first_position),
-        });
         inner
             .held
             .push_back((ticket.number, Held::Command(reply, answer)));
@@ -366,20 +380,25 @@ impl Sequencer {
             && inner.queue.len() as u64 >= on_their_way
     }
 
-    /// The next batch and the tickets of its records.
+    /// The next batch and the tickets of its records. It never ends inside a group.
     fn take_batch(&self, inner: &mut Inner) -> Option<(Batch, std::ops::RangeInclusive<u64>)> {
         if !self.may_propose(inner) {
             return None;
         }
         let mut bytes = 0;
         let mut count = 0;
-        for record in inner.queue.iter().take(self.limits.batch_commands) {
+        let mut group = Tracker::default();
+        for (before, record) in inner.queue.iter().enumerate() {
             bytes += record.bytes.len();
-            // A single record may exceed the bound; it then travels alone.
-            if count > 0 && bytes > self.limits.batch_bytes {
+            let is_over = before >= self.limits.batch_commands || bytes > self.limits.batch_bytes;
+            // A single record or group may exceed the bounds; it then travels alone.
+            if count > 0 && is_over {
                 break;
             }
-            count += 1;
+            group.push(record);
+            if !group.is_open() {
+                count = before + 1;
+            }
         }
         let records: Arc<[Record]> = inner.queue.drain(..count).collect();
         let count = records.len() as u64;

@@ -15,9 +15,9 @@ use tokio::sync::Notify;
 
 use super::activation_queue::ActivationQueue;
 use super::activations::Activations;
-use super::actor::{AggregateActor, AggregateArguments, AggregateMessage};
+use super::actor::{AggregateActor, AggregateArguments, AggregateMessage, Lend};
 use super::admission::{Admission, Exhausted, Occupancy};
-use super::metrics::{CommandMetrics, ResidencyMetrics, SequencerMetrics};
+use super::metrics::{CommandMetrics, ResidencyMetrics, SequencerMetrics, TransactionMetrics};
 use super::sequencer::{Reply, Sequencer, closed};
 use super::spare_actors::SpareActors;
 use super::state_cache::{CachedState, Partition, StateCache};
@@ -61,6 +61,7 @@ pub struct Services {
     pub metrics: ResidencyMetrics,
     /// Counters of sequencers.
     pub sequencer_metrics: Arc<SequencerMetrics>,
+    pub(crate) transaction_metrics: TransactionMetrics,
     pub(crate) cache: StateCache,
     resident: AtomicUsize,
     /// The sum of [`Occupancy::large_bytes`].
@@ -96,6 +97,7 @@ impl Services {
             limits,
             metrics: ResidencyMetrics::default(),
             sequencer_metrics: Arc::default(),
+            transaction_metrics: TransactionMetrics::default(),
             cache: StateCache::default(),
             resident: AtomicUsize::new(0),
             resident_bytes: AtomicUsize::new(0),
@@ -200,6 +202,13 @@ pub(crate) struct Resident {
     passivate: fn(&ActorCell),
 }
 
+/// The actor of a transaction's participant, which stays while the transaction has its permit.
+pub(crate) struct Lender {
+    cell: ActorCell,
+    /// Sends [`AggregateMessage::Lend`] in the actor's own message type.
+    send: fn(&ActorCell, Lend),
+}
+
 /// A shard's sequencer and resident aggregates for one term of leadership.
 pub struct ShardTerm {
     shard: ShardId,
@@ -211,6 +220,8 @@ pub struct ShardTerm {
     pub(crate) spares: SpareActors,
     /// The stream of this term's effect updates and its sequence number, once there is one.
     pub(crate) bookkeeping: Mutex<Option<(StreamName, u64)>>,
+    /// Held while a transaction enters its participants' mailboxes.
+    lending: Mutex<()>,
 }
 
 impl std::fmt::Debug for ShardTerm {
@@ -238,6 +249,7 @@ impl ShardTerm {
             supervisor,
             registry: DashMap::with_shard_amount(8),
             bookkeeping: Mutex::default(),
+            lending: Mutex::default(),
         })
     }
 
@@ -291,13 +303,55 @@ impl ShardTerm {
         mut reply: Reply,
         message: impl FnOnce(Reply) -> AggregateMessage<A>,
     ) {
-        let entered = match self.registry.get(stream) {
-            Some(resident) => self.enter(&resident, &mut reply),
+        let cell = match self.actor::<A>(stream, metrics, &mut reply) {
+            Ok(cell) => cell,
+            Err(failure) => return reply.fail(failure),
+        };
+        if let Err(MessagingErr::SendErr(message)) = cell.send_message(message(reply)) {
+            // The actor stopped with its `ShardTerm` between the look-up and now.
+            message.fail(closed());
+        }
+    }
+
+    /// Adds a participant to the permit of a transaction, starting its actor if need be.
+    pub(crate) fn lender<A: Aggregate>(
+        self: &Arc<Self>,
+        stream: &StreamName,
+        metrics: &Arc<CommandMetrics>,
+        reply: &mut Reply,
+    ) -> Result<Lender, Failure> {
+        Ok(Lender {
+            cell: self.actor::<A>(stream, metrics, reply)?,
+            send: |cell, lend| {
+                // A message that is dropped tells its transaction so.
+                let _stopped = cell.send_message(AggregateMessage::<A>::Lend(lend));
+            },
+        })
+    }
+
+    /// Puts a transaction into the mailboxes of all its participants. Transactions have one order in all
+    /// mailboxes, so the oldest never waits for a younger one.
+    pub(crate) fn request_loans(&self, lenders: &[Lender], messages: Vec<Lend>) {
+        let _in_order = self.lending.lock();
+        for (lender, message) in lenders.iter().zip(messages) {
+            (lender.send)(&lender.cell, message);
+        }
+    }
+
+    /// Finds or starts the stream's actor, and adds its share to the permit.
+    fn actor<A: Aggregate>(
+        self: &Arc<Self>,
+        stream: &StreamName,
+        metrics: &Arc<CommandMetrics>,
+        reply: &mut Reply,
+    ) -> Result<ActorCell, Failure> {
+        match self.registry.get(stream) {
+            Some(resident) => self.enter(&resident, reply),
             None => match self.registry.entry(stream.clone()) {
-                Entry::Occupied(entry) => self.enter(entry.get(), &mut reply),
+                Entry::Occupied(entry) => self.enter(entry.get(), reply),
                 Entry::Vacant(entry) => match self.start::<A>(stream, metrics) {
                     Ok(resident) => {
-                        let entered = self.enter(&resident, &mut reply);
+                        let entered = self.enter(&resident, reply);
                         // Counted before anybody else can see it and count it out.
                         self.services.arrived();
                         entry.insert(resident);
@@ -306,14 +360,6 @@ impl ShardTerm {
                     Err(failure) => Err(failure),
                 },
             },
-        };
-        let cell = match entered {
-            Ok(cell) => cell,
-            Err(failure) => return reply.fail(failure),
-        };
-        if let Err(MessagingErr::SendErr(message)) = cell.send_message(message(reply)) {
-            // The actor stopped with its `ShardTerm` between the look-up and now.
-            message.fail(closed());
         }
     }
 

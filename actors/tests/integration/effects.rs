@@ -2,12 +2,16 @@
 //! the bytes that it stores for them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
 use phalanx_actors::format::lasting::{Cause, LastingKey, Outcome};
+use phalanx_actors::format::version;
 use phalanx_actors::names::Position;
 use phalanx_actors::prelude::*;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
+use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+use serde_json::json;
 
 use crate::booking::{Seat, SeatCommand};
 use crate::support::{
@@ -77,6 +81,9 @@ impl Aggregate for Probe {
             }
             "invalid id" => {
                 effects.send::<Self>("no id", plain());
+            }
+            "partition" => {
+                effects.send::<Self>("p!other", plain());
             }
             "unknown type" => {
                 effects.send::<Seat>("12a", SeatCommand::Reserve {});
@@ -192,6 +199,42 @@ async fn a_timer_that_is_replaced_or_cancelled_on_its_way_is_dropped() {
         assert!(accepted(world.ask("a", fire).await).events.is_empty());
         assert_eq!(world.total("a").await, 2);
     }
+}
+
+#[tokio::test]
+async fn only_a_stored_transaction_sets_and_cancels_timers() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    world.clock.set_wall_us(DUE_US);
+    let list = |items: [(&str, &str); 2]| {
+        let items = items.map(|(id, effect)| {
+            let body = json!({"effect": effect});
+            json!({"aggregate_type": "tally", "aggregate_id": id, "command": "Run", "body": body})
+        });
+        TransactionEnvelope::new(command("", &json!({"commands": items}).to_string()))
+    };
+    let set = list([("a", "none"), ("b", "timer")]);
+    let set = world.model.transact(None, set).await;
+    assert!(matches!(set, TransactionAnswer::Accepted { .. }), "{set:?}");
+    let fire = delivery(&newest_effect(&world), run("none"));
+    let cancel = list([("b", "cancel"), ("b", "invalid id")]);
+    let cancel = world.model.transact(None, cancel).await;
+    assert!(matches!(cancel, TransactionAnswer::Aborted { .. }));
+    let fired = accepted(world.ask("b", fire).await);
+    assert_eq!((fired.sequence_number, fired.events.len()), (2, 1));
+}
+
+#[tokio::test]
+async fn an_effect_for_a_partition_needs_format_3() {
+    let world = World::of::<Probe>(Arc::default()).await;
+    let has_older_member = &world.journal.has_older_member;
+    has_older_member.store(true, Ordering::Release);
+    let refused = world.ask("a", run("partition")).await;
+    assert_eq!(failed(refused), FailureKind::NotReady);
+    has_older_member.store(false, Ordering::Release);
+    accepted(world.ask("a", run("send")).await);
+    accepted(world.ask("a", run("partition")).await);
+    let formats: Vec<u32> = world.journal.log().iter().map(version::required).collect();
+    assert_eq!(formats, [2, 3]);
 }
 
 #[tokio::test]

@@ -25,5 +25,6 @@ mod snapshots;
 mod state_cache;
 mod support;
 mod testkit;
+mod transaction_runtime;
 mod unchanged_reads;
 mod world_transactions;

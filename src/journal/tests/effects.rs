@@ -8,9 +8,10 @@ use phalanx_actors::format::effects::{
     self, Action, BOOKKEEPING_TYPE, Delivery, EffectId, Fill, JsonCommand, Reply, Section,
     StoredEffect, Timer, Update,
 };
+use phalanx_actors::format::group;
 use phalanx_actors::format::lasting::{Cause, Receipt, Refusal};
 use phalanx_actors::format::record::{
-    Draft, FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordHead, hash_key,
+    Draft, FLAG_EFFECTS, FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record, RecordHead, hash_key,
 };
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::ports::Journal as _;
@@ -262,6 +263,32 @@ fn lasting_keys_and_receipts_outlive_the_retention() {
         assert_eq!(find("a", "lasting").as_ref(), Some(&records[1]));
         assert_eq!(find("nobody", "refused").as_ref(), Some(&records[2]));
         assert_eq!(find("a", "refused"), None);
+    }
+}
+
+#[test]
+fn the_key_of_a_group_belongs_to_its_first_participant_and_expires() {
+    for bench in Bench::all() {
+        let header = |id, time_us, position| {
+            let draft = group::test_header(&stream(id), 1, time_us);
+            Record::from_stored(draft.finish(position)).unwrap()
+        };
+        let now = Timestamp::now();
+        let records = vec![
+            header("old", TIME_US, 1),
+            keyed("a", 1, 1, 2, "transaction", FLAG_GENERATED_KEY),
+            header("new", now.as_microsecond(), 3),
+            keyed("a", 2, 1, 4, "transaction", FLAG_GENERATED_KEY),
+        ];
+        let journal = bench.open();
+        commit(&journal, 1, vec![blank(0), entry(1, records.clone())]);
+        let journal = bench.reopen(journal);
+        let find = |id| {
+            let found = journal.find_key(1, &stream(id), hash_key("transaction"), now);
+            found.unwrap()
+        };
+        assert_eq!(find("new").as_ref(), Some(&records[2]));
+        assert_eq!(find("old"), None);
     }
 }
 

@@ -182,7 +182,8 @@ fn put_runs(
                 continue;
             }
             let is_lasting = record.flags & FLAG_LASTING_KEY != 0;
-            match is_lasting {
+            // Receipts and the headers of groups hold the key of another stream.
+            match record.flags & FLAG_EFFECTS != 0 {
                 true => {
                     rows::dedup_key(key, shard, &effects::home_stream(record)?, record.key_hash)
                 }

@@ -6,13 +6,17 @@
 //! Invariant: results depend only on records, never on the state, so a retry is answered even when
 //! the state is unreliable.
 
-use std::collections::VecDeque;
+mod transaction;
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+pub(super) use self::transaction::Earlier;
 use super::message::{CommandMessage, Key};
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution;
 use crate::api::names::{Position, StreamName};
-use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind};
+use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind, Origin};
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting;
 use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView, hash_key};
@@ -36,6 +40,8 @@ pub(crate) struct PendingKey {
     pub(crate) request_id: Option<u64>,
     pub(crate) ticket: u64,
     pub(crate) accepted: Accepted,
+    /// Set for a transaction, whose `accepted` has only its position.
+    pub(crate) results: Option<Arc<[Accepted]>>,
 }
 
 impl Keys {
@@ -187,12 +193,17 @@ fn is_retry<A: Aggregate>(
     if message.key.is_of_effect() {
         return true;
     }
-    let sender = message.origin.as_ref().and_then(|o| o.principal.as_deref());
+    !is_foreign(term, message.origin.as_deref(), principal)
+        && fingerprint.matches(&message.fingerprint)
+}
+
+/// Whether the reply that was stored for `principal` is withheld from this sender.
+fn is_foreign(term: &ShardTerm, origin: Option<&Origin>, principal: u128) -> bool {
+    let sender = origin.and_then(|origin| origin.principal.as_deref());
     // A command from before there was authentication belongs to nobody, and its retry must still work.
-    let is_foreign = term.services().restricts_replays()
+    term.services().restricts_replays()
         && principal != 0
-        && principal != principal_hash(sender.unwrap_or_default());
-    !is_foreign && fingerprint.matches(&message.fingerprint)
+        && principal != principal_hash(sender.unwrap_or_default())
 }
 
 /// Renders the stored reply of a record; `None` when another key happens to have the same hash.
@@ -252,7 +263,7 @@ fn nameless_views(record: &Record) -> Vec<EventView> {
 }
 
 /// The events of a stored record as the first reply showed them, whatever became of their types since.
-fn stored_views<A: Aggregate>(
+pub(crate) fn stored_views<A: Aggregate>(
     view: &RecordView<'_>,
     representation: bool,
 ) -> Result<Vec<EventView>, String> {

@@ -3,18 +3,20 @@
 //! Everything except loading is synchronous. An `Err` from a method quarantines the aggregate,
 //! because its state is no longer reliable.
 
+mod loan;
 mod residency;
 
 use std::sync::Arc;
 
 use jiff::Timestamp;
 
+pub(super) use self::loan::Loan;
 use super::keys::{Keys, PendingKey, principal_hash};
 use super::lookup::Stored;
 use super::message::CommandMessage;
 use super::quarantined;
 use super::request::{Content, Request, circumstances, receipt_record};
-use super::room::{check_call_gate, check_format_gate, check_room};
+use super::room::{check_effect_gate, check_format_gate, check_room};
 use super::size::StateSize;
 use super::timers::{RecentTimers, is_early};
 use crate::api::aggregate::{Aggregate, Context};
@@ -56,11 +58,21 @@ pub(crate) struct Live<A: Aggregate> {
 }
 
 /// What a decision led to.
-enum Plan {
+pub(super) enum Plan {
     /// There are no events to store.
     Answer(Answer),
     /// The events are folded; their record, with these effects, is to be appended.
     Store(NewRecord, Accepted, Vec<StoredEffect>),
+}
+
+impl Plan {
+    fn count(&self, metrics: &CommandMetrics) {
+        match self {
+            Self::Store(..) | Self::Answer(Answer::Accepted(_)) => metrics.accepted.increment(1),
+            Self::Answer(Answer::Rejected { .. }) => metrics.rejected.increment(1),
+            Self::Answer(_) => {}
+        }
+    }
 }
 
 impl<A: Aggregate> Live<A> {
@@ -172,11 +184,13 @@ impl<A: Aggregate> Live<A> {
             dry_run,
             traceparent: traceparent.as_deref().unwrap_or_default(),
             circumstances: origin.as_deref().map(circumstances).unwrap_or_default(),
+            group_time_us: None,
         };
         let plan = match command {
             Err(answer) => Ok(Plan::Answer(*answer)),
             Ok(command) if holds(precondition, self.folded.sequence) => {
-                fold::guarded(|| self.plan(stream, shard_term, metrics, command, &request))
+                fold::guarded(|| self.plan(stream, shard_term, command, &request))
+                    .inspect(|plan| plan.count(metrics))
             }
             Ok(_) => Ok(Plan::Answer(Answer::SequenceMismatch {
                 current_sequence_number: self.folded.sequence,
@@ -187,9 +201,7 @@ impl<A: Aggregate> Live<A> {
             Ok(Plan::Store(record, accepted, effects)) => {
                 let first_sequence = record.first_sequence;
                 if let Some(position) = self.append(shard_term, record, accepted, &request, reply) {
-                    self.folded.position = position;
-                    self.timers
-                        .note(shard_term, effects, first_sequence, position);
+                    self.note_appended(shard_term, effects, first_sequence, position);
                     self.snapshot_if_due(stream, shard_term);
                 }
             }
@@ -209,17 +221,16 @@ impl<A: Aggregate> Live<A> {
         &mut self,
         stream: &StreamName,
         shard_term: &ShardTerm,
-        metrics: &CommandMetrics,
         command: A::Command,
         request: &Request<'_>,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
         let circumstances = request.circumstances;
-        let now_us = services
-            .clock
-            .now()
-            .as_microsecond()
-            .max(self.folded.last_time_us);
+        let is_alone = request.group_time_us.is_none();
+        let now_us = request.group_time_us.unwrap_or_else(|| {
+            let clock_us = services.clock.now().as_microsecond();
+            clock_us.max(self.folded.last_time_us)
+        });
         let context = Context {
             aggregate_id: stream.id(),
             sequence_number: self.folded.sequence,
@@ -229,10 +240,7 @@ impl<A: Aggregate> Live<A> {
         };
         let mut events = match A::decide(&self.folded.state, command, &context) {
             Ok(events) => events,
-            Err(rejection) => {
-                metrics.rejected.increment(1);
-                return Ok(Plan::Answer(rejected(&rejection)?));
-            }
+            Err(rejection) => return Ok(Plan::Answer(rejected(&rejection)?)),
         };
         let encoded = match EncodedEvents::new::<A>(self.schema, &mut events) {
             Ok(encoded) => encoded,
@@ -242,14 +250,16 @@ impl<A: Aggregate> Live<A> {
         };
         let store = !events.is_empty() && !request.dry_run;
         let is_lasting = request.key.lasting.is_some();
-        if store && let Err(failure) = check_room(shard_term, stream, is_lasting) {
+        if store
+            && is_alone
+            && let Err(failure) = check_room(shard_term, stream, is_lasting)
+        {
             // A newer leader may have stored the command without this node knowing.
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         let views = event_views::<A>(&events, self.folded.sequence + 1, request.representation)?;
         let mut accepted = self.accepted(stream, shard_term, views);
         if !store {
-            metrics.accepted.increment(1);
             return Ok(Plan::Answer(Answer::Accepted(accepted)));
         }
         accepted.created = self.folded.sequence == 0;
@@ -260,7 +270,6 @@ impl<A: Aggregate> Live<A> {
                 return Ok(Plan::Answer(Answer::Failed(failure)));
             }
         };
-        metrics.accepted.increment(1);
         let section = Section {
             cause: request.cause().cloned(),
             effects,
@@ -276,10 +285,11 @@ impl<A: Aggregate> Live<A> {
             state: self.state_hash(shard_term, accepted.sequence_number),
             section: has_section.then_some(&section),
             step_id: request.step_id(shard_term, &accepted.events),
+            header: None,
         });
         let record = record.map_err(|error| error.to_string())?;
         let (weight, most) = (record.draft.weight(), services.limits.max_record_bytes);
-        if weight > most {
+        if is_alone && weight > most {
             return Err(format!(
                 "its events take {weight} bytes, but at most {most} can be replicated"
             ));
@@ -330,7 +340,7 @@ impl<A: Aggregate> Live<A> {
         if !effects.is_empty() {
             check_format_gate(term)?;
         }
-        check_call_gate(term, &effects)?;
+        check_effect_gate(term, &effects)?;
         Ok(effects)
     }
 
@@ -378,8 +388,21 @@ impl<A: Aggregate> Live<A> {
             request_id: request.key.request_id,
             ticket: ticket.number,
             accepted,
+            results: None,
         });
         Some(ticket.last_position)
+    }
+
+    /// Notes where a record of this aggregate ends, and its timers.
+    fn note_appended(
+        &mut self,
+        term: &ShardTerm,
+        effects: Vec<StoredEffect>,
+        first_sequence: u64,
+        position: u64,
+    ) {
+        self.folded.position = position;
+        self.timers.note(term, effects, first_sequence, position);
     }
 
     fn position(&self, shard_term: &ShardTerm) -> Position {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::AggregateArguments;
+use super::lending::Lend;
 use crate::api::aggregate::Aggregate;
 use crate::api::request::{Answer, CommandRequest, Failure, Origin, Precondition};
 use crate::format::effects::EffectId;
@@ -18,6 +19,8 @@ pub(crate) enum AggregateMessage<A: Aggregate> {
     Command(Box<CommandMessage<A>>),
     /// Answer the state.
     Read(Reply),
+    /// Lend the state to a transaction, and wait until it is back.
+    Lend(Lend),
     /// Nothing is in flight and nothing more will come for this aggregate: save what helps and drop it.
     Passivate,
     /// To a spare actor: take on this aggregate.
@@ -93,6 +96,18 @@ impl Key {
         Refusal::asked_by(request)
     }
 
+    /// What tells a retry under this key from another use of it.
+    pub(crate) fn fingerprint(&self, name: &str, body: &[u8]) -> Fingerprint {
+        if let Some(digest) = &self.request_digest {
+            Fingerprint::of_bytes(name, digest)
+        } else if self.is_new || self.is_of_effect() {
+            // A key that a node made up is only ever retried by that node, with the same bytes.
+            Fingerprint::of_bytes(name, body)
+        } else {
+            Fingerprint::of_value(name, body)
+        }
+    }
+
     /// The key's other spelling and its hash, if the key may have been used before.
     pub(crate) fn other_spelling(&self) -> Option<(String, u128)> {
         if self.is_new || self.is_of_effect() {
@@ -110,10 +125,11 @@ impl Key {
 }
 
 impl<A: Aggregate> AggregateMessage<A> {
-    /// The idempotency key, if this is a command.
+    /// The idempotency key, if this is a command, or a transaction whose key belongs to this aggregate.
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {
             Self::Command(command) => Some(&command.key),
+            Self::Lend(lend) => lend.own_request().map(|request| &request.key),
             Self::Read(_) | Self::Passivate | Self::Assign(_) => None,
         }
     }
@@ -123,14 +139,17 @@ impl<A: Aggregate> AggregateMessage<A> {
         match self {
             Self::Command(command) => Some(command.reply),
             Self::Read(reply) => Some(reply),
-            Self::Passivate | Self::Assign(_) => None,
+            Self::Lend(_) | Self::Passivate | Self::Assign(_) => None,
         }
     }
 
     /// Answers whoever waits for this message that there is no answer.
     pub(crate) fn fail(self, failure: Failure) {
-        if let Some(reply) = self.into_reply() {
-            reply.fail(failure);
+        match self {
+            Self::Command(command) => command.reply.fail(failure),
+            Self::Read(reply) => reply.fail(failure),
+            Self::Lend(lend) => lend.decline(0, failure),
+            Self::Passivate | Self::Assign(_) => {}
         }
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn store_or_fail<A: Aggregate>(
         dry_run: false,
         traceparent: message.traceparent.as_deref().unwrap_or_default(),
         circumstances: origin.map(circumstances).unwrap_or_default(),
+        group_time_us: None,
     };
     let accepted = receipt.reply(Position {
         shard: term.shard(),
@@ -57,6 +58,7 @@ pub(super) fn store_or_fail<A: Aggregate>(
             request_id: request.key.request_id,
             ticket: appended.number,
             accepted,
+            results: None,
         });
     }
 }

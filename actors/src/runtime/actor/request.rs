@@ -1,4 +1,4 @@
-//! Builds the records of a decided command: that of its events, or its receipt.
+//! Builds the records of a decided request: that of a command's events, a receipt, or the header of a group.
 
 use jiff::Timestamp;
 
@@ -8,6 +8,7 @@ use crate::api::names::StreamName;
 use crate::api::request::{EventView, Failure, FailureKind, Origin};
 use crate::format::codec::CodecError;
 use crate::format::effects::{self, BOOKKEEPING_TYPE, Section, StepId};
+use crate::format::group::Header;
 use crate::format::idempotency::Fingerprint;
 use crate::format::lasting::{Cause, Receipt};
 use crate::format::record::{
@@ -28,6 +29,9 @@ pub(super) struct Request<'a> {
     pub(super) dry_run: bool,
     pub(super) traceparent: &'a str,
     pub(super) circumstances: CommandMetadata<'a>,
+    /// Set for a command of a transaction: the time of its group. The group is checked as a whole for room
+    /// and size.
+    pub(super) group_time_us: Option<i64>,
 }
 
 /// What a record holds besides its request.
@@ -40,6 +44,8 @@ pub(super) struct Content<'a> {
     pub(super) state: Option<StateHash>,
     pub(super) section: Option<&'a Section>,
     pub(super) step_id: Option<StepId>,
+    /// In place of a section.
+    pub(super) header: Option<&'a Header>,
 }
 
 impl Request<'_> {
@@ -64,6 +70,7 @@ impl Request<'_> {
             state: content.state,
         };
         let Fingerprint { exact, canonical } = self.fingerprint;
+        let has_section = content.section.is_some() || content.header.is_some();
         let head = RecordHead {
             stream: content.stream.as_str(),
             first_sequence: content.first_sequence,
@@ -76,14 +83,18 @@ impl Request<'_> {
                 | flag_if(self.representation, FLAG_REPRESENTATION)
                 | flag_if(!self.key.remembered, FLAG_GENERATED_KEY)
                 | flag_if(canonical.is_some(), FLAG_METADATA)
-                | flag_if(content.section.is_some(), FLAG_EFFECTS)
+                | flag_if(has_section, FLAG_EFFECTS)
                 | flag_if(self.key.lasting.is_some(), FLAG_LASTING_KEY)
                 | trailer.flags(),
             traceparent: self.traceparent,
         };
         let section = content.section.map(|section| (section, content.step_id));
+        let draft = match content.header {
+            Some(header) => header.draft(&head, content.events, trailer, canonical)?,
+            None => Draft::build(&head, content.events, trailer, canonical, section)?,
+        };
         Ok(NewRecord {
-            draft: Draft::build(&head, content.events, trailer, canonical, section)?,
+            draft,
             stream: content.stream.clone(),
             first_sequence: head.first_sequence,
             time_us: head.time_us,
@@ -111,6 +122,28 @@ impl Request<'_> {
             state: None,
             section: Some(&section),
             step_id: None,
+            header: None,
+        })
+    }
+
+    /// A key can be used again after it has expired, so a header's stream is named after its first member.
+    pub(super) fn header(
+        &self,
+        header: &Header,
+        first: &NewRecord,
+    ) -> Result<NewRecord, CodecError> {
+        let id = hash_key(&format!("{} {}", first.stream, first.first_sequence));
+        let stream = StreamName::new(BOOKKEEPING_TYPE, &format!("t.{id:032x}"));
+        self.record(&Content {
+            stream: &stream.map_err(CodecError::encoding)?,
+            first_sequence: 1,
+            event_count: 1,
+            time_us: first.time_us,
+            events: &effects::bookkeeping_events()?,
+            state: None,
+            section: None,
+            step_id: None,
+            header: Some(header),
         })
     }
 }

@@ -5,6 +5,7 @@ use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::calls::has_call;
 use crate::format::effects::StoredEffect;
+use crate::format::version::targets_partition;
 use crate::runtime::shard_term::ShardTerm;
 
 /// The one hidden type that format 1 has.
@@ -46,12 +47,32 @@ pub(crate) fn check_format_gate(term: &ShardTerm) -> Result<(), Failure> {
     Err(Failure::format_gate())
 }
 
-/// Refuses calls while a member may run a release that would take them for commands.
-pub(super) fn check_call_gate(term: &ShardTerm, effects: &[StoredEffect]) -> Result<(), Failure> {
-    if !has_call(effects) || term.services().journal.accepts_format_3() {
+/// Refuses effects while a member may run a release that would take a call for a command, or could not read
+/// the target's id.
+pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> Result<(), Failure> {
+    if has_call(effects) {
+        check_format_3_gate(term, "a call")
+    } else if targets_partition(effects) {
+        check_format_3_gate(term, "an effect for an id with `!`")
+    } else {
+        Ok(())
+    }
+}
+
+pub(crate) fn check_partition_gate(term: &ShardTerm, stream: &StreamName) -> Result<(), Failure> {
+    match stream.partition() {
+        Some(_) => check_format_3_gate(term, "an id with `!`"),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn check_format_3_gate(term: &ShardTerm, what: &str) -> Result<(), Failure> {
+    if term.services().journal.accepts_format_3() {
         return Ok(());
     }
-    let detail = "a call needs data format 3, which is written only after every member of the cluster reads \
-                  it; start or upgrade the others. Nothing was stored";
+    let detail = format!(
+        "{what} needs data format 3, which is written only after every member of the cluster reads it; \
+         start or upgrade the others. Nothing was stored"
+    );
     Err(Failure::new(FailureKind::NotReady, detail))
 }

@@ -7,6 +7,7 @@ use crate::format::state_hash::encoded_len;
 /// Smaller states weigh less than their actors, whose number is bounded.
 const LARGE_STATE_BYTES: usize = 4096;
 
+#[derive(Clone)]
 pub(super) struct StateSize {
     measured: usize,
     /// Bytes of records since then.

@@ -52,6 +52,11 @@ impl RecentTimers {
         }
     }
 
+    /// The position of the newest change that the journal may not have indexed yet; 0 if there is none.
+    pub(super) fn newest_position(&self) -> u64 {
+        self.0.back().map_or(0, |change| change.position)
+    }
+
     /// Whether the effect `id` is the aggregate's timer of this name, given the one in the index.
     pub(super) fn is_current(
         &self,

@@ -10,7 +10,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::evolution;
 use crate::api::names::{Position, ShardId, StreamName};
-use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, StateView};
+use crate::api::request::{Answer, CommandRequest, EventView, Failure, FailureKind, StateView};
 use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::correlation_id;
 use crate::format::idempotency::Fingerprint;
@@ -24,10 +24,10 @@ use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::verify::{self, StreamCheck};
-use crate::runtime::actor::{AggregateMessage, CommandMessage, Key};
+use crate::runtime::actor::{AggregateMessage, CommandMessage, Key, stored_views};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
-use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::shard_term::{Lender, ShardTerm};
 
 /// What the model asks of a type that it does not know statically.
 pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
@@ -58,6 +58,21 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
 
     /// Asks the aggregate for its state.
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
+
+    /// Makes the aggregate a participant of the transaction that has this reply.
+    fn lender(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        stream: &StreamName,
+        reply: &mut Reply,
+    ) -> Result<Lender, Failure>;
+
+    /// The events of a stored record as the first reply showed them, or why they cannot be read.
+    fn replayed_events(
+        &self,
+        view: &RecordView<'_>,
+        representation: bool,
+    ) -> Result<Vec<EventView>, Failure>;
 
     /// The events of a stored record, from sequence number `from` on.
     fn events(
@@ -209,13 +224,8 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         let fingerprint = if key.refusal(&request).is_some() {
             // Without the body, so that any later refusal counts as a retry and learns of the first.
             Fingerprint::of_bytes(&request.command, &[])
-        } else if let Some(digest) = &key.request_digest {
-            Fingerprint::of_bytes(&request.command, digest)
-        } else if key.is_new || key.is_of_effect() {
-            // A key that a node made up is only ever retried by that node, with the same bytes.
-            Fingerprint::of_bytes(&request.command, &request.body)
         } else {
-            Fingerprint::of_value(&request.command, &request.body)
+            key.fingerprint(&request.command, &request.body)
         };
         shard_term.deliver::<A>(stream, &self.metrics, reply, |reply| {
             AggregateMessage::Command(Box::new(CommandMessage {
@@ -259,6 +269,24 @@ impl<A: Aggregate> ErasedType for Typed<A> {
 
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
         shard_term.deliver::<A>(stream, &self.metrics, reply, AggregateMessage::Read);
+    }
+
+    fn lender(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        stream: &StreamName,
+        reply: &mut Reply,
+    ) -> Result<Lender, Failure> {
+        shard_term.lender::<A>(stream, &self.metrics, reply)
+    }
+
+    fn replayed_events(
+        &self,
+        view: &RecordView<'_>,
+        representation: bool,
+    ) -> Result<Vec<EventView>, Failure> {
+        fold::guarded(|| stored_views::<A>(view, representation))
+            .map_err(|reason| Failure::new(FailureKind::Internal, reason))
     }
 
     fn events(

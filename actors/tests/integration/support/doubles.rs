@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use phalanx_actors::format::{effects, group};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::{
     Batch, BoxFuture, Clock, Journal, JournalError, Proposed, ProposedCallback, Replicator,
 };
-use phalanx_actors::record::Record;
+use phalanx_actors::record::{FLAG_GENERATED_KEY, Record};
 use phalanx_actors::replay::builds::Builds;
 use tokio::sync::watch;
 
@@ -34,6 +35,7 @@ pub struct MemoryJournal {
     pub full: AtomicBool,
     pub behind: AtomicBool,
     pub short: AtomicBool,
+    pub has_older_member: AtomicBool,
     damaged: AtomicBool,
     pub reads: AtomicUsize,
     pub records_read: AtomicUsize,
@@ -62,6 +64,7 @@ impl Default for MemoryJournal {
             full: AtomicBool::new(false),
             behind: AtomicBool::new(false),
             short: AtomicBool::new(false),
+            has_older_member: AtomicBool::new(false),
             damaged: AtomicBool::new(false),
             reads: AtomicUsize::new(0),
             records_read: AtomicUsize::new(0),
@@ -216,12 +219,21 @@ impl Journal for MemoryJournal {
     ) -> Result<Option<Record>, JournalError> {
         self.is_whole(shard)?;
         let alive = now.as_microsecond() - KEY_LIFETIME_US;
+        let is_home = |r: &Record| match group::members(r) {
+            0 => r.stream == *stream,
+            _ => effects::home_stream(r).unwrap() == *stream,
+        };
         Ok(self.visible(|log| {
             log.iter()
                 .rev()
-                .find(|r| r.stream == *stream && r.key_hash == key_hash && r.time_us > alive)
+                .filter(|r| r.flags & FLAG_GENERATED_KEY == 0)
+                .find(|r| r.key_hash == key_hash && r.time_us > alive && is_home(r))
                 .cloned()
         }))
+    }
+
+    fn accepts_format_3(&self) -> bool {
+        !self.has_older_member.load(Ordering::Acquire)
     }
 
     fn builds(&self) -> &Builds {

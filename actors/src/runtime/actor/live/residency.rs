@@ -142,7 +142,8 @@ impl<A: Aggregate> Live<A> {
         Some(CachedState {
             snapshot: snapshot?,
             saved_sequence: self.snapshot_sequence,
-            needs_indexed: self.keys.newest_position(),
+            // A transaction leaves its key with the first participant only.
+            needs_indexed: (self.keys.newest_position()).max(self.timers.newest_position()),
         })
     }
 }

@@ -1,0 +1,302 @@
+//! Decides a transaction on the states that its participants have lent, and appends its group.
+//!
+//! It is synchronous, and ends before the fsync: the next commands are decided on top of it.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::keys::{PendingKey, principal_hash};
+use super::lending::TransactionRequest;
+use super::live::{Loan, Plan};
+use super::message::Key;
+use super::request::{Request, circumstances};
+use super::room::check_room;
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Accepted, Answer};
+use crate::api::transaction::members::{Aborted, AnyCommand, Members, internal};
+use crate::format::effects::StoredEffect;
+use crate::format::group::{Header, Item};
+use crate::format::idempotency::Fingerprint;
+use crate::runtime::sequencer::NewRecord;
+use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::transaction::{TransactionAnswer, TransactionReply, summary, without_events};
+use crate::runtime::types::Prepared;
+
+/// A transaction that is being decided.
+struct Decision<'a> {
+    term: &'a ShardTerm,
+    /// As its header will hold it.
+    request: Request<'a>,
+    /// The same key for the members, which the journal does not index.
+    member_key: Key,
+    /// In the order of the participants; never empty.
+    loans: &'a mut [Box<dyn Loan>],
+    home: StreamName,
+    /// The first participant's sequence number before the transaction.
+    home_sequence: u64,
+    time_us: i64,
+    /// The newest ticket that any of the states depends on.
+    ticket: u64,
+    /// The newest position among the states.
+    position: Position,
+    results: Vec<Accepted>,
+    /// The same as the header holds them.
+    items: Vec<Item>,
+    /// The participant of each accepted command.
+    commanded: Vec<usize>,
+    members: Vec<Member>,
+    records: Vec<NewRecord>,
+}
+
+/// What a participant must be told of its record once that is appended.
+struct Member {
+    participant: usize,
+    first_sequence: u64,
+    event_count: u32,
+    effects: Vec<StoredEffect>,
+}
+
+/// Decides, stores what happened, and leaves the reply with the sequencer. `loans` has every participant.
+pub(super) fn decide(
+    term: &ShardTerm,
+    request: &TransactionRequest,
+    prepared: Prepared,
+    loans: &mut [Box<dyn Loan>],
+    reply: TransactionReply,
+) {
+    // From before the clock is read until the group is in line, as for a command.
+    let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
+    let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
+    let mut decision = Decision::new(term, request, loans);
+    let header = match prepared.decide(&mut decision) {
+        Ok(()) => decision.header(),
+        Err(aborted) => Err(decision.abort(*aborted)),
+    };
+    match header {
+        Ok(Some(header)) => decision.append(header, reply),
+        Ok(None) => decision.answer_without_storing(reply),
+        Err(answer) => reply.refuse(term.sequencer(), decision.ticket, *answer),
+    }
+}
+
+impl<'a> Decision<'a> {
+    fn new(
+        term: &'a ShardTerm,
+        request: &'a TransactionRequest,
+        loans: &'a mut [Box<dyn Loan>],
+    ) -> Self {
+        let mut time_us = term.services().clock.now().as_microsecond();
+        let (mut ticket, mut number) = (0_u64, 0_u64);
+        for progress in loans.iter().map(|loan| loan.progress()) {
+            time_us = time_us.max(progress.last_time_us);
+            ticket = ticket.max(progress.ticket);
+            number = number.max(progress.position);
+        }
+        let origin = request.origin.as_deref();
+        Self {
+            term,
+            request: Request {
+                name: &request.name,
+                key: &request.key,
+                fingerprint: request.fingerprint,
+                representation: request.representation,
+                dry_run: request.dry_run,
+                traceparent: request.traceparent.as_deref().unwrap_or_default(),
+                circumstances: origin.map(circumstances).unwrap_or_default(),
+                group_time_us: Some(time_us),
+            },
+            member_key: Key::new(request.key.text.clone(), true, false, None, None),
+            home: loans[0].stream().clone(),
+            home_sequence: loans[0].progress().sequence,
+            loans,
+            time_us,
+            ticket,
+            position: Position {
+                shard: term.shard(),
+                number,
+            },
+            results: Vec::new(),
+            items: Vec::new(),
+            commanded: Vec::new(),
+            members: Vec::new(),
+            records: Vec::new(),
+        }
+    }
+
+    fn push_result(&mut self, participant: usize, result: Accepted) {
+        self.items.push(Item {
+            participant,
+            sequence_number: result.sequence_number,
+            event_count: result.events.len() as u32,
+        });
+        self.results.push(result);
+    }
+
+    fn abort(&self, aborted: Aborted) -> Box<TransactionAnswer> {
+        let Aborted { item, answer } = aborted;
+        if matches!(answer, Answer::Rejected { .. }) {
+            let metrics = &self.term.services().transaction_metrics;
+            metrics.rejected.increment(1);
+        }
+        Box::new(TransactionAnswer::Aborted { item, answer })
+    }
+
+    /// The group's header if it is to be stored, or why it cannot be.
+    fn header(&mut self) -> Result<Option<NewRecord>, Box<TransactionAnswer>> {
+        let Some(first) = self.records.first() else {
+            return Ok(None);
+        };
+        let failed = |failure| Box::new(TransactionAnswer::Failed(failure));
+        let header = Header {
+            participants: self.loans.iter().map(|it| it.stream().clone()).collect(),
+            home_sequence: self.home_sequence,
+            members: self.records.len() as u32,
+            items: std::mem::take(&mut self.items),
+        };
+        let header = self.request.header(&header, first);
+        let header = header.map_err(|error| failed(internal(error.to_string())))?;
+        let members: usize = self.records.iter().map(|it| it.draft.weight()).sum();
+        let bytes = header.draft.weight() + members;
+        let limit = self.term.services().limits.max_record_bytes;
+        if bytes > limit {
+            return Err(Box::new(TransactionAnswer::TooLarge { bytes, limit }));
+        }
+        if self.request.dry_run {
+            return Ok(None);
+        }
+        check_room(self.term, &self.home, true).map_err(failed)?;
+        Ok(Some(header))
+    }
+
+    /// For a dry run, or a transaction without events.
+    fn answer_without_storing(mut self, reply: TransactionReply) {
+        self.count_accepted();
+        for result in &mut self.results {
+            result.created = false;
+        }
+        let answer = Answer::Accepted(summary(&self.home, self.position));
+        let reply = reply.accept(self.results.into());
+        self.term.sequencer().read_after(self.ticket, answer, reply);
+    }
+
+    fn append(self, header: NewRecord, reply: TransactionReply) {
+        self.count_accepted();
+        let term = self.term;
+        let results: Arc<[Accepted]> = self.results.into();
+        let appended = term.sequencer().append_group(
+            std::iter::once(header).chain(self.records),
+            summary(&self.home, self.position),
+            reply.accept(Arc::clone(&results)),
+        );
+        let Some((ticket, accepted)) = appended else {
+            return;
+        };
+        let events: u64 = self
+            .members
+            .iter()
+            .map(|it| u64::from(it.event_count))
+            .sum();
+        let mut position = ticket.last_position - events;
+        for member in self.members {
+            position += u64::from(member.event_count);
+            let loan = &mut self.loans[member.participant];
+            loan.note_appended(term, member.effects, member.first_sequence, position);
+        }
+        for loan in self.loans.iter_mut() {
+            loan.keep(term, ticket.number);
+        }
+        self.loans[0].keys().push(PendingKey {
+            hash: self.request.key.hash,
+            fingerprint: self.request.fingerprint,
+            principal: principal_hash(self.request.circumstances.principal),
+            request_id: self.request.key.request_id,
+            ticket: ticket.number,
+            accepted,
+            results: Some(results),
+        });
+    }
+
+    fn count_accepted(&self) {
+        let metrics = &self.term.services().transaction_metrics;
+        metrics.accepted.increment(1);
+        for &participant in &self.commanded {
+            self.loans[participant].metrics().accepted.increment(1);
+        }
+    }
+}
+
+impl Members for Decision<'_> {
+    fn now(&self) -> Timestamp {
+        Timestamp::from_microsecond(self.time_us).unwrap_or_default()
+    }
+
+    fn principal(&self) -> Option<&str> {
+        Some(self.request.circumstances.principal).filter(|name| !name.is_empty())
+    }
+
+    fn occurred_at(&self) -> Option<Timestamp> {
+        self.request.circumstances.occurred_at()
+    }
+
+    fn state(&self, participant: usize) -> &dyn Any {
+        self.loans[participant].state()
+    }
+
+    fn sequence_number(&self, participant: usize) -> u64 {
+        self.loans[participant].progress().sequence
+    }
+
+    fn send(
+        &mut self,
+        participant: usize,
+        name: &str,
+        command: AnyCommand,
+    ) -> Result<(), Box<Answer>> {
+        let request = Request {
+            name,
+            key: &self.member_key,
+            // Only the header tells a retry from a reused key.
+            fingerprint: Fingerprint {
+                exact: [0; 16],
+                canonical: None,
+            },
+            representation: self.request.representation,
+            // Later items must see the events. A dry run is undone as a whole.
+            dry_run: false,
+            traceparent: self.request.traceparent,
+            circumstances: self.request.circumstances,
+            group_time_us: self.request.group_time_us,
+        };
+        let loan = &mut self.loans[participant];
+        let result = match loan.plan(self.term, command, &request) {
+            Plan::Store(record, result, effects) => {
+                self.members.push(Member {
+                    participant,
+                    first_sequence: record.first_sequence,
+                    event_count: record.draft.event_count,
+                    effects,
+                });
+                self.records.push(record);
+                result
+            }
+            Plan::Answer(Answer::Accepted(result)) => result,
+            Plan::Answer(answer) => {
+                if matches!(answer, Answer::Rejected { .. }) {
+                    loan.metrics().rejected.increment(1);
+                }
+                return Err(Box::new(answer));
+            }
+        };
+        self.push_result(participant, result);
+        self.commanded.push(participant);
+        Ok(())
+    }
+
+    fn observe(&mut self, participant: usize) {
+        let loan = &self.loans[participant];
+        let result = without_events(loan.stream(), loan.progress().sequence, self.position);
+        self.push_result(participant, result);
+    }
+}

@@ -1,0 +1,167 @@
+//! Finds the reply to a transaction that was sent before, among the keys of its first participant.
+
+use std::sync::Arc;
+
+use super::{Keys, is_foreign, nameless_views, principal_hash};
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Accepted, Failure, FailureKind};
+use crate::format::codec::CodecError;
+use crate::format::group;
+use crate::format::idempotency::Fingerprint;
+use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView};
+use crate::replay::fold::LoadError;
+use crate::runtime::actor::lending::TransactionRequest;
+use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::transaction::{summary, without_events};
+
+/// The summary and the results of an accepted transaction.
+type StoredReply = (Accepted, Arc<[Accepted]>);
+
+/// An earlier use of a transaction's key.
+pub(in crate::runtime::actor) struct Earlier {
+    /// The ticket of its last record; 0 if it was read from the journal.
+    pub(in crate::runtime::actor) ticket: u64,
+    /// `None` if it was another request.
+    pub(in crate::runtime::actor) reply: Option<StoredReply>,
+}
+
+impl Keys {
+    /// `stored` is what the journal has under the key.
+    pub(in crate::runtime::actor) async fn earlier_transaction(
+        &self,
+        home: &StreamName,
+        term: &ShardTerm,
+        request: &TransactionRequest,
+        stored: &[Record],
+    ) -> Result<Option<Earlier>, Failure> {
+        if self.pending.is_empty() && stored.is_empty() {
+            return Ok(None);
+        }
+        let key = &request.key;
+        let other = key.other_spelling();
+        let spellings = [
+            Some((key.text.as_str(), key.hash)),
+            other.as_ref().map(|(text, hash)| (text.as_str(), *hash)),
+        ];
+        for spelling in spellings {
+            let Some((text, hash)) = spelling else {
+                continue;
+            };
+            if let Some(earlier) = self.pending_transaction(term, request, hash) {
+                return Ok(Some(earlier));
+            }
+            let Some(record) = stored.iter().find(|record| record.key_hash == hash) else {
+                continue;
+            };
+            let view = RecordView::open(&record.bytes).map_err(unreadable)?;
+            // Otherwise another key happens to have the same hash.
+            if view.head.key == text {
+                let reply = stored_reply(home, term, request, &view).await?;
+                return Ok(Some(Earlier { ticket: 0, reply }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn pending_transaction(
+        &self,
+        term: &ShardTerm,
+        request: &TransactionRequest,
+        hash: u128,
+    ) -> Option<Earlier> {
+        let pending = self.pending.iter().find(|pending| pending.hash == hash)?;
+        let repeats = is_retry(term, request, &pending.fingerprint, pending.principal);
+        let summary = Accepted {
+            replayed: request.key.replays(pending.request_id),
+            ..pending.accepted.clone()
+        };
+        let results = pending.results.clone().filter(|_| repeats);
+        Some(Earlier {
+            ticket: pending.ticket,
+            reply: results.map(|results| (summary, results)),
+        })
+    }
+}
+
+fn is_retry(
+    term: &ShardTerm,
+    request: &TransactionRequest,
+    fingerprint: &Fingerprint,
+    principal: u128,
+) -> bool {
+    !is_foreign(term, request.origin.as_deref(), principal)
+        && fingerprint.matches(&request.fingerprint)
+}
+
+/// Renders the reply from the header and its members; `None` if the record is of another request.
+async fn stored_reply(
+    home: &StreamName,
+    term: &ShardTerm,
+    request: &TransactionRequest,
+    header: &RecordView<'_>,
+) -> Result<Option<StoredReply>, Failure> {
+    let fingerprint = header.fingerprint().map_err(unreadable)?;
+    let principal = principal_hash(header.metadata().map_err(unreadable)?.principal);
+    if !is_retry(term, request, &fingerprint, principal) {
+        return Ok(None);
+    }
+    let (participants, items) = group::items(header).map_err(unreadable)?;
+    let mut position = Position {
+        shard: term.shard(),
+        number: header.first_position,
+    };
+    let mut results = Vec::with_capacity(items.len());
+    for item in &items {
+        let Some(stream) = participants.get(item.participant) else {
+            return Err(unreadable(CodecError::decoding(
+                "an item names no participant",
+            )));
+        };
+        let mut result = without_events(stream, item.sequence_number, position);
+        if item.event_count > 0 {
+            let record = fetch_member(term, stream, item.sequence_number).await?;
+            position.number = record.last_position();
+            render_events(term, &record, &mut result)?;
+        }
+        results.push(result);
+    }
+    let stored_by = header.request_id().map_err(unreadable)?;
+    let summary = Accepted {
+        replayed: request.key.replays(stored_by),
+        ..summary(home, position)
+    };
+    Ok(Some((summary, results.into())))
+}
+
+/// The record with event `sequence`. A group is indexed as a whole, so it is visible if its header is.
+async fn fetch_member(
+    term: &ShardTerm,
+    stream: &StreamName,
+    sequence: u64,
+) -> Result<Record, Failure> {
+    let journal = &term.services().journal;
+    let found = journal
+        .fetch_stream(term.shard(), stream, sequence, 1)
+        .await;
+    let found = found.map_err(|error| LoadError::from(error).into_failure(stream))?;
+    found.into_iter().next().ok_or_else(|| {
+        let detail = format!("event {sequence} of {stream} is missing from a stored transaction");
+        Failure::new(FailureKind::Internal, detail)
+    })
+}
+
+fn render_events(term: &ShardTerm, record: &Record, result: &mut Accepted) -> Result<(), Failure> {
+    let view = RecordView::open(&record.bytes).map_err(unreadable)?;
+    let types = term.services().types();
+    let events = match types.and_then(|types| types.erased(record.stream.aggregate_type())) {
+        Some(erased) => erased.replayed_events(&view, record.flags & FLAG_REPRESENTATION != 0)?,
+        None => nameless_views(record),
+    };
+    result.created = record.flags & FLAG_CREATED != 0;
+    result.events = events.into();
+    Ok(())
+}
+
+fn unreadable(error: CodecError) -> Failure {
+    Failure::new(FailureKind::Internal, error.to_string())
+}

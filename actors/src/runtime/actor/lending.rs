@@ -1,0 +1,182 @@
+//! Brings the states of a transaction's participants together.
+//!
+//! Each participant gets a [`Lend`] in its mailbox, lends its state and waits. The one that arrives last
+//! decides the transaction in its own handler and hands the states back. No task is spawned, and nothing
+//! depends on the caller.
+//!
+//! Invariant: every `Lend` arrives exactly once, if need be when it is dropped, so nobody waits for ever.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::decision;
+use super::keys::Earlier;
+use super::live::Loan;
+use super::message::Key;
+use crate::api::request::{Answer, Failure, Origin};
+use crate::format::idempotency::Fingerprint;
+use crate::runtime::sequencer::closed;
+use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::transaction::{TransactionAnswer, TransactionReply};
+use crate::runtime::types::Prepared;
+
+/// A transaction but for its content.
+pub(crate) struct TransactionRequest {
+    /// The command name in its header.
+    pub(crate) name: String,
+    pub(crate) key: Key,
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) representation: bool,
+    pub(crate) dry_run: bool,
+    pub(crate) traceparent: Option<Box<str>>,
+    pub(crate) origin: Option<Box<Origin>>,
+}
+
+/// Asks one participant for its state.
+pub(crate) struct Lend {
+    barrier: Arc<Barrier>,
+    /// The participant's index.
+    place: usize,
+    has_arrived: bool,
+}
+
+/// Where the participants of one transaction meet.
+struct Barrier {
+    term: Arc<ShardTerm>,
+    request: TransactionRequest,
+    /// The last to arrive takes it.
+    waiting: Mutex<Option<Waiting>>,
+}
+
+struct Waiting {
+    prepared: Prepared,
+    reply: TransactionReply,
+    arrivals: Vec<Option<Arrival>>,
+    missing: usize,
+}
+
+enum Arrival {
+    Lent(Box<dyn Loan>),
+    /// The participant has no state to lend. The failure waits for this ticket.
+    Declined(u64, Failure),
+    /// The first participant knows the key.
+    Answered(Earlier),
+}
+
+impl Lend {
+    /// One message for each participant, in their order.
+    pub(crate) fn for_all(
+        term: Arc<ShardTerm>,
+        request: TransactionRequest,
+        prepared: Prepared,
+        reply: TransactionReply,
+    ) -> Vec<Self> {
+        let count = prepared.streams().len();
+        let barrier = Arc::new(Barrier {
+            term,
+            request,
+            waiting: Mutex::new(Some(Waiting {
+                prepared,
+                reply,
+                arrivals: (0..count).map(|_| None).collect(),
+                missing: count,
+            })),
+        });
+        let message = |place| Self {
+            barrier: Arc::clone(&barrier),
+            place,
+            has_arrived: false,
+        };
+        (0..count).map(message).collect()
+    }
+
+    /// The request, for the participant that owns its key.
+    pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
+        (self.place == 0).then_some(&self.barrier.request)
+    }
+
+    pub(super) fn grant(mut self, loan: Box<dyn Loan>) {
+        self.arrive(Arrival::Lent(loan));
+    }
+
+    /// Fails the transaction once `ticket` is committed, unless its key has a reply.
+    pub(super) fn decline(mut self, ticket: u64, failure: Failure) {
+        self.arrive(Arrival::Declined(ticket, failure));
+    }
+
+    pub(super) fn answer_again(mut self, earlier: Earlier) {
+        self.arrive(Arrival::Answered(earlier));
+    }
+
+    fn arrive(&mut self, arrival: Arrival) {
+        self.has_arrived = true;
+        let place = self.place;
+        let complete = self.barrier.waiting.lock().take_if(|waiting| {
+            waiting.arrivals[place] = Some(arrival);
+            waiting.missing -= 1;
+            waiting.missing == 0
+        });
+        if let Some(waiting) = complete {
+            self.barrier.conclude(waiting);
+        }
+    }
+}
+
+impl Drop for Lend {
+    fn drop(&mut self) {
+        // Its actor has stopped.
+        if !self.has_arrived {
+            self.arrive(Arrival::Declined(0, closed()));
+        }
+    }
+}
+
+impl Barrier {
+    fn conclude(&self, waiting: Waiting) {
+        let Waiting {
+            prepared,
+            reply,
+            arrivals,
+            ..
+        } = waiting;
+        let mut loans = Vec::with_capacity(arrivals.len());
+        let (mut earlier, mut declined) = (None, None);
+        for arrival in arrivals.into_iter().flatten() {
+            match arrival {
+                Arrival::Lent(loan) => loans.push(loan),
+                Arrival::Declined(ticket, failure) => {
+                    declined = declined.or(Some((ticket, failure)));
+                }
+                Arrival::Answered(answer) => earlier = Some(answer),
+            }
+        }
+        // A stored reply comes first: it stays true whatever became of the participants.
+        if let Some(earlier) = earlier {
+            self.answer_again(earlier, reply);
+        } else if let Some((ticket, failure)) = declined {
+            let answer = TransactionAnswer::Failed(failure);
+            reply.refuse(self.term.sequencer(), ticket, answer);
+        } else {
+            decision::decide(&self.term, &self.request, prepared, &mut loans, reply);
+        }
+        for loan in loans {
+            loan.hand_back();
+        }
+    }
+
+    fn answer_again(&self, earlier: Earlier, reply: TransactionReply) {
+        let sequencer = self.term.sequencer();
+        let Some((summary, results)) = earlier.reply else {
+            return reply.refuse(sequencer, earlier.ticket, TransactionAnswer::KeyReused);
+        };
+        let metrics = &self.term.services().transaction_metrics;
+        metrics.replayed.increment(1);
+        let (answer, reply) = (Answer::Accepted(summary), reply.accept(results));
+        if self.request.dry_run {
+            sequencer.read_after(earlier.ticket, answer, reply);
+        } else {
+            sequencer.answer_after(earlier.ticket, answer, reply);
+        }
+    }
+}

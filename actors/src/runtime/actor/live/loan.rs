@@ -1,0 +1,203 @@
+//! An aggregate while it is lent to a transaction.
+//!
+//! Commands change it in place, as single ones do. A copy is taken before the first, and put back unless the
+//! group is appended. So a failure or a panic leaves nothing behind, and quarantines nobody.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::{Live, Plan};
+use crate::api::aggregate::Aggregate;
+use crate::api::names::StreamName;
+use crate::api::request::Answer;
+use crate::api::transaction::members::{AnyCommand, internal};
+use crate::format::effects::StoredEffect;
+use crate::format::state_hash::Hasher;
+use crate::replay::fold::{self, Folded};
+use crate::runtime::actor::keys::Keys;
+use crate::runtime::actor::request::Request;
+use crate::runtime::actor::size::StateSize;
+use crate::runtime::admission::Occupancy;
+use crate::runtime::metrics::CommandMetrics;
+use crate::runtime::shard_term::ShardTerm;
+
+/// What a transaction asks of a participant whose type it does not know statically.
+pub(in crate::runtime::actor) trait Loan: Send {
+    fn stream(&self) -> &StreamName;
+
+    fn occupancy(&self) -> &Arc<Occupancy>;
+
+    fn metrics(&self) -> &CommandMetrics;
+
+    fn keys(&mut self) -> &mut Keys;
+
+    /// The state, with the events of the commands so far.
+    fn state(&self) -> &dyn Any;
+
+    fn progress(&self) -> Progress;
+
+    /// Decides a command and folds its events.
+    fn plan(&mut self, term: &ShardTerm, command: AnyCommand, request: &Request<'_>) -> Plan;
+
+    /// Notes that one of its records was appended, and ends at `position`.
+    fn note_appended(
+        &mut self,
+        term: &ShardTerm,
+        effects: Vec<StoredEffect>,
+        first_sequence: u64,
+        position: u64,
+    );
+
+    /// Keeps the changes: the group was appended, and `ticket` is that of its last record.
+    fn keep(&mut self, term: &ShardTerm, ticket: u64);
+
+    /// Undoes what was not kept, and lets the actor go on.
+    fn hand_back(self: Box<Self>);
+}
+
+/// How far a state is.
+#[derive(Clone, Copy)]
+pub(in crate::runtime::actor) struct Progress {
+    pub(in crate::runtime::actor) sequence: u64,
+    pub(in crate::runtime::actor) position: u64,
+    pub(in crate::runtime::actor) last_time_us: i64,
+    pub(in crate::runtime::actor) ticket: u64,
+}
+
+struct Lent<A: Aggregate> {
+    live: Box<Live<A>>,
+    stream: StreamName,
+    metrics: Arc<CommandMetrics>,
+    occupancy: Arc<Occupancy>,
+    before: Option<Before<A>>,
+    owner: oneshot::Sender<Box<Live<A>>>,
+}
+
+/// Everything that [`Live::plan`] changes.
+struct Before<A: Aggregate> {
+    folded: Folded<A>,
+    hasher: Hasher,
+    size: StateSize,
+    is_stale: bool,
+}
+
+impl<A: Aggregate> Live<A> {
+    /// Returns the loan, and where the aggregate comes back.
+    pub(in crate::runtime::actor) fn lend(
+        self: Box<Self>,
+        stream: &StreamName,
+        metrics: &Arc<CommandMetrics>,
+        occupancy: &Arc<Occupancy>,
+    ) -> (Box<dyn Loan>, oneshot::Receiver<Box<Self>>) {
+        let (owner, returned) = oneshot::channel();
+        let loan: Box<dyn Loan> = Box::new(Lent {
+            live: self,
+            stream: stream.clone(),
+            metrics: Arc::clone(metrics),
+            occupancy: Arc::clone(occupancy),
+            before: None,
+            owner,
+        });
+        (loan, returned)
+    }
+
+    fn save(&self) -> Before<A> {
+        Before {
+            folded: Folded {
+                state: self.folded.state.clone(),
+                sequence: self.folded.sequence,
+                position: self.folded.position,
+                last_time_us: self.folded.last_time_us,
+            },
+            hasher: self.hasher.clone(),
+            size: self.size.clone(),
+            is_stale: self.is_stale,
+        }
+    }
+}
+
+impl<A: Aggregate> Loan for Lent<A> {
+    fn stream(&self) -> &StreamName {
+        &self.stream
+    }
+
+    fn occupancy(&self) -> &Arc<Occupancy> {
+        &self.occupancy
+    }
+
+    fn metrics(&self) -> &CommandMetrics {
+        &self.metrics
+    }
+
+    fn keys(&mut self) -> &mut Keys {
+        &mut self.live.keys
+    }
+
+    fn state(&self) -> &dyn Any {
+        &self.live.folded.state
+    }
+
+    fn progress(&self) -> Progress {
+        let folded = &self.live.folded;
+        Progress {
+            sequence: folded.sequence,
+            position: folded.position,
+            last_time_us: folded.last_time_us,
+            ticket: self.live.ticket,
+        }
+    }
+
+    fn plan(&mut self, term: &ShardTerm, command: AnyCommand, request: &Request<'_>) -> Plan {
+        let Ok(command) = command.downcast::<A::Command>() else {
+            return failed(&self.stream, "the command is of another type");
+        };
+        let plan = fold::guarded(|| {
+            if self.before.is_none() {
+                self.before = Some(self.live.save());
+            }
+            self.live.plan(&self.stream, term, *command, request)
+        });
+        plan.unwrap_or_else(|reason| failed(&self.stream, &reason))
+    }
+
+    fn note_appended(
+        &mut self,
+        term: &ShardTerm,
+        effects: Vec<StoredEffect>,
+        first_sequence: u64,
+        position: u64,
+    ) {
+        self.live
+            .note_appended(term, effects, first_sequence, position);
+    }
+
+    fn keep(&mut self, term: &ShardTerm, ticket: u64) {
+        self.before = None;
+        self.live.ticket = ticket;
+        self.live.snapshot_if_due(&self.stream, term);
+    }
+
+    fn hand_back(self: Box<Self>) {
+        let Self {
+            mut live,
+            before,
+            owner,
+            ..
+        } = *self;
+        if let Some(before) = before {
+            live.folded = before.folded;
+            live.hasher = before.hasher;
+            live.size = before.size;
+            live.is_stale = before.is_stale;
+        }
+        // An actor that is gone has taken its term with it.
+        let _gone = owner.send(live);
+    }
+}
+
+fn failed(stream: &StreamName, reason: &str) -> Plan {
+    tracing::error!(%stream, %reason, "a command of a transaction failed");
+    Plan::Answer(Answer::Failed(internal(format!("{stream}: {reason}"))))
+}

@@ -1,0 +1,166 @@
+//! A transaction as it travels inside a node, and its answer.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::model;
+use super::sequencer::{Reply, Sequencer};
+use super::types::InvalidTransaction;
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Accepted, Answer, CommandRequest, Failure};
+
+/// The request for a transaction.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TransactionEnvelope {
+    /// Its `command` is the transaction's name, or empty for the built-in list. Its precondition is ignored.
+    pub request: CommandRequest,
+    /// Stands for the body where a retry is told from a reused key.
+    pub request_digest: Option<[u8; 16]>,
+}
+
+impl TransactionEnvelope {
+    /// A transaction whose retries have the same body.
+    #[must_use]
+    pub fn new(request: CommandRequest) -> Self {
+        Self {
+            request,
+            request_digest: None,
+        }
+    }
+
+    /// The transaction's name; `None` for the built-in list.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        Some(self.request.command.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Bytes that it counts for while it is in flight.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        model::weight(&self.request)
+    }
+}
+
+/// What became of a transaction.
+#[derive(Debug)]
+pub enum TransactionAnswer {
+    /// All of its events are stored, or none were needed.
+    Accepted {
+        /// The position after all of them.
+        position: Position,
+        /// Whether this is the stored reply of an earlier request.
+        replayed: bool,
+        /// One for each command or condition, in order. Each has the `position` and `replayed` of the whole.
+        results: Vec<Accepted>,
+    },
+    /// An item or the transaction's own code refused it. Nothing is stored.
+    Aborted {
+        /// The item's index and aggregate; `None` for the transaction's own code.
+        item: Option<(usize, StreamName)>,
+        /// [`Answer::Rejected`], [`Answer::SequenceMismatch`] or [`Answer::Failed`].
+        answer: Answer,
+    },
+    /// The request is no transaction that could be decided.
+    Invalid(InvalidTransaction),
+    /// The idempotency key belongs to another request.
+    KeyReused,
+    /// Its records do not fit into one replication message. Nothing is stored.
+    TooLarge {
+        /// What they weigh.
+        bytes: usize,
+        /// What they may weigh.
+        limit: usize,
+    },
+    /// The request failed as a whole.
+    Failed(Failure),
+}
+
+/// What was decided, before it may be told.
+enum Verdict {
+    /// The results, but for their position.
+    Results(Arc<[Accepted]>),
+    Refusal(TransactionAnswer),
+}
+
+/// The way back to whoever sent a transaction.
+///
+/// The sequencer holds back an ordinary [`Reply`]. The verdict travels beside it, and can be read only with
+/// the answer that the sequencer has released.
+pub(crate) struct TransactionReply {
+    reply: Reply,
+    verdict: oneshot::Sender<Verdict>,
+}
+
+/// The other end of a [`TransactionReply`].
+pub(crate) struct SealedVerdict(oneshot::Receiver<Verdict>);
+
+impl TransactionReply {
+    pub(crate) fn new(reply: Reply) -> (Self, SealedVerdict) {
+        let (verdict, receiver) = oneshot::channel();
+        (Self { reply, verdict }, SealedVerdict(receiver))
+    }
+
+    /// Returns the reply, which must be released with a [`summary`].
+    pub(crate) fn accept(self, results: Arc<[Accepted]>) -> Reply {
+        self.seal(Verdict::Results(results))
+    }
+
+    /// Answers once everything up to `ticket` is committed, and this node is known to lead.
+    pub(crate) fn refuse(self, sequencer: &Sequencer, ticket: u64, answer: TransactionAnswer) {
+        let reply = self.seal(Verdict::Refusal(answer));
+        sequencer.read_after(ticket, Answer::NotFound, reply);
+    }
+
+    fn seal(self, verdict: Verdict) -> Reply {
+        // A caller that went away does not care.
+        let _gone = self.verdict.send(verdict);
+        self.reply
+    }
+}
+
+impl SealedVerdict {
+    /// The transaction's answer, given that of the sequencer; `None` if it was never decided.
+    pub(crate) fn open(mut self, released: Answer) -> Option<TransactionAnswer> {
+        match (released, self.0.try_recv()) {
+            (Answer::Failed(failure), _) => Some(TransactionAnswer::Failed(failure)),
+            (_, Ok(Verdict::Refusal(answer))) => Some(answer),
+            (Answer::Accepted(summary), Ok(Verdict::Results(results))) => {
+                let (position, replayed) = (summary.position, summary.replayed);
+                let results = results.iter().map(|result| Accepted {
+                    position,
+                    replayed,
+                    ..result.clone()
+                });
+                Some(TransactionAnswer::Accepted {
+                    position,
+                    replayed,
+                    results: results.collect(),
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Stands for an accepted transaction in the sequencer: only its position and `replayed` count.
+pub(crate) fn summary(home: &StreamName, position: Position) -> Accepted {
+    without_events(home, 0, position)
+}
+
+/// The result of a condition, or of a command that needed no events.
+pub(crate) fn without_events(
+    stream: &StreamName,
+    sequence_number: u64,
+    position: Position,
+) -> Accepted {
+    Accepted {
+        stream: stream.clone(),
+        sequence_number,
+        position,
+        created: false,
+        replayed: false,
+        events: Arc::new([]),
+    }
+}
