@@ -91,7 +91,7 @@ pub(super) fn encode(answer: &TransactionAnswer) -> Result<Weighed<'_>, WireErro
             bytes: *bytes,
             limit: *limit,
         },
-        TransactionAnswer::Invalid(invalid) => of_invalid(invalid),
+        TransactionAnswer::Invalid(invalid) => of_invalid(invalid)?,
         TransactionAnswer::Failed(failure) => return Ok(of_failure(failure)),
     };
     Ok((What::Transaction(outcome), capacity))
@@ -123,8 +123,8 @@ fn of_cause(answer: &Answer) -> Result<Cause<'_>, WireError> {
     }
 }
 
-fn of_invalid(invalid: &InvalidTransaction) -> Outcome<'_> {
-    match invalid {
+fn of_invalid(invalid: &InvalidTransaction) -> Result<Outcome<'_>, WireError> {
+    Ok(match invalid {
         InvalidTransaction::Unknown(detail) => Outcome::Unknown(detail),
         InvalidTransaction::CrossPartition(detail) => Outcome::CrossPartition(detail),
         InvalidTransaction::InvalidId { index, detail } => Outcome::InvalidId {
@@ -135,7 +135,8 @@ fn of_invalid(invalid: &InvalidTransaction) -> Outcome<'_> {
             index: *index,
             failure: Failed::new(failure),
         },
-    }
+        _ => return Err(WireError::Impossible { what: "refusal" }),
+    })
 }
 
 pub(super) fn decode(outcome: Outcome<'_>) -> Result<TransactionAnswer, WireError> {
