@@ -5,6 +5,7 @@ mod transactions;
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use harness::wait;
 use phalanx::axum::Router;
 use phalanx::axum::extract::State;
@@ -261,6 +262,20 @@ async fn the_key_of_a_request_with_a_password_is_not_stored() {
     );
 }
 
+#[tokio::test]
+async fn the_reply_to_a_request_is_replayed_only_to_its_principal() {
+    let node = TestNode::start(program());
+    let client = node.client();
+    let add = |user: &str| {
+        let send = client.send::<Cart>("c-1", Command::Add { cents: 1 });
+        send.by(user).key_for("k", "tea")
+    };
+    add("ada").await.unwrap();
+    assert!(add("ada").await.unwrap().replayed());
+    let refused = Error::from(add("bob").await.unwrap_err());
+    assert_eq!(refused.code(), "idempotency-key-reused");
+}
+
 /// Opens a cart, and then adds too much to it.
 async fn open_and_add(State(client): State<Client>, key: IdempotencyKey) -> Result<(), Error> {
     let id = client.new_id("visitor", &key);
@@ -304,4 +319,22 @@ fn a_handlers_error_is_a_problem_that_denies_no_stored_command() {
     let history = node.get(&format!("/v1/aggregates/cart/{id}/events")).send();
     assert_eq!(history.json().as_array().map(Vec::len), Some(1));
     assert_eq!(both("two words").send().json()["code"], "invalid-header");
+}
+
+/// Drops one command in flight, as `try_join!` does when another fails.
+async fn abandon_and_add(State(client): State<Client>) -> Result<(), SendError<Cart>> {
+    let opening = client.send::<Cart>("c-2", open("Ada")).into_future();
+    drop(opening.now_or_never());
+    add(State(client)).await
+}
+
+#[test]
+fn a_handlers_error_does_not_deny_a_command_that_it_dropped() {
+    let node = TestNode::start(program().public_routes("/shop", |client: Client| {
+        let router = Router::new().route("/abandon", post(abandon_and_add));
+        router.with_state(client)
+    }));
+    let refused = node.request("POST", "/shop/abandon").send().json();
+    assert_eq!(refused["rejection"], "too-dear", "{refused}");
+    assert_eq!(refused["outcome"], "unknown");
 }

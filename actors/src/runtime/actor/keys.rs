@@ -193,17 +193,17 @@ fn is_retry<A: Aggregate>(
     if message.key.is_of_effect() {
         return true;
     }
-    !is_foreign(term, message.origin.as_deref(), principal)
+    !is_foreign(term, &message.key, message.origin.as_deref(), principal)
         && fingerprint.matches(&message.fingerprint)
 }
 
 /// Whether the reply that was stored for `principal` is withheld from this sender.
-fn is_foreign(term: &ShardTerm, origin: Option<&Origin>, principal: u128) -> bool {
+fn is_foreign(term: &ShardTerm, key: &Key, origin: Option<&Origin>, principal: u128) -> bool {
     let sender = origin.and_then(|origin| origin.principal.as_deref());
+    // An application that sends a digest may authenticate its users itself.
+    let is_restricted = term.services().restricts_replays() || key.request_digest.is_some();
     // A command from before there was authentication belongs to nobody, and its retry must still work.
-    term.services().restricts_replays()
-        && principal != 0
-        && principal != principal_hash(sender.unwrap_or_default())
+    is_restricted && principal != 0 && principal != principal_hash(sender.unwrap_or_default())
 }
 
 /// Renders the stored reply of a record; `None` when another key happens to have the same hash.

@@ -169,9 +169,10 @@ impl Command {
                 Answer::SequenceMismatch {
                     current_sequence_number: current,
                 } if others.contains(&current) => {
-                    let mut envelope = envelope.clone();
+                    // Boxed: this is rare, and every command moves the future.
+                    let mut envelope = Box::new(envelope.clone());
                     envelope.request.precondition = Precondition::AtSequence(current);
-                    answer = app.router.submit(stream, &envelope, within).await?;
+                    answer = Box::pin(app.router.submit(stream, &envelope, within)).await?;
                 }
                 _ => break,
             }

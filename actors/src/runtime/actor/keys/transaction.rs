@@ -89,7 +89,7 @@ fn is_retry(
     fingerprint: &Fingerprint,
     principal: u128,
 ) -> bool {
-    !is_foreign(term, request.origin.as_deref(), principal)
+    !is_foreign(term, &request.key, request.origin.as_deref(), principal)
         && fingerprint.matches(&request.fingerprint)
 }
 
