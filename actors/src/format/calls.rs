@@ -23,12 +23,12 @@ pub(crate) fn target(name: &str, source: &str) -> Result<StreamName, InvalidId> 
 
 /// The key that a call's handler gets, in the form of a UUID. Providers store it: never change it.
 ///
-/// It leaves out position and time, which a restore may change for the same step of a saga. The correlation id
-/// and the input keep calls apart where another timeline reuses a sequence number.
+/// It leaves out position, time and correlation id, which differ when a restored cluster takes the same step
+/// again. The input keeps calls apart where another timeline reuses a sequence number.
 #[must_use]
 pub fn provider_key(effect: &PendingEffect) -> String {
     let JsonCommand { name, body } = &effect.delivery.command;
-    let text = format!("{}\0{}\0{name}\0{body}", effect.id, effect.correlation_id);
+    let text = format!("{}\0{name}\0{body}", effect.id);
     let mut key = String::with_capacity(36);
     for (index, byte) in Sha256::digest(text).iter().take(16).enumerate() {
         if matches!(index, 4 | 6 | 8 | 10) {
@@ -110,11 +110,13 @@ mod tests {
             change(&mut effect);
             provider_key(&effect)
         };
-        let key = "35feee4c-202b-4f13-ab8f-ea567f4e0bce";
+        let key = "a3ee5727-e46e-4f2d-ba11-dbc8c52cd01e";
         assert_eq!(provider_key(&charge()), key);
         assert_eq!(key_after(|it| (it.position, it.time_us) = (9, 200)), key);
+        // A repeated request has another trace.
+        assert_eq!(key_after(|it| it.correlation_id.push('2')), key);
         assert_ne!(key_after(|it| it.id.number = 1), key);
-        assert_ne!(key_after(|it| it.correlation_id.push('2')), key);
+        assert_ne!(key_after(|it| it.id.sequence = 3), key);
         assert_ne!(key_after(|it| it.delivery.command.body.clear()), key);
     }
 }

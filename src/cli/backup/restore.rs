@@ -120,6 +120,8 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
     }
     text += "- start it, and add empty nodes with `phalanx cluster join`\n\
              - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) \
-             and subscriptions (`phalanx subscriptions resume NAME`), which are paused\n";
+             and subscriptions (`phalanx subscriptions resume NAME`), which are paused\n\
+             - calls that the original made after this point have reached their providers, and keep their \
+             keys only if commands are repeated in the same order\n";
     text
 }
