@@ -30,7 +30,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::outcomes::Outcomes;
-use self::provider::{Claim, Provider, Slot};
+use self::provider::{Claim, Lane, Provider, Slot};
 use self::status::CallStatus;
 use super::delivery::Undeliverable;
 use crate::settings::CallSettings;
@@ -132,7 +132,8 @@ impl Calls {
         if left.is_zero() {
             return Err(Undeliverable::Overdue);
         }
-        let Ok(slot) = tokio::time::timeout(left, provider.admit()).await else {
+        let admitted = provider.admit(Lane::of(&attempt));
+        let Ok(slot) = tokio::time::timeout(left, admitted).await else {
             return Ok(None);
         };
         let input = effect.delivery.command.body.clone();

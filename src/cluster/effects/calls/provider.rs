@@ -1,6 +1,7 @@
 //! Admits the attempts of one call name on this node: a limit on those that run, and a circuit breaker.
 //!
-//! Attempts are admitted in the order of their arrival, so one that always fails cannot take every probe.
+//! First attempts and retries are counted and probed apart, so calls that always fail hold up no new one. Within
+//! its lane, an attempt is admitted in the order of arrival.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -33,14 +34,46 @@ const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_ERROR_CHARS: usize = 300;
 
+/// The index of an attempt's queue and circuit.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Lane {
+    First,
+    Retry,
+}
+
+impl Lane {
+    pub(super) fn of(attempt: &Attempt) -> Self {
+        match attempt.number() {
+            1 => Self::First,
+            _ => Self::Retry,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Circuit {
+    failures: u32,
+    /// While it is open: the time of the next probe, and the pauses after it.
+    open: Option<(Instant, Backoff)>,
+}
+
+impl Circuit {
+    fn fail(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+        if self.failures >= FAILURES_TO_OPEN && self.open.is_none() {
+            let mut backoff = PROBE_BACKOFF;
+            let probe_at = Instant::now() + backoff.next();
+            self.open = Some((probe_at, backoff));
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct State {
     /// Calls that a dispatcher is delivering.
     pending: usize,
     in_flight: usize,
-    failures: u32,
-    /// While the breaker is open: the time of the next probe, and the pauses after it.
-    open: Option<(Instant, Backoff)>,
+    circuits: [Circuit; 2],
     /// Since the last outcome.
     last_error: Option<String>,
 }
@@ -50,8 +83,13 @@ impl State {
         self.pending.saturating_sub(self.in_flight)
     }
 
+    /// Every failure counts for the retries, so theirs opens first.
+    fn is_open(&self) -> bool {
+        self.circuits[Lane::Retry as usize].open.is_some()
+    }
+
     fn close(&mut self) {
-        (self.failures, self.open) = (0, None);
+        self.circuits = Default::default();
     }
 }
 
@@ -61,8 +99,8 @@ pub(super) struct Provider {
     settings: CallSettings,
     runner: Runner,
     state: watch::Sender<State>,
-    /// Held by the attempt that is admitted next. The lock is fair.
-    line: tokio::sync::Mutex<()>,
+    /// Held by the attempt of each lane that is admitted next. The locks are fair.
+    lanes: [tokio::sync::Mutex<()>; 2],
     /// The keys of the attempts under way.
     claimed: Mutex<HashSet<String>>,
     gauges: [Gauge; 3],
@@ -82,7 +120,7 @@ impl Provider {
             settings,
             runner: Runner::new(handler),
             state: watch::Sender::new(State::default()),
-            line: tokio::sync::Mutex::new(()),
+            lanes: Default::default(),
             claimed: Mutex::default(),
             gauges: [BREAKER_OPEN, IN_FLIGHT, WAITING].map(gauge),
             logged: LogThrottle::default(),
@@ -98,10 +136,10 @@ impl Provider {
         CallStatus {
             name: self.name.clone(),
             has_handler: self.runner.has_handler(),
-            breaker: match state.open {
-                None => Breaker::Closed,
-                Some(_) if state.in_flight > 0 => Breaker::HalfOpen,
-                Some(_) => Breaker::Open,
+            breaker: match (state.is_open(), state.in_flight) {
+                (false, _) => Breaker::Closed,
+                (true, 0) => Breaker::Open,
+                (true, _) => Breaker::HalfOpen,
             },
             in_flight: state.in_flight as u64,
             waiting: state.waiting() as u64,
@@ -127,13 +165,13 @@ impl Provider {
     }
 
     /// Waits until one more attempt may run. Safe to cancel.
-    pub(super) async fn admit(self: &Arc<Self>) -> Slot {
-        let _first = self.line.lock().await;
+    pub(super) async fn admit(self: &Arc<Self>, lane: Lane) -> Slot {
+        let _next = self.lanes[lane as usize].lock().await;
         let mut changes = self.state.subscribe();
         loop {
             let (in_flight, open) = {
                 let state = changes.borrow_and_update();
-                (state.in_flight, state.open)
+                (state.in_flight, state.circuits[lane as usize].open)
             };
             match open {
                 // It cannot fail: `self` holds the sender.
@@ -142,21 +180,31 @@ impl Provider {
                     let _due_or_changed =
                         tokio::time::timeout_at(probe_at, changes.changed()).await;
                 }
-                _ => break,
+                _ if self.take_slot(lane) => return Slot(Arc::clone(self)),
+                _ => {}
             }
         }
+    }
+
+    /// False if the other lane has taken the last one meanwhile.
+    fn take_slot(&self, lane: Lane) -> bool {
+        let mut is_free = false;
         self.update(|state| {
+            is_free = state.in_flight < self.settings.max_in_flight;
+            if !is_free {
+                return;
+            }
             state.in_flight += 1;
-            if let Some((probe_at, backoff)) = &mut state.open {
+            if let Some((probe_at, backoff)) = &mut state.circuits[lane as usize].open {
                 *probe_at = Instant::now() + backoff.next();
             }
         });
-        Slot(Arc::clone(self))
+        is_free
     }
 
     fn passed(&self) {
         self.update(|state| {
-            if state.open.is_some() {
+            if state.is_open() {
                 tracing::info!(call = %self.name, "a call has passed; its breaker is closed");
             }
             state.close();
@@ -164,19 +212,20 @@ impl Provider {
         });
     }
 
-    fn failed(&self, error: &str) {
+    fn failed(&self, lane: Lane, error: &str) {
         let error: String = error.chars().take(MAX_ERROR_CHARS).collect();
         if self.logged.is_news(&error) {
             tracing::warn!(call = %self.name, error = error.as_str(), "a call failed; trying again");
         }
         self.update(|state| {
-            state.failures = state.failures.saturating_add(1);
+            let was_open = state.is_open();
             state.last_error = Some(error);
-            if state.failures >= FAILURES_TO_OPEN && state.open.is_none() {
+            state.circuits[Lane::Retry as usize].fail();
+            if matches!(lane, Lane::First) {
+                state.circuits[Lane::First as usize].fail();
+            }
+            if state.is_open() && !was_open {
                 tracing::warn!(call = %self.name, "a call keeps failing; its breaker is open");
-                let mut backoff = PROBE_BACKOFF;
-                let probe_at = Instant::now() + backoff.next();
-                state.open = Some((probe_at, backoff));
             }
         });
     }
@@ -188,7 +237,7 @@ impl Provider {
             if state.pending == 0 {
                 state.close();
             }
-            let is_open = usize::from(state.open.is_some());
+            let is_open = usize::from(state.is_open());
             let values = [is_open, state.in_flight, state.waiting()];
             for (gauge, value) in self.gauges.iter().zip(values) {
                 gauge.set(value as f64);
@@ -223,7 +272,7 @@ pub(super) struct Slot(Arc<Provider>);
 
 impl Slot {
     pub(super) async fn run(self, input: String, attempt: Attempt) -> Returned {
-        let (provider, started) = (&self.0, Instant::now());
+        let (provider, lane, started) = (&self.0, Lane::of(&attempt), Instant::now());
         let timeout = Duration::from_millis(provider.settings.timeout_ms);
         let ran = provider.runner.run(input, attempt, timeout).await;
         let result = match &ran {
@@ -238,7 +287,7 @@ impl Slot {
         histogram!(DURATION, "call" => provider.name.clone()).record(seconds);
         let returned = ran.unwrap_or_else(|error| Returned::Failed(error.to_string()));
         match &returned {
-            Returned::Failed(error) => provider.failed(error),
+            Returned::Failed(error) => provider.failed(lane, error),
             _ => provider.passed(),
         }
         returned
@@ -265,7 +314,7 @@ mod tests {
 
     async fn wait_for_slot(provider: &Arc<Provider>) -> u128 {
         let started = Instant::now();
-        drop(provider.admit().await);
+        drop(provider.admit(Lane::First).await);
         started.elapsed().as_millis()
     }
 
@@ -275,27 +324,50 @@ mod tests {
         let pending = provider.enter();
         for _ in 0..FAILURES_TO_OPEN {
             assert_eq!(wait_for_slot(&provider).await, 0);
-            provider.failed("down");
+            provider.failed(Lane::First, "down");
         }
         for pause_ms in [500, 1000, 2000, 4000, 8000, 10_000, 10_000] {
             assert_eq!(provider.status().breaker, Breaker::Open);
             assert!(wait_for_slot(&provider).await.abs_diff(pause_ms) <= 2);
-            provider.failed("down");
+            provider.failed(Lane::First, "down");
         }
         provider.passed();
         assert_eq!(wait_for_slot(&provider).await, 0);
         assert_eq!(provider.status().last_error, None);
 
-        (0..FAILURES_TO_OPEN).for_each(|_| provider.failed("down"));
+        (0..FAILURES_TO_OPEN).for_each(|_| provider.failed(Lane::First, "down"));
         drop(pending);
         assert_eq!(provider.status().breaker, Breaker::Closed);
     }
 
     #[tokio::test(start_paused = true)]
+    async fn calls_that_always_fail_hold_up_no_new_one() {
+        let provider = provider(8);
+        let _pending = provider.enter();
+        let mut retrying = tokio::task::JoinSet::new();
+        for _ in 0..20 {
+            provider.failed(Lane::First, "bad input");
+            let provider = Arc::clone(&provider);
+            retrying.spawn(async move {
+                loop {
+                    let _slot = provider.admit(Lane::Retry).await;
+                    provider.failed(Lane::Retry, "bad input");
+                }
+            });
+        }
+        for _ in 0..3 {
+            tokio::time::sleep(Duration::from_secs(21)).await;
+            assert_eq!(provider.status().breaker, Breaker::Open);
+            assert_eq!(wait_for_slot(&provider).await, 0);
+            provider.passed();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn an_attempt_waits_for_a_free_slot_and_for_its_key() {
         let (provider, minute) = (provider(1), Duration::from_secs(60));
-        let held = (provider.admit().await, provider.claim("k").await);
-        let slot = tokio::time::timeout(minute, provider.admit()).await;
+        let held = (provider.admit(Lane::First).await, provider.claim("k").await);
+        let slot = tokio::time::timeout(minute, provider.admit(Lane::First)).await;
         let claim = tokio::time::timeout(minute, provider.claim("k")).await;
         assert!(slot.is_err() && claim.is_err());
         drop(held);
