@@ -91,8 +91,10 @@ impl<'a> ViewQuery<'a> {
     pub fn one_of(mut self, column: &str, values: impl IntoIterator<Item: Display>) -> Self {
         let values: Vec<String> = values.into_iter().map(|it| it.to_string()).collect();
         self.matches_nothing |= values.is_empty();
-        if values.iter().any(|value| value.contains(',')) {
-            let detail = format!("a value in the list for `{column}` contains a comma");
+        if let Some(value) = values.iter().find(|value| value.contains(',')) {
+            let detail = format!(
+                "the value {value:?} for `{column}` contains a comma, which `one_of` cannot match; use `eq` or SQL"
+            );
             self.mistake = Some(Error::new(Problem::query(column, detail)));
         }
         self.filter(column, "in", &values.join(","))

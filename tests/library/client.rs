@@ -228,7 +228,10 @@ async fn pages_filter_sort_and_continue() {
     assert_eq!(rest.await.unwrap().rows, [json!({"id": "b", "cents": 30})]);
 
     let comma = carts().one_of("owner", ["a,b"]).page::<Value>().await;
-    assert_eq!(comma.unwrap_err().code(), "invalid-query");
+    let comma = comma.unwrap_err();
+    assert_eq!(comma.code(), "invalid-query");
+    let cause = "\"a,b\" for `owner` contains a comma";
+    assert!(comma.to_string().contains(cause), "{comma}");
     let unfit = carts().page::<u8>().await;
     assert_eq!(unfit.unwrap_err().code(), "internal");
     let future: Positions = "0:99999".parse().unwrap();

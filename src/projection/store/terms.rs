@@ -25,42 +25,84 @@ const MAX_WORD_CHARS: usize = 64;
 /// Terms that are collected before they are written.
 const BATCH_TERMS: usize = 4096;
 
-/// The words of a text, in one letter case and one Unicode normal form.
-pub(crate) fn words(text: &str) -> BTreeSet<String> {
+/// The terms under which a text is found.
+fn stored_terms(text: &str) -> BTreeSet<String> {
+    let runs = runs(text);
+    let terms = runs
+        .iter()
+        .flat_map(|run| run.chunks(1).chain(run.windows(2)));
+    terms.map(term).collect()
+}
+
+/// The terms that a text must have to match a search. Pairs keep the order of characters.
+pub(crate) fn search_terms(search: &str) -> BTreeSet<String> {
+    let runs = runs(search);
+    let terms = runs
+        .iter()
+        .flat_map(|run| run.windows(run.len().clamp(1, 2)));
+    terms.map(term).collect()
+}
+
+fn term(parts: &[String]) -> String {
+    let characters = parts.iter().flat_map(|part| part.chars());
+    characters.take(MAX_WORD_CHARS).collect()
+}
+
+/// The runs of letters and digits, in one letter case and one Unicode normal form. A word is a run of one
+/// part. In an unspaced script, each character with its marks is a part.
+fn runs(text: &str) -> Vec<Vec<String>> {
     // Through upper case, so that `ß` meets `ss` and `ς` meets `σ`.
     let folded = text.nfkd().flat_map(char::to_lowercase);
     let folded = folded.flat_map(char::to_uppercase);
-    let mut words = BTreeSet::new();
-    let mut word = String::new();
-    let mut end = |word: &mut String| {
-        if !word.is_empty() {
-            words.insert(word.chars().take(MAX_WORD_CHARS).collect::<String>());
-            word.clear();
+    let mut runs: Vec<Vec<String>> = Vec::new();
+    let mut run: Vec<String> = Vec::new();
+    // Composed again, so that a Hangul syllable is one character.
+    for character in folded.flat_map(char::to_lowercase).nfc() {
+        let in_unspaced = run.last().is_some_and(|part| part.starts_with(is_unspaced));
+        // Zero-width spaces and joiners, which a reader cannot see and does not type.
+        if in_unspaced && matches!(character, '\u{200b}'..='\u{200d}') {
+            continue;
         }
-    };
-    for character in folded.flat_map(char::to_lowercase) {
         if is_combining_mark(character) {
             // The lower case of `İ` is `i` with a second dot.
-            let is_second_dot = character == '\u{307}' && word.ends_with('i');
-            if !word.is_empty() && !is_second_dot {
-                word.push(character);
+            if let Some(part) = run.last_mut()
+                && !(character == '\u{307}' && part.ends_with('i'))
+            {
+                part.push(character);
             }
-        } else if character.is_alphanumeric() {
-            if is_unspaced(character) || word.starts_with(is_unspaced) {
-                end(&mut word);
+            continue;
+        }
+        let is_letter = character.is_alphanumeric();
+        if !run.is_empty() && (!is_letter || is_unspaced(character) != in_unspaced) {
+            runs.push(std::mem::take(&mut run));
+        }
+        if is_letter {
+            match run.last_mut() {
+                Some(word) if !in_unspaced => word.push(character),
+                _ => run.push(character.to_string()),
             }
-            word.push(character);
-        } else {
-            end(&mut word);
         }
     }
-    end(&mut word);
-    words
+    if !run.is_empty() {
+        runs.push(run);
+    }
+    runs
 }
 
-/// Kana and Han characters, between whose words there are no spaces.
+/// Whether a character's script has no spaces between words or, as Korean, before particles.
 fn is_unspaced(character: char) -> bool {
-    matches!(character, '\u{3040}'..='\u{30ff}' | '\u{3400}'..='\u{9fff}' | '\u{20000}'..='\u{3ffff}')
+    matches!(
+        character,
+        '\u{0e00}'..='\u{0eff}' // Thai and Lao
+            | '\u{1000}'..='\u{109f}' // Myanmar
+            | '\u{1100}'..='\u{11ff}' // Hangul letters
+            | '\u{1780}'..='\u{17ff}' // Khmer
+            | '\u{3005}'..='\u{3007}' // Han repetition, closing and zero
+            | '\u{3040}'..='\u{30ff}' // Kana
+            | '\u{3400}'..='\u{9fff}' // Han
+            | '\u{ac00}'..='\u{d7ff}' // Hangul syllables
+            | '\u{20000}'..='\u{3ffff}' // Rare Han
+    )
 }
 
 /// Keeps the terms table of one column in step with the view.
@@ -157,7 +199,7 @@ impl Terms {
             Some(Value::Text(text)) if self.is_list => {
                 serde_json::from_str(text).unwrap_or_default()
             }
-            Some(Value::Text(text)) => words(text),
+            Some(Value::Text(text)) => stored_terms(text),
             _ => BTreeSet::new(),
         }
     }
@@ -217,7 +259,7 @@ mod tests {
     use super::*;
 
     fn sorted(text: &str) -> Vec<String> {
-        words(text).into_iter().collect()
+        stored_terms(text).into_iter().collect()
     }
 
     #[test]
@@ -226,7 +268,7 @@ mod tests {
             sorted("  O'Neil-Ada, 42%\0\"ada\"*"),
             ["42", "ada", "neil", "o"]
         );
-        assert_eq!(sorted("rust東京go"), ["go", "rust", "京", "東"]);
+        assert_eq!(sorted("rust東京go"), ["go", "rust", "京", "東", "東京"]);
         assert_eq!(sorted("हिन्दी").len(), 1);
         assert_eq!(sorted(&"x".repeat(5000)), ["x".repeat(MAX_WORD_CHARS)]);
         assert!(sorted(" -- \u{2764}\u{fe0f}").is_empty());
@@ -241,9 +283,37 @@ mod tests {
             ("Caf\u{e9}", "CAFE\u{301}"),
             ("\u{fb01}n", "\u{ff26}in"),
         ] {
-            assert_eq!(words(one), words(other), "{one}");
+            assert_eq!(stored_terms(one), search_terms(other), "{one}");
         }
-        assert_ne!(words("caf\u{e9}"), words("cafe"));
+        assert_ne!(stored_terms("caf\u{e9}"), search_terms("cafe"));
+    }
+
+    #[test]
+    fn unspaced_scripts_are_found_by_adjacent_characters() {
+        for (text, search, is_found) in [
+            ("ซ่อมจักรยานด่วน", "จักรยาน", true),
+            ("ซ่อม\u{200b}จักรยาน", "ซ่อมจักรยาน", true),
+            ("ข้าว", "ขาว", false),
+            ("ສ້ອມລົດຖີບ", "ລົດຖີບ", true),
+            ("ជួសជុលកង់", "កង់", true),
+            ("စက်ဘီးပြင်", "စက်ဘီး", true),
+            ("자전거를 수리", "자전거", true),
+            ("자전거를", "\u{110c}\u{1161}", true),
+            ("전거", "저", false),
+            ("東京都", "東京", true),
+            ("東京都", "京", true),
+            ("京東 配送", "東京", false),
+            ("東、京", "東京", false),
+            ("ガイドブック", "ｶﾞｲﾄﾞ", true),
+        ] {
+            let wanted = search_terms(search);
+            assert!(!wanted.is_empty(), "{search}");
+            assert_eq!(
+                wanted.is_subset(&stored_terms(text)),
+                is_found,
+                "{search} in {text}"
+            );
+        }
     }
 
     #[test]

@@ -17,11 +17,13 @@ use crate::domain::{Account, AccountEvent};
 
 on_both_stores!(
     filters_find_their_rows_and_count_them,
+    search_finds_words_in_unspaced_scripts,
     offsets_and_fields_shape_a_page,
     links_and_totals_obey_both_filters,
     a_page_with_large_linked_rows_ends_early,
     after_waits_for_every_view_involved,
     sql_gives_the_same_types_on_both_stores,
+    sql_names_mean_the_same_on_both_stores,
     sql_that_writes_or_is_too_large_is_refused,
     sql_stops_when_it_is_dropped,
 );
@@ -229,7 +231,7 @@ async fn filters_find_their_rows_and_count_them(mut world: World) {
         "title[search]=tea&cursor={}",
         first["next_cursor"].as_str().unwrap()
     );
-    let many: String = (0..33).map(|n| n.to_string() + " ").collect();
+    let many: String = (0..257).map(|n| n.to_string() + " ").collect();
     let many = format!("title[search]={many}");
     for (query, reason) in [
         ("tags=Red", "`[has]`"),
@@ -237,11 +239,44 @@ async fn filters_find_their_rows_and_count_them(mut world: World) {
         ("tags[prefix]=[", "not a text column"),
         ("author[search]=a", "not declared searchable"),
         ("score=NaN", "finite"),
-        (many.as_str(), "at most 32"),
+        (many.as_str(), "at most 256"),
         (other.as_str(), "not made by this query"),
     ] {
         let refused = refusal(try_page(views, query, &world.now(), Access::default()).await);
         assert!(refused.contains(reason), "{query}: {refused}");
+    }
+    projections.stop().await;
+}
+
+async fn search_finds_words_in_unspaced_scripts(mut world: World) {
+    let projections = start(&mut world).await;
+    let views = projections.views();
+    let sentence = "昨日の夕方に駅前で自転車の後輪がパンクしたので、明日の午前中までに修理をお願いできますでしょうか";
+    let almost = sentence.replace("後輪", "前輪");
+    let titles = [
+        "ซ่อมจักรยานด่วน",
+        "자전거를 수리",
+        "東京都",
+        "京東 配送",
+        sentence,
+        almost.as_str(),
+    ];
+    for (id, title) in (10..).zip(titles) {
+        post(&mut world, "a", id, title);
+    }
+    let with_item = format!("{sentence}&tags[has]={sentence}");
+    let cases: &[(&str, &[i64])] = &[
+        ("จักรยาน", &[10]),
+        ("자전거", &[11]),
+        ("東京", &[12]),
+        ("京", &[12, 13]),
+        ("自転車 修理", &[14, 15]),
+        (sentence, &[14]),
+        (with_item.as_str(), &[14]),
+    ];
+    for (search, expected) in cases {
+        let found = page(views, &world, &format!("title[search]={search}")).await;
+        assert_eq!(ids(&found), *expected, "{search}");
     }
     projections.stop().await;
 }
@@ -443,6 +478,27 @@ async fn sql_gives_the_same_types_on_both_stores(mut world: World) {
         sql::<String>(views, &world, text, &[]).await,
         ["USD", "EUR"]
     );
+    projections.stop().await;
+}
+
+async fn sql_names_mean_the_same_on_both_stores(mut world: World) {
+    let projections = start(&mut world).await;
+    let (views, fresh) = (projections.views(), world.now());
+    let refused = refusal(try_sql(views, &fresh, r#"select "titel" from posts"#, &[]).await);
+    assert!(refused.contains("titel"), "{refused}");
+    let text = r#"select "title" as "a""b" from "posts" where "id" = 5"#;
+    let rows: Vec<Json> = sql(views, &world, text, &[]).await;
+    assert_eq!(rows, [json!({"a\"b": "Rye"})]);
+
+    let text = "select p.id, w.id from posts p join people w on w.id = p.author where p.id = 3";
+    let found = try_sql(views, &fresh, text, &[]).await.unwrap();
+    let error = found.decode::<Json>().unwrap_err().to_string();
+    assert!(error.contains("several columns are named `id`"), "{error}");
+    let by_position: Vec<(i64, String)> = found.decode().unwrap();
+    assert_eq!(by_position, [(3, "b".to_owned())]);
+
+    let text = "select cast(json(meta) ->> 'n' as bigint) from posts where id = 3";
+    assert_eq!(sql::<i64>(views, &world, text, &[]).await, [3]);
     projections.stop().await;
 }
 

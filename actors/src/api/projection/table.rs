@@ -202,7 +202,14 @@ impl Table {
                 ColumnKind::List => "a list of texts",
                 ColumnKind::Json | ColumnKind::Plain => "JSON",
             };
-            self.misfit(column, &format!("it holds {wanted}, not {value:?}"))
+            // A handler's float arrives as its text.
+            let given = match (kind, &value) {
+                (ColumnKind::Float, Value::Text(text)) if text.parse::<f64>().is_ok() => {
+                    text.to_string()
+                }
+                _ => format!("{value:?}"),
+            };
+            self.misfit(column, &format!("it holds {wanted}, not {given}"))
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A search is split into words as the stored text was, and each word is bound. It has no syntax.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::projection::{
     ColumnKind, ROW_COLUMN, TERM_COLUMN, Table, Value, quoted, terms_table,
@@ -11,10 +11,13 @@ use phalanx_actors::projection::{
 use super::{filtered_column, refused};
 use crate::projection::state::build::{BuildId, stored_as};
 use crate::projection::state::error::ViewError;
-use crate::projection::store::terms::words;
+use crate::projection::store::sql::placeholders;
+use crate::projection::store::terms::search_terms;
 
 /// Items and words of one query, at most. Each costs a range of an index.
-const MAX_TERMS: usize = 32;
+const MAX_TERMS: usize = 256;
+/// Up to this many get a subquery each, so that the planner can start with the rarest. More would be slow to plan.
+const MAX_SUBQUERIES: usize = 32;
 
 /// What a row must have, all of it. Its `Debug` text goes into cursors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,7 +50,7 @@ impl Terms {
                     format!("`{column}` is not declared searchable"),
                 ));
             }
-            let words = words(value);
+            let words = search_terms(value);
             // An empty search box filters nothing.
             self.is_unmatchable |= words.is_empty() && !value.trim().is_empty();
             (column, words)
@@ -58,7 +61,9 @@ impl Terms {
             self.required.insert((column.to_owned(), term.into()));
         }
         if self.required.len() > MAX_TERMS {
-            let reason = format!("a query takes at most {MAX_TERMS} list items and search words");
+            let reason = format!(
+                "a query takes at most {MAX_TERMS} list items, search words and pairs of characters"
+            );
             return Err(refused(name, reason));
         }
         Ok(true)
@@ -74,15 +79,27 @@ impl Terms {
         if self.is_unmatchable {
             return vec!["FALSE".to_owned()];
         }
-        let mut conditions = Vec::new();
+        let mut by_column: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
         for (column, value) in &self.required {
+            by_column.entry(column.as_str()).or_default().push(value);
+        }
+        let mut conditions = Vec::new();
+        for (column, values) in by_column {
             let side = stored_as(build, &terms_table(column));
             let [key, row, side, term] =
                 [&*table.key, ROW_COLUMN, side.as_str(), TERM_COLUMN].map(quoted);
-            conditions.push(format!(
-                "{key} IN (SELECT {row} FROM {side} WHERE {term} = ?)"
-            ));
-            bound.push(value);
+            let lookup = format!("{key} IN (SELECT {row} FROM {side} WHERE {term}");
+            let count = values.len();
+            if self.required.len() <= MAX_SUBQUERIES {
+                conditions.extend(std::iter::repeat_n(format!("{lookup} = ?)"), count));
+            } else {
+                // A row has each of its terms once.
+                let places = placeholders(count);
+                conditions.push(format!(
+                    "{lookup} IN ({places}) GROUP BY {row} HAVING count(*) = {count})"
+                ));
+            }
+            bound.extend(values);
         }
         conditions
     }

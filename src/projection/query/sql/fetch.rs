@@ -133,7 +133,23 @@ async fn from_sqlite(
         }
         collected.push(row.columns(), |at| sqlite_value(&row, at, *types.get(at)?))?;
     }
+    restore_repeated_names(&mut collected.result.columns);
     Ok(collected.result)
+}
+
+/// SQLite renames a subquery's second `id` to `id:1`. PostgreSQL keeps the name.
+fn restore_repeated_names(columns: &mut [String]) {
+    for at in 1..columns.len() {
+        if let Some((stem, number)) = columns[at].rsplit_once(':')
+            && number.parse::<u32>().is_ok()
+            && let Some(first) = columns[..at]
+                .iter()
+                .find(|it| it.eq_ignore_ascii_case(stem))
+        {
+            let name = first.clone();
+            columns[at] = name;
+        }
+    }
 }
 
 /// The type of the table's column that a result shows as it is.

@@ -3,6 +3,8 @@
 //! The type that is asked for says how a value is read. So the same Rust type fits both databases, although SQLite
 //! computes booleans and times as integers, and lists and JSON are stored as text.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use phalanx_actors::projection::moment;
 use serde::de::value::{MapDeserializer, SeqDeserializer, StrDeserializer};
@@ -46,15 +48,28 @@ impl SqlRows {
     /// Reads each row as a struct or map, a tuple, or the value of its only column.
     pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
         let columns = &self.columns;
+        let mut seen = BTreeSet::new();
+        let repeated = columns
+            .iter()
+            .map(String::as_str)
+            .find(|name| !seen.insert(*name));
         let rows = self.rows.iter();
-        rows.map(|values| T::deserialize(Record { columns, values }))
-            .collect()
+        rows.map(|values| {
+            T::deserialize(Record {
+                columns,
+                repeated,
+                values,
+            })
+        })
+        .collect()
     }
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Record<'a> {
     columns: &'a [String],
+    /// A name that several columns have. Such a row can be read only by position.
+    repeated: Option<&'a str>,
     values: &'a [SqlValue],
 }
 
@@ -83,6 +98,11 @@ impl<'de> Deserializer<'de> for Record<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(name) = self.repeated {
+            return Err(Error::custom(format!(
+                "several columns are named `{name}`; rename them with AS, or read a tuple"
+            )));
+        }
         let members = self.cells().map(|cell| (cell.column, cell));
         MapDeserializer::<_, Error>::new(members).deserialize_any(visitor)
     }

@@ -52,12 +52,31 @@ fn token(text: &str, first: char) -> Result<(Kind, usize), StatementError> {
         '/' if rest.starts_with('*') => (Kind::Blank, rest[1..].find("*/").ok_or(unmatched)? + 4),
         // A doubled quote reads as two adjacent tokens.
         '\'' => (Kind::Other, rest.find(first).ok_or(unmatched)? + 2),
-        '"' | '`' => (Kind::Word, rest.find(first).ok_or(unmatched)? + 2),
+        '"' | '`' => (Kind::Word, closing(rest, first).ok_or(unmatched)? + 2),
         '?' | '$' => (Kind::Placeholder, run(|c| c.is_ascii_digit())),
         _ if first.is_whitespace() => (Kind::Blank, run(char::is_whitespace)),
         _ if is_in_word(first) => (Kind::Word, run(is_in_word)),
         _ => (Kind::Other, first.len_utf8()),
     })
+}
+
+/// Where the quote is that ends a name. A doubled one is part of the name.
+fn closing(text: &str, quote: char) -> Option<usize> {
+    let mut at = 0;
+    loop {
+        at += text[at..].find(quote)?;
+        if !text[at + 1..].starts_with(quote) {
+            return Some(at);
+        }
+        at += 2;
+    }
+}
+
+/// A name in double quotes as one in backticks. SQLite takes the former for a string if no column has that name.
+fn in_backticks(word: &str) -> Option<String> {
+    let name = word.strip_prefix('"')?.strip_suffix('"')?;
+    let name = name.replace("\"\"", "\"").replace('`', "``");
+    Some(format!("`{name}`"))
 }
 
 fn is_in_word(c: char) -> bool {
@@ -110,7 +129,7 @@ impl<'a> Statement<'a> {
             .collect()
     }
 
-    /// The text with the dialect's placeholders, and the values in the order of their first use.
+    /// The text with the dialect's placeholders and quotes, and the values in the order of their first use.
     pub(super) fn render<'v>(
         &self,
         dialect: Dialect,
@@ -123,7 +142,11 @@ impl<'a> Statement<'a> {
         let mut is_numbered = None;
         for (kind, word) in &self.0 {
             if *kind != Kind::Placeholder {
-                text.push_str(word);
+                let requoted = match dialect {
+                    Dialect::Sqlite => in_backticks(word),
+                    Dialect::Postgres => None,
+                };
+                text.push_str(requoted.as_deref().unwrap_or(*word));
                 continue;
             }
             let number = word[1..].parse::<usize>().ok();
@@ -174,6 +197,13 @@ mod tests {
         assert_eq!(rendered, (expected.to_owned(), 1));
         let words = Statement::scan(text).unwrap().words();
         assert_eq!(Vec::from_iter(words), ["c", "from", "select", "where", "é"]);
+    }
+
+    #[test]
+    fn sqlite_gets_quoted_names_in_backticks() {
+        let statement = Statement::scan(r#"select t."from", '"a"' as "b""c`d" from `t`"#).unwrap();
+        let (text, _) = statement.render(Dialect::Sqlite, &[]).unwrap();
+        assert_eq!(text, r#"select t.`from`, '"a"' as `b"c``d` from `t`"#);
     }
 
     #[test]

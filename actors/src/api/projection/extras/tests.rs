@@ -157,8 +157,8 @@ fn a_value_that_is_not_of_its_columns_kind_is_refused() {
         ("tags", "a,b", "a list of texts"),
         ("tags", "[1]", "a list of texts"),
         ("meta", "1,\"admin\":true", "JSON"),
-        ("sum", "NaN", "a finite number"),
-        ("sum", "inf", "a finite number"),
+        ("sum", "NaN", "a finite number, not NaN"),
+        ("sum", "inf", "a finite number, not inf"),
     ] {
         let reason = format!("`{column}` of table `notes`: it holds {wanted}");
         let (column, text) = (column.to_owned(), text.to_owned());
