@@ -12,6 +12,7 @@ use super::{Account, AccountCommand};
 /// Moves money between two accounts of one partition, all or nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct MoveMoney {
     /// The id of the account that pays.
     pub from: String,
@@ -19,6 +20,18 @@ pub struct MoveMoney {
     pub to: String,
     /// The amount in cents, above 0.
     pub amount_cents: i64,
+}
+
+impl MoveMoney {
+    /// A transfer between the accounts with these ids.
+    #[must_use]
+    pub fn new(from: &str, to: &str, amount_cents: i64) -> Self {
+        Self {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            amount_cents,
+        }
+    }
 }
 
 /// Why money is not moved although both accounts would accept it.

@@ -45,6 +45,7 @@ impl TransactionEnvelope {
 
 /// What became of a transaction.
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum TransactionAnswer {
     /// All of its events are stored, or none were needed.
     Accepted {

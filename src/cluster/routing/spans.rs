@@ -108,6 +108,7 @@ fn of_transaction(span: &mut Span, answer: &TransactionAnswer) -> Option<&'stati
             "failed"
         }
         TransactionAnswer::Failed(failure) => failed(span, failure.kind),
+        _ => return None,
     })
 }
 

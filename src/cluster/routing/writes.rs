@@ -228,9 +228,7 @@ pub(super) fn stores_nothing(said: &OperationResult) -> bool {
             TransactionAnswer::Accepted { results, .. } => {
                 results.iter().all(|result| result.events.is_empty())
             }
-            TransactionAnswer::Invalid(_)
-            | TransactionAnswer::KeyReused
-            | TransactionAnswer::Failed(_) => false,
+            _ => false,
         },
         Ok(Reply::Answer(_) | Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. }) => {
             false

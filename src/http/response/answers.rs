@@ -122,9 +122,9 @@ pub(crate) fn transaction_refusal(answer: TransactionAnswer) -> Problem {
             ),
         ),
         TransactionAnswer::Failed(failure) => failure.into(),
-        TransactionAnswer::Accepted { .. } => Problem::new(
+        _ => Problem::new(
             Code::Internal,
-            "an accepted transaction was taken for a refused one",
+            "the answer to the transaction is no known refusal",
         )
         .outcome_unknown(),
     }

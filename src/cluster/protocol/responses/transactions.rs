@@ -93,6 +93,7 @@ pub(super) fn encode(answer: &TransactionAnswer) -> Result<Weighed<'_>, WireErro
         },
         TransactionAnswer::Invalid(invalid) => of_invalid(invalid)?,
         TransactionAnswer::Failed(failure) => return Ok(of_failure(failure)),
+        _ => return Err(WireError::Impossible { what: "answer" }),
     };
     Ok((What::Transaction(outcome), capacity))
 }
