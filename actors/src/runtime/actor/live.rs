@@ -26,6 +26,7 @@ use crate::api::names::{Position, StreamName};
 use crate::api::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Precondition, StateView,
 };
+use crate::api::transaction::members::rejected;
 use crate::format::codec::CodecError;
 use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
@@ -240,7 +241,10 @@ impl<A: Aggregate> Live<A> {
         };
         let mut events = match A::decide(&self.folded.state, command, &context) {
             Ok(events) => events,
-            Err(rejection) => return Ok(Plan::Answer(rejected(&rejection)?)),
+            Err(rejection) => {
+                let answer = rejected(&rejection).map_err(|error| error.to_string())?;
+                return Ok(Plan::Answer(answer));
+            }
         };
         let encoded = match EncodedEvents::new::<A>(self.schema, &mut events) {
             Ok(encoded) => encoded,
@@ -478,15 +482,6 @@ fn unstorable<E: serde::Serialize>(
     Answer::Failed(Failure {
         pointer: Some(format!("/events/{index}")),
         ..Failure::new(FailureKind::Internal, detail)
-    })
-}
-
-fn rejected<R: std::error::Error + serde::Serialize>(rejection: &R) -> Result<Answer, String> {
-    let (code, fields) = variant::code_and_fields(rejection).map_err(|error| error.to_string())?;
-    Ok(Answer::Rejected {
-        code,
-        detail: rejection.to_string(),
-        fields,
     })
 }
 
