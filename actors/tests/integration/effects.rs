@@ -15,7 +15,8 @@ use serde_json::json;
 
 use crate::booking::{Seat, SeatCommand};
 use crate::support::{
-    World, accepted, add, command, dry_run, eventually, failed, settle, soon, take, with_key,
+    Options, World, accepted, add, command, dry_run, eventually, failed, settle, soon, take,
+    with_key,
 };
 
 /// When the probe's timer is due.
@@ -99,6 +100,15 @@ impl Aggregate for Probe {
 
 fn run(effect: &str) -> CommandRequest {
     command("Run", &format!(r#"{{"effect":"{effect}"}}"#))
+}
+
+/// A transaction that runs each effect on its aggregate.
+fn list(items: [(&str, &str); 2]) -> TransactionEnvelope {
+    let items = items.map(|(id, effect)| {
+        let body = json!({"effect": effect});
+        json!({"aggregate_type": "tally", "aggregate_id": id, "command": "Run", "body": body})
+    });
+    TransactionEnvelope::new(command("", &json!({"commands": items}).to_string()))
 }
 
 /// The first effect of the newest record.
@@ -205,13 +215,6 @@ async fn a_timer_that_is_replaced_or_cancelled_on_its_way_is_dropped() {
 async fn only_a_stored_transaction_sets_and_cancels_timers() {
     let world = World::of::<Probe>(Arc::default()).await;
     world.clock.set_wall_us(DUE_US);
-    let list = |items: [(&str, &str); 2]| {
-        let items = items.map(|(id, effect)| {
-            let body = json!({"effect": effect});
-            json!({"aggregate_type": "tally", "aggregate_id": id, "command": "Run", "body": body})
-        });
-        TransactionEnvelope::new(command("", &json!({"commands": items}).to_string()))
-    };
     let set = list([("a", "none"), ("b", "timer")]);
     let set = world.model.transact(None, set).await;
     assert!(matches!(set, TransactionAnswer::Accepted { .. }), "{set:?}");
@@ -221,6 +224,29 @@ async fn only_a_stored_transaction_sets_and_cancels_timers() {
     assert!(matches!(cancel, TransactionAnswer::Aborted { .. }));
     let fired = accepted(world.ask("b", fire).await);
     assert_eq!((fired.sequence_number, fired.events.len()), (2, 1));
+}
+
+#[tokio::test]
+async fn a_cached_participant_waits_until_its_timer_is_indexed() {
+    let mut options = Options::default();
+    options.residency.idle_ns = 1;
+    options.state_cache_bytes = 1 << 20;
+    let world = World::build_of::<Probe>(1, Arc::default(), options).await;
+    world.lead(1).await;
+    world.journal.hold_index.store(true, Ordering::Release);
+    let set = list([("a", "none"), ("b", "timer")]);
+    let set = world.model.transact(None, set).await;
+    assert!(matches!(set, TransactionAnswer::Accepted { .. }), "{set:?}");
+    world.passivate_idle().await;
+    settle().await;
+    let reads = world.journal.reads.load(Ordering::Relaxed);
+    let read = world.send_read("b");
+    settle().await;
+    // Until then, it would take the timer for a cancelled one.
+    assert!(!read.is_finished());
+    world.journal.index_all();
+    assert!(matches!(soon(read).await, Answer::State(view) if view.sequence_number == 1));
+    assert_eq!(world.journal.reads.load(Ordering::Relaxed), reads);
 }
 
 #[tokio::test]

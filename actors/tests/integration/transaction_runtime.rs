@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 
+use phalanx_actors::fold::Folded;
 use phalanx_actors::format::{effects, group};
 use phalanx_actors::history::At;
 use phalanx_actors::ports::Proposed;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Origin};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -350,6 +351,65 @@ async fn the_key_belongs_to_the_first_participant_until_it_expires() {
         let headers: Vec<_> = log.iter().filter(|it| group::members(it) > 0).collect();
         assert_ne!(headers[0].stream, headers[1].stream);
     }
+}
+
+#[tokio::test]
+async fn a_restricted_reply_is_replayed_to_its_sender_alone() {
+    let by = |name: &str| CommandRequest {
+        origin: Origin::said(Some(name.to_owned()), None),
+        ..with_key("k", transfer("a", "b", 1))
+    };
+    for is_indexed in [false, true] {
+        let world = funded(Options::default()).await;
+        world.model.restrict_replays();
+        let hold_index = &world.journal.hold_index;
+        hold_index.store(!is_indexed, Ordering::Release);
+        assert!(!results(transact(&world, by("ada")).await)[0].replayed);
+        let other = transact(&world, by("bob")).await;
+        assert!(matches!(other, TransactionAnswer::KeyReused), "{other:?}");
+        assert!(results(transact(&world, by("ada")).await)[0].replayed);
+        assert_eq!(totals(&world).await, (99, 101));
+    }
+}
+
+#[tokio::test]
+async fn a_digest_stands_for_the_body_of_a_retry() {
+    let sent = |digest: u8, amount: i64| {
+        let mut transaction = TransactionEnvelope::new(with_key("k", transfer("a", "b", amount)));
+        transaction.request_digest = Some([digest; 16]);
+        transaction
+    };
+    for is_indexed in [false, true] {
+        let world = funded(Options::default()).await;
+        let hold_index = &world.journal.hold_index;
+        hold_index.store(!is_indexed, Ordering::Release);
+        assert!(!results(world.model.transact(None, sent(1, 10)).await)[0].replayed);
+        assert!(results(world.model.transact(None, sent(1, 20)).await)[0].replayed);
+        let other = world.model.transact(None, sent(2, 10)).await;
+        assert!(matches!(other, TransactionAnswer::KeyReused), "{other:?}");
+        assert_eq!(totals(&world).await, (90, 110));
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_due_inside_a_group_has_all_of_it_and_waits_for_the_commit() {
+    let mut options = Options::default();
+    options.residency.snapshot_every_events = 3;
+    let world = funded(options).await;
+    let ending_with = |last| list(&[adding("a", 1), adding("a", 1), adding("a", 1), last]);
+    aborted(transact(&world, ending_with(taking("b", 101))).await);
+    world.replicator.hold();
+    let sent = start(&world, ending_with(taking("b", 3)));
+    settle().await;
+    assert!(world.journal.snapshot(&stream("a")).is_none());
+    world.replicator.let_go();
+    results(soon(sent).await);
+    let saved = world.journal.snapshot(&stream("a")).unwrap();
+    let folded = Folded::<Tally>::from_snapshot(&saved).unwrap();
+    // The header is at position 3.
+    assert_eq!((folded.sequence, folded.position), (4, 6));
+    world.lead(2).await;
+    assert_eq!(totals(&world).await, (103, 97));
 }
 
 #[tokio::test]

@@ -107,3 +107,22 @@ fn the_node_describes_its_transactions() {
     let own = resolve(&refused["anyOf"][0]);
     assert_eq!(own["properties"]["rejection"]["const"], "currency-mismatch");
 }
+
+#[test]
+fn each_outcome_is_counted_once() {
+    let fixture = with_accounts();
+    let request = move_money("", "acme!a", "acme!b", 30).key("k");
+    for _ in 0..3 {
+        assert_eq!(fixture.send(&request).status, 200);
+    }
+    for _ in 0..3 {
+        let refused = fixture.send(&move_money("", "acme!a", "acme!b", 71));
+        assert_problem(&refused, 422, "command-rejected");
+    }
+    let response = fixture.send(&Request::get("/metrics"));
+    let metrics = response.text();
+    for (outcome, count) in [("accepted", 1), ("replayed", 2), ("rejected", 3)] {
+        let line = format!("\nphalanx_transactions_total{{outcome=\"{outcome}\"}} {count}\n");
+        assert!(metrics.contains(&line), "no {line} in {metrics}");
+    }
+}
