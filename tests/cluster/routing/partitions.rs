@@ -1,9 +1,9 @@
 //! Ids with a partition, and transactions, during a rolling upgrade.
 
 use harness::client;
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
-use harness::{skipped, temp_dir};
+use harness::{skipped, temp_dir, wait};
 use serde_json::json;
 
 #[test]
@@ -28,14 +28,19 @@ fn partitions_and_transactions_wait_for_the_last_upgrade() {
     let history = Request::get("/v1/aggregates/account/acme!a/events");
     let (open, read) = (client::open("acme!a"), client::fresh("acme!a"));
     for node in [1, 2] {
+        // A node can be ready before it has spoken to node 3.
+        let refused = wait::until("the older member is named", SOON, || {
+            let refused = cluster.ask(node, &transfer);
+            assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
+            let is_named = refused.text().contains("node 3 runs a release");
+            is_named.then_some(refused)
+        });
+        assert_eq!(refused.code(), "not-ready");
         for request in [&open, &read, &history, &transfer, &list] {
             let refused = cluster.ask(node, request);
             assert_eq!(refused.status, 503, "{}", refused.text());
         }
     }
-    let refused = cluster.ask(1, &transfer);
-    assert_eq!(refused.code(), "not-ready");
-    assert!(refused.text().contains("node 3"), "{}", refused.text());
 
     cluster.kill(3);
     cluster.setups[2] = upgraded;
