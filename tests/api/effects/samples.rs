@@ -92,9 +92,16 @@ fn commands_for_effects_are_neither_described_nor_reachable() {
         fixture.send(&Request::post("/v1/commands", batch)).json()["results"][0]["status"],
         404
     );
+    let in_list = |item: Value| {
+        let list = crate::transactions::list("", &[item]);
+        fixture.node.client().send_until_answered(&list)
+    };
+    assert_problem(&in_list(step), 404, "unknown-command");
     for hidden in ["_call", "_claim", "_schedule", "_effects"] {
         let response = fixture.send(&command(hidden, "x", "Cancel", &json!({})));
         assert_problem(&response, 404, "unknown-aggregate-type");
+        let condition = json!({"aggregate_type": hidden, "aggregate_id": "x", "if_match": 0});
+        assert_problem(&in_list(condition), 404, "unknown-aggregate-type");
     }
     for page in ["/v1/types", "/openapi.json"] {
         assert!(!get(&fixture, page).to_string().contains("ConfirmStep"));
