@@ -4,6 +4,8 @@ pub mod calls;
 pub mod catalog;
 pub mod codec;
 pub mod effects;
+#[doc(hidden)]
+pub mod finite;
 pub mod group;
 #[doc(hidden)]
 pub mod idempotency;

@@ -1,6 +1,7 @@
 //! What a command and a transaction have in common before they are sent: name, body, sender and key.
 
 use bytes::Bytes;
+use phalanx_actors::format::finite;
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
@@ -58,7 +59,8 @@ impl Draft {
         if key.as_str().is_none() {
             return self.set_key(key);
         }
-        let request = serde_json::to_value(request)
+        let request = finite::check(request)
+            .and_then(|()| serde_json::to_value(request))
             .map_err(|error| Error::internal("the request has no JSON form", &error))?;
         let (key, digest) = key.checked()?.for_request(request).unzip();
         self.request.idempotency_key = key;

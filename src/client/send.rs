@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::Aggregate;
+use phalanx_actors::format::finite;
 use phalanx_actors::format::variant::{parse_variant, variant_fields, variant_name};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, EventView, Precondition};
@@ -136,7 +137,7 @@ fn encode<C: Serialize>(command: &C) -> Result<(&'static str, Bytes), Error> {
     const UNSENDABLE: &str = "the command has no JSON form";
     let name = variant_name(command);
     let name = name.ok_or_else(|| Error::internal(UNSENDABLE, &"it is no enum"))?;
-    let body = variant_fields(command, name);
+    let body = finite::check(command).and_then(|()| variant_fields(command, name));
     let body = body.map_err(|error| Error::internal(UNSENDABLE, &error))?;
     Ok((name, Bytes::copy_from_slice(body.get().as_bytes())))
 }

@@ -92,6 +92,12 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Sql<'a, T> {
 
 impl Statement<'_> {
     async fn fetch(self) -> Result<SqlRows, Error> {
+        // SQLite would take it as NULL. An infinity compares as it should.
+        let is_nan = |value: &SqlValue| matches!(value, SqlValue::Float(it) if it.is_nan());
+        if let Some(at) = self.query.values.iter().position(is_nan) {
+            let cause = format!("parameter {} is NaN", at + 1);
+            return Err(Error::internal("the SQL statement failed", &cause));
+        }
         let api = self.client.api();
         let fresh = Freshness {
             after: self.after.to_vec(),

@@ -5,6 +5,7 @@ use std::pin::Pin;
 
 use axum::response::{IntoResponse, Response};
 use phalanx_actors::Aggregate;
+use phalanx_actors::format::finite;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
@@ -32,7 +33,8 @@ impl<'a, T: Transaction> SendTransaction<'a, T> {
     where
         T: Serialize,
     {
-        let draft = match serde_json::to_vec(transaction) {
+        let draft = match finite::check(transaction).and_then(|()| serde_json::to_vec(transaction))
+        {
             Ok(body) => Ok(Draft::new(T::NAME, body.into())),
             Err(error) => Err(Error::internal("the transaction has no JSON form", &error)),
         };

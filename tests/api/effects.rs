@@ -3,6 +3,7 @@
 mod batches;
 mod bulk;
 mod calls;
+mod floats;
 mod outcome;
 mod parked;
 mod rejected;

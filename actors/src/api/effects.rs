@@ -24,7 +24,7 @@ pub use self::guard::{Guard, GuardError};
 use super::aggregate::{Aggregate, Context};
 use super::names::{InvalidId, StreamName};
 use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
-use crate::format::variant;
+use crate::format::{finite, variant};
 
 /// The maximum length of a timer's name, in bytes.
 pub const MAX_TIMER_NAME_BYTES: usize = 200;
@@ -312,6 +312,7 @@ where
     T::Command: Serialize,
 {
     let name = variant::variant_name(command).ok_or_else(|| unreadable::<T>("it is no enum"))?;
+    finite::check(command).map_err(unreadable::<T>)?;
     let body = variant::variant_fields(command, name).map_err(unreadable::<T>)?;
     let command = JsonCommand {
         name: name.to_owned(),

@@ -11,8 +11,8 @@ use serde_json::value::RawValue;
 
 use super::{EffectError, Effects, Replies, json_command};
 use crate::api::aggregate::Aggregate;
-use crate::format::calls;
 use crate::format::effects::{Delivery, Fill, JsonCommand, Reply};
+use crate::format::{calls, finite};
 
 /// The maximum size of a call's output as JSON, in bytes.
 pub const MAX_CALL_OUTPUT_BYTES: usize = 64 << 10;
@@ -142,7 +142,9 @@ pub enum Returned {
 impl Returned {
     pub(crate) fn of<C: Call>(result: Result<C::Output, CallError>) -> Self {
         let output = match result {
-            Ok(output) => serde_json::value::to_raw_value(&output),
+            Ok(output) => {
+                finite::check(&output).and_then(|()| serde_json::value::to_raw_value(&output))
+            }
             Err(error) => return Self::of_error(error),
         };
         let read_back =
@@ -193,7 +195,8 @@ fn delivery<C: Call>(source: &str, call: &C) -> Result<Delivery, EffectError> {
     let target = calls::target(C::NAME, source).ok();
     let target = target.filter(|_| is_call_name(C::NAME));
     let target = target.ok_or_else(|| invalid::<C>("that is no valid name"))?;
-    let body = serde_json::to_string(call)
+    let body = finite::check(call)
+        .and_then(|()| serde_json::to_string(call))
         .and_then(|body| serde_json::from_str::<C>(&body).map(|_| body))
         .map_err(|error| invalid::<C>(format!("it does not read back from JSON: {error}")))?;
     let name = C::NAME.to_owned();

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use super::HandlerError;
 use super::extras::ColumnKind;
 use super::row::{Row, Value, unexpected};
+use crate::format::finite;
 
 impl Value {
     /// The value of a [list](super::Table::list) column.
@@ -24,9 +25,9 @@ impl Value {
     /// The value of a [JSON](super::Table::json) column.
     ///
     /// # Errors
-    /// JSON cannot hold the value, such as a map whose keys are not texts.
+    /// JSON cannot hold the value, such as NaN or a map whose keys are not texts.
     pub fn json(value: &(impl Serialize + ?Sized)) -> Result<Self, HandlerError> {
-        match serde_json::to_string(value) {
+        match finite::check(value).and_then(|()| serde_json::to_string(value)) {
             Ok(text) => Ok(text.into()),
             Err(error) => Err(HandlerError::refused(format!(
                 "a value cannot be written as JSON: {error}"
