@@ -186,7 +186,7 @@ codes! {
         "GET /v1/subscriptions lists them, and PUT creates one. Names are case-sensitive.";
     SequenceNotReached "sequence-not-reached" NOT_FOUND true NotApplied
         "The aggregate has not reached this sequence number"
-        "`at_sequence` is beyond the aggregate's last event, whose number is `current_sequence_number`."
+        "The sequence number that was asked for is beyond the aggregate's last event, whose number is `current_sequence_number`."
         "Use a smaller number, or retry when the aggregate has more events.";
     MethodNotAllowed "method-not-allowed" METHOD_NOT_ALLOWED false NotApplied
         "The route does not know this method"

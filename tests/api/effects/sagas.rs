@@ -71,9 +71,22 @@ fn the_steps_of_a_refunded_transfer_include_the_rejected_one() {
         columns(&refund["steps"], &["target"]),
         json!([["account/a"]])
     );
-    for missing in ["t/saga?from_sequence=9", "other/saga"] {
-        let answer = fixture.send(&Request::get(&format!("/v1/aggregates/transfer/{missing}")));
-        assert_problem(&answer, 404, "aggregate-not-found");
+}
+
+#[test]
+fn an_event_that_began_no_saga_is_not_called_done() {
+    let fixture = bank();
+    let none = json!({"status": "none", "complete": true, "steps": []});
+    for query in ["", "?from_sequence=2"] {
+        let target = format!("/v1/aggregates/account/a/saga{query}");
+        assert_eq!(get(&fixture, &target), none);
+    }
+    let ask = |path: &str| fixture.send(&Request::get(&format!("/v1/aggregates/account/{path}")));
+    let beyond = ask("a/saga?from_sequence=3");
+    assert_problem(&beyond, 404, "sequence-not-reached");
+    assert_eq!(beyond.json()["current_sequence_number"], 2);
+    for missing in ["other/saga", "other/saga?from_sequence=3"] {
+        assert_problem(&ask(missing), 404, "aggregate-not-found");
     }
 }
 

@@ -14,12 +14,13 @@ use serde_json::{Value, json};
 use super::client;
 use crate::auth::Need;
 use crate::cluster::effects::steps::{self, Saga, SagaStep, StepState};
+use crate::cluster::listing;
 use crate::http::api::app::App;
 use crate::http::api::extract::{AggregatePath, AppState};
 use crate::http::api::streams::scan::{self, Progress, Scan, Scope};
 use crate::http::api::{Endpoint, access};
 use crate::http::request::query;
-use crate::http::response::answers::{not_found, timed_out};
+use crate::http::response::answers::{not_found, not_reached, timed_out};
 use crate::http::response::problem::Problem;
 use crate::http::response::{Answered, rendered};
 use crate::http::routes::operation::{
@@ -29,6 +30,8 @@ use crate::http::routes::{NodeRole, Permission};
 
 /// Sagas that one request follows at the same time.
 const CONCURRENT_SAGAS: usize = 8;
+/// The status for an event whose command sent no other. Later events may have begun sagas.
+const NO_SAGA: &str = "none";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let status = json!({"type": "string", "enum": Saga::STATUSES});
@@ -49,9 +52,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         "status",
     ];
     let page = scan::page_schema("sagas", object(&required, summary));
+    let statuses: Vec<&str> = Saga::STATUSES.into_iter().chain([NO_SAGA]).collect();
+    let shown = json!({"type": "string", "enum": statuses});
     let saga =
-        json!({"status": status, "complete": {"type": "boolean"}, "steps": array(step_schema())});
-    let from = "An event of the command that began it; by default the first.";
+        json!({"status": shown, "complete": {"type": "boolean"}, "steps": array(step_schema())});
+    let from = "An event of the command that began it; by default the first. If that command sent no \
+                other, `status` is `none`.";
     vec![
         Endpoint::get("/v1/sagas", search)
             .access(Permission::OperateOnData, NodeRole::Events)
@@ -219,7 +225,11 @@ async fn show(
         }
     }
     rendered(&Steps {
-        status: saga.status(),
+        status: if saga.steps.is_empty() {
+            NO_SAGA
+        } else {
+            saga.status()
+        },
         complete: !saga.is_cut && steps.len() == saga.steps.len(),
         steps,
     })
@@ -227,10 +237,16 @@ async fn show(
 
 async fn follow(app: &App, stream: &StreamName, sequence: u64) -> Result<Saga, Problem> {
     let limit = app.limits.request_timeout();
-    let walk = Box::pin(steps::follow(client(app), stream, sequence));
-    let saga = tokio::time::timeout(limit, walk).await;
-    let saga = saga.map_err(|_| timed_out(false, limit))?;
-    saga.map_err(Problem::from)?.ok_or_else(not_found)
+    let saga = tokio::time::timeout(limit, Box::pin(walk(app, stream, sequence))).await;
+    saga.map_err(|_| timed_out(false, limit))?
+}
+
+async fn walk(app: &App, stream: &StreamName, sequence: u64) -> Result<Saga, Problem> {
+    if let Some(saga) = steps::follow(client(app), stream, sequence).await? {
+        return Ok(saga);
+    }
+    let last = listing::last_sequence(&app.router, stream, app.limits.answer_within()).await?;
+    Err(last.map_or_else(not_found, not_reached))
 }
 
 fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
