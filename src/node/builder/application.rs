@@ -5,10 +5,12 @@ use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use phalanx_actors::effects::{Attempt, Call, CallError};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::NodeBuilder;
@@ -16,10 +18,12 @@ use super::task::{RunningTasks, Stop, Task};
 use crate::auth::route_prefix;
 use crate::client::Client;
 use crate::http::{App, Mounts, OwnRoutes};
-use crate::settings::Settings;
+use crate::settings::{AppSettings, AppSettingsError, Settings};
 
 pub(super) type AnyError = Box<dyn Error + Send + Sync>;
 type Factory = Box<dyn FnOnce(Client) -> Result<axum::Router, AnyError> + Send>;
+/// Hands `[app]` to the handler of a call.
+type Configure = Box<dyn Fn(&AppSettings) -> Result<(), ApplicationError> + Send + Sync>;
 
 /// What the factory of [`NodeBuilder::routes`] may return: an [`axum::Router`], or a `Result` with one.
 pub trait IntoRoutes {
@@ -95,6 +99,43 @@ impl NodeBuilder {
         self
     }
 
+    /// Like [`Self::call`], for a handler that also gets the section `[app]` as an `S`, as
+    /// [`Client::settings`] reads it. The node does not start if the section does not fit `S`.
+    #[must_use]
+    pub fn call_with<C, S, F>(
+        mut self,
+        handler: impl Fn(C, Attempt, S) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        C: Call,
+        S: DeserializeOwned + Clone + Send + Sync + 'static,
+        F: Future<Output = Result<C::Output, CallError>> + Send + 'static,
+    {
+        // The call is registered now, for the commands that check stored calls without starting a node.
+        let settings = Arc::new(OnceLock::<S>::new());
+        let unset = Arc::clone(&settings);
+        let configure = move |app: &AppSettings| match app.get::<S>() {
+            Ok(read) => {
+                unset.get_or_init(|| read);
+                Ok(())
+            }
+            Err(source) => Err(ApplicationError::CallSettings {
+                name: C::NAME,
+                source,
+            }),
+        };
+        self.application.calls.push(Box::new(configure));
+        self.call(move |input: C, attempt: Attempt| {
+            let running = settings.get().map(|it| handler(input, attempt, it.clone()));
+            async move {
+                match running {
+                    Some(running) => running.await,
+                    None => Err(CallError::retry("no node has read `[app]`")),
+                }
+            }
+        })
+    }
+
     fn mount(mut self, prefix: &str, is_public: bool, build: Factory) -> Self {
         self.application.routes.push(Declared {
             prefix: route_prefix(prefix).unwrap_or(prefix).to_owned(),
@@ -125,6 +166,11 @@ pub(crate) enum ApplicationError {
     Exposed { prefix: String, address: SocketAddr },
     #[error("failed to build the routes under {prefix}: {source}")]
     Factory { prefix: String, source: AnyError },
+    #[error("failed to read the settings of the call `{name}`: {source}")]
+    CallSettings {
+        name: &'static str,
+        source: AppSettingsError,
+    },
 }
 
 struct Declared {
@@ -159,6 +205,7 @@ impl Declared {
 pub(crate) struct Application {
     routes: Vec<Declared>,
     tasks: Vec<Task>,
+    calls: Vec<Configure>,
 }
 
 impl fmt::Debug for Application {
@@ -168,7 +215,7 @@ impl fmt::Debug for Application {
         f.debug_struct("Application")
             .field("routes", &routes)
             .field("tasks", &tasks)
-            .finish()
+            .finish_non_exhaustive()
     }
 }
 
@@ -198,6 +245,11 @@ impl Application {
             Some(task) => Err(ApplicationError::RepeatedTask(task.name)),
             None => Ok(()),
         }
+    }
+
+    /// Reads the settings of each [`NodeBuilder::call_with`]. It must precede the first attempt of a call.
+    pub(super) fn configure_calls(&self, app: &AppSettings) -> Result<(), ApplicationError> {
+        self.calls.iter().try_for_each(|configure| configure(app))
     }
 
     /// Refuses public routes on a port where strangers would find `/v1` open too.

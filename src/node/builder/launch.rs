@@ -60,6 +60,7 @@ impl NodeBuilder {
         } = self.checked()?;
         extra.validate()?;
         application.check_exposure(&settings)?;
+        application.configure_calls(&extra.app)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);

@@ -257,6 +257,35 @@ fn mistakes_are_named() {
 }
 
 #[test]
+fn a_handler_gets_the_applications_settings_or_the_node_does_not_start() {
+    #[derive(Clone, Deserialize)]
+    struct Bank {
+        account: String,
+    }
+    let program = || {
+        let builder = Node::builder().aggregate::<Cart>();
+        builder.call_with(|_: Charge, _, bank: Bank| async move { receipt(bank.account) })
+    };
+    let mut extra = ExtraSettings::default();
+    extra.app.set("account", "shop-1");
+    let node = TestNode::start(program().extra_settings(extra));
+    send(&node, "a", "Pay", &json!({"cents": 5}));
+    assert_eq!(reply(&node, "a"), json!({"receipt": {"id": "shop-1"}}));
+
+    let (mut settings, directory) = (Settings::default(), temp_dir());
+    settings.node.data_dir = directory.path().to_owned();
+    settings.http.listen = harness::ports::free_address();
+    settings.cluster.listen = harness::ports::free_address();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let started = runtime.block_on(Box::pin(program().start(settings)));
+    let error = started.map(drop).unwrap_err().to_string();
+    assert!(
+        error.contains("`charge`: `app.account` is missing"),
+        "{error}"
+    );
+}
+
+#[test]
 fn the_settings_of_a_call_are_read_from_the_file() {
     let directory = temp_dir();
     let file = directory.path().join("node.toml");
