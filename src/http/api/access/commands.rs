@@ -7,7 +7,7 @@ use http::request;
 use phalanx_actors::names::StreamName;
 use serde_json::Value;
 
-use super::{caller, forbidden, may, require};
+use super::{caller, forbidden, may, refuse, require};
 use crate::auth::{Fields, Need};
 use crate::http::api::app::App;
 use crate::http::response::problem::Problem;
@@ -96,6 +96,10 @@ pub(crate) fn require_transaction(
     let need = Need::Transaction(name);
     let verdict = decide(app, parts, need, body);
     if matches!(verdict, Verdict::Allowed) {
+        // With more shards, every caller is held to one partition.
+        if app.router.shards() == 1 && !may(app, parts, need) {
+            return require_one_partition(app, parts, name, body);
+        }
         return Ok(());
     }
     require(app, parts, Need::SomeTransaction(name))?;
@@ -106,6 +110,25 @@ pub(crate) fn require_transaction(
             .map_err(Problem::from)?;
     }
     Err(unmet(app, parts, need, "transaction"))
+}
+
+/// Conditions reach only top-level fields, so the partition has to confine the ids in nested ones.
+fn require_one_partition(
+    app: &App,
+    parts: &request::Parts,
+    name: &str,
+    body: &[u8],
+) -> Result<(), Box<Problem>> {
+    let (types, shards) = (app.router.types(), app.router.shards());
+    let participants = types.participants(Some(name), body, shards);
+    let participants = participants.map_err(Problem::from)?;
+    let first = participants.first().and_then(StreamName::partition);
+    if participants.iter().all(|it| it.partition() == first) {
+        return Ok(());
+    }
+    let detail = "the caller's roles allow the transaction only with conditions, so if one of its \
+                  aggregates has a partition, all must have that one";
+    Err(refuse(app, parts, detail))
 }
 
 /// The 403 for a body that meets the conditions of no grant.

@@ -9,7 +9,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, request};
 use phalanx_actors::names::Position;
-use phalanx_actors::request::{Accepted, CommandRequest, Precondition};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView, Precondition};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::{ListItem, list_items};
 use serde_json::{Value, json};
@@ -64,7 +64,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             Tag::TRANSACTIONS,
             "Run a named transaction",
         )
-        .details("The problem of a command that it sends has that command's `index`.")
+        .details(
+            "The problem of a command that it sends has that command's `index`, and a rejection also its \
+             `aggregate_type` and `aggregate_id`. Events have `data` only for a caller who may read their aggregate.",
+        )
         .specialized_as("transaction")
         .body_schema(slot("transaction"));
     vec![
@@ -163,7 +166,7 @@ async fn run_named(
     })?;
     let options = Options::read(&app, &parts)?;
     access::require_transaction(&app, &parts, name, &body)?;
-    run(&app, name, body, options).await
+    run(&app, &parts, name, body, options).await
 }
 
 async fn run_list(
@@ -174,7 +177,7 @@ async fn run_list(
     let options = Options::read(&app, &parts)?;
     let items = authorize_list(&app, &parts, &body)?;
     limits::count_items(&parts, items);
-    let reply = run(&app, "", body, options).await?;
+    let reply = run(&app, &parts, "", body, options).await?;
     limits::refund_items(&parts, &reply, items);
     Ok(reply)
 }
@@ -237,7 +240,13 @@ pub(crate) async fn route(
 }
 
 /// `name` is empty for a list.
-async fn run(app: &App, name: &str, body: Bytes, options: Options) -> Answered {
+async fn run(
+    app: &App,
+    parts: &request::Parts,
+    name: &str,
+    body: Bytes,
+    options: Options,
+) -> Answered {
     let Options {
         dry_run,
         wait,
@@ -258,14 +267,16 @@ async fn run(app: &App, name: &str, body: Bytes, options: Options) -> Answered {
     });
     let answer = route(app, &envelope).await;
     crash_point!("http::before_reply");
-    let (position, replayed, results) = match answer? {
+    let (position, replayed, mut results) = match answer? {
         TransactionAnswer::Accepted {
             position,
             replayed,
             results,
         } => (position, replayed, results),
-        other => return Err(Box::new(transaction_refusal(other))),
+        other if name.is_empty() => return Err(Box::new(transaction_refusal(other))),
+        other => return Err(Box::new(named_refusal(other))),
     };
+    let withheld = !name.is_empty() && withhold_data(app, parts, &mut results);
     let settlements: Option<Vec<Settlement>> = match wait_until {
         None => None,
         Some(_) if dry_run && !replayed => {
@@ -278,10 +289,50 @@ async fn run(app: &App, name: &str, body: Bytes, options: Options) -> Answered {
         let replay = HeaderValue::from_static("true");
         reply.headers_mut().insert(IDEMPOTENT_REPLAY, replay);
     }
-    if let Some(applied) = command::applied_preference(headers.prefer, &results) {
+    let prefer = headers
+        .prefer
+        .filter(|it| !(withheld && *it == Return::Representation));
+    if let Some(applied) = command::applied_preference(prefer, &results) {
         reply.headers_mut().insert(PREFERENCE_APPLIED, applied);
     }
     Ok(reply)
+}
+
+/// A client cannot see what a named transaction sends, so a command's rejection names its aggregate.
+fn named_refusal(answer: TransactionAnswer) -> Problem {
+    let TransactionAnswer::Aborted {
+        item: Some((_, stream)),
+        answer: Answer::Rejected { .. },
+    } = &answer
+    else {
+        return transaction_refusal(answer);
+    };
+    let (kind, id) = (stream.aggregate_type().to_owned(), stream.id().to_owned());
+    transaction_refusal(answer)
+        .with("aggregate_type", kind)
+        .with("aggregate_id", id)
+}
+
+/// Removes the event data of the aggregates that the caller may not read, and says whether there was any.
+fn withhold_data(app: &App, parts: &request::Parts, results: &mut [Accepted]) -> bool {
+    let mut withheld = false;
+    for result in results {
+        let (kind, id) = (result.stream.aggregate_type(), result.stream.id());
+        if result.events.iter().all(|event| event.data.is_none())
+            || access::may(app, parts, Need::Read(kind, id))
+            || access::may(app, parts, Need::History(kind, Some(id)))
+        {
+            continue;
+        }
+        let bare = |event: &EventView| EventView {
+            event_type: event.event_type.clone(),
+            sequence_number: event.sequence_number,
+            data: None,
+        };
+        result.events = result.events.iter().map(bare).collect();
+        withheld = true;
+    }
+    withheld
 }
 
 /// How far the effects of each result come by `deadline`.

@@ -11,6 +11,23 @@ pub(super) fn add(components: &mut Components) {
     let any = json!({"type": "object", "additionalProperties": true});
     let mut any_rejection = rejection();
     any_rejection["additionalProperties"] = true.into();
+    // Without types: outside a transaction, a rejection may have fields of its own with these names.
+    for (name, description) in [
+        (
+            "index",
+            "In a transaction: the number of the rejected command, from 0.",
+        ),
+        (
+            "aggregate_type",
+            "In a named transaction: the type of the aggregate that rejected.",
+        ),
+        (
+            "aggregate_id",
+            "In a named transaction: the id of the aggregate that rejected.",
+        ),
+    ] {
+        any_rejection["properties"][name] = json!({"description": description});
+    }
     components.add("AnyObject", any);
     components.add("Problem", problem());
     components.add("Rejection", any_rejection);

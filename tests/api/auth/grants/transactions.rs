@@ -1,11 +1,15 @@
 //! A named transaction has one permission, and each item of a list its own.
 
+use std::fs;
+
 use harness::client::{self, deposit};
 use harness::http::Request;
+use harness::node::NodeSetup;
+use harness::temp_dir;
 use serde_json::{Value, json};
 
 use super::super::{Secured, block, by};
-use super::{example, start};
+use super::{example, start, with_root};
 use crate::cases::assert_problem;
 use crate::transactions::{condition, item, list, move_money};
 
@@ -66,6 +70,76 @@ fn a_named_transaction_needs_its_permission_and_no_other() {
     let half = list("", &[item("bank!bob", "Deposit", 1)]);
     assert_problem(&secured.send("bank!ada", half), 403, "forbidden");
     assert_eq!(count_events(&secured, "bank!bob"), 3);
+}
+
+#[test]
+fn conditions_confine_a_named_transaction_to_a_partition_on_one_shard() {
+    let role = "[roles.payer]\nallow = [\"transaction:MoveMoney?from={subject}\"]\n";
+    let tokens = [block("bank!ada", "payer"), block("cy", "payer")];
+    let directory = temp_dir();
+    let policy = directory.path().join("policy.toml");
+    fs::write(&policy, with_root(&format!("{role}{}", tokens.concat()))).unwrap();
+    let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
+    let secured = Secured {
+        node: setup.set("AUTH__POLICY_FILE", policy.display()).start(),
+        policy,
+        _directory: directory,
+    };
+    open_accounts(&secured, &["bank!ada", "bank!bob", "acme!a", "cy", "di"]);
+    for (from, to) in [("bank!ada", "acme!a"), ("bank!ada", "di"), ("cy", "acme!a")] {
+        let before = count_events(&secured, to);
+        for query in ["", "?dry_run=true"] {
+            let refused = secured.send(from, move_money(query, from, to, 1));
+            assert_problem(&refused, 403, "forbidden");
+            assert!(refused.text().contains("partition"), "{}", refused.text());
+        }
+        assert_eq!(count_events(&secured, to), before);
+        assert_eq!(
+            secured.send("root", move_money("", from, to, 1)).status,
+            200
+        );
+    }
+    for (from, to) in [("bank!ada", "bank!bob"), ("cy", "di")] {
+        assert_eq!(secured.send(from, move_money("", from, to, 1)).status, 200);
+    }
+}
+
+#[test]
+fn a_named_transaction_shows_event_data_only_to_readers() {
+    let token = block("bank!ada", "customer");
+    let secured = start(&format!("{}{token}", example("Roles")));
+    open_accounts(&secured, &["bank!ada", "bank!bob"]);
+    let pay = |query: &str| {
+        move_money(query, "bank!ada", "bank!bob", 1).header("Prefer", "return=representation")
+    };
+    for (request, replay) in [
+        (pay("?dry_run=true"), None),
+        (pay("").key("k"), None),
+        (pay("").key("k"), Some("true")),
+    ] {
+        let reply = secured.send("bank!ada", request);
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        assert_eq!(reply.header("Idempotent-Replay"), replay);
+        assert_eq!(reply.header("Preference-Applied"), None);
+        let body = reply.json();
+        assert_eq!(body["results"][0]["events"][0]["data"]["amount_cents"], 1);
+        let bare = json!([{"type": "MoneyDeposited", "sequence_number": 3}]);
+        assert_eq!(body["results"][1]["events"], bare);
+    }
+    let whole = secured.send("root", pay(""));
+    assert_eq!(
+        whole.header("Preference-Applied"),
+        Some("return=representation")
+    );
+    assert_eq!(
+        whole.json()["results"][1]["events"][0]["data"]["amount_cents"],
+        1
+    );
+
+    let rejected = secured.send("bank!ada", move_money("", "bank!ada", "bank!bob", 999));
+    assert_problem(&rejected, 422, "command-rejected");
+    assert_eq!(rejected.json()["aggregate_type"], "account");
+    assert_eq!(rejected.json()["aggregate_id"], "bank!ada");
 }
 
 #[test]
