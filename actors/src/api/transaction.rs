@@ -14,10 +14,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::members::{Aborted, AnyCommand, Ended, InvalidTransaction, Members, internal, malformed};
+use self::members::{
+    Aborted, AnyCommand, Ended, InvalidTransaction, Members, Schemas, internal, malformed,
+};
 use super::aggregate::Aggregate;
 use super::names::StreamName;
 use super::request::{Answer, Failure};
+use crate::format::finite;
 use crate::format::variant::{self, brief};
 
 /// The most aggregates that a transaction may name, and the most commands and conditions that it may have.
@@ -75,7 +78,7 @@ pub trait Transaction: Debug + DeserializeOwned + JsonSchema + Send + Sized + 's
     type Rejection: Error + JsonSchema + PartialEq + Send + Serialize;
 
     /// Names every aggregate that [`Self::decide`] may read or change. They need not exist yet. The
-    /// idempotency key belongs to the first one.
+    /// idempotency key is stored under the first one, and a retry finds it if that one still takes part.
     fn participants(&self, all: &mut Participants);
 
     /// Sends commands to the participants and checks their states. If it returns `Ok`, the events of all
@@ -168,6 +171,8 @@ pub(crate) fn stream_name(
 pub struct Tx<'a> {
     streams: &'a [StreamName],
     members: &'a mut dyn Members,
+    /// Set if [`Self::send`] must enforce them.
+    schemas: Option<&'a dyn Schemas>,
     /// The commands and conditions that have passed.
     items: usize,
     aborted: OnceCell<Box<Aborted>>,
@@ -187,8 +192,8 @@ impl<'a> Tx<'a> {
     ///
     /// # Errors
     /// When the aggregate rejects the command. The client gets that rejection with the command's `index`,
-    /// unless the transaction returns one of its own instead. Also when the aggregate is no participant, or
-    /// [`MAX_ITEMS`] commands were sent before.
+    /// unless the transaction returns one of its own instead. Also when the aggregate is no participant,
+    /// [`MAX_ITEMS`] commands were sent before, or the node validates commands and this one violates its schema.
     pub fn send<A: Aggregate>(&mut self, id: &str, command: A::Command) -> Result<(), Refused>
     where
         A::Command: Serialize,
@@ -197,6 +202,9 @@ impl<'a> Tx<'a> {
         let Some(name) = variant::variant_name(&command) else {
             return Err(self.fail(internal("a command must be an enum")));
         };
+        if let Err(failure) = self.check_schema(participant, name, &command) {
+            return Err(self.refuse_item(participant, Answer::Failed(failure)));
+        }
         self.send_to(participant, name, Box::new(command))
     }
 
@@ -239,9 +247,39 @@ impl<'a> Tx<'a> {
         Self {
             streams,
             members,
+            schemas: None,
             items: 0,
             aborted: OnceCell::new(),
         }
+    }
+
+    pub(crate) fn enforce(&mut self, schemas: &'a dyn Schemas) {
+        self.schemas = Some(schemas);
+    }
+
+    /// Checks the body that the command would have over HTTP.
+    fn check_schema<C: Serialize>(
+        &self,
+        participant: usize,
+        name: &str,
+        command: &C,
+    ) -> Result<(), Failure> {
+        let Some(schemas) = self.schemas.filter(|it| it.has(participant, name)) else {
+            return Ok(());
+        };
+        let body = finite::check(command).and_then(|()| variant::variant_fields(command, name));
+        let body = body
+            .map_err(|error| internal(format!("the command `{name}` has no JSON form: {error}")))?;
+        let checked = schemas.check(participant, name, body.get().as_bytes());
+        // A pointer starts at the transaction's body, which the command is no part of.
+        checked.map_err(
+            |Failure {
+                 pointer, detail, ..
+             }| {
+                let field = pointer.unwrap_or_default();
+                malformed("", format!("the command `{name}`, at `{field}`: {detail}"))
+            },
+        )
     }
 
     pub(crate) fn send_to(

@@ -270,11 +270,11 @@ impl<A: Aggregate> AggregateState<A> {
                 .earlier_transaction(&self.stream, &self.shard_term, request, &stored.records)
                 .await;
             match earlier {
-                Ok(None) => {}
-                Ok(Some(earlier)) => {
+                Ok(Some(earlier)) if lend.is_answered_by(&earlier) => {
                     lend.answer_again(earlier);
                     return Ok(());
                 }
+                Ok(_) => {}
                 Err(failure) => {
                     lend.decline(0, failure);
                     return Ok(());

@@ -1,5 +1,7 @@
 //! Transactions through the typed client, on one node and on every node of a cluster.
 
+use std::collections::HashMap;
+
 use harness::wait;
 use phalanx::axum::Router;
 use phalanx::axum::extract::State;
@@ -46,6 +48,30 @@ impl Transaction for OpenPair {
         }
         if total > 150 {
             return Err(PairRejection::TooMuch { total }.into());
+        }
+        Ok(())
+    }
+}
+
+/// Names its carts in another order whenever it is parsed.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+struct Fill {
+    cents: HashMap<String, i64>,
+}
+
+impl Transaction for Fill {
+    const NAME: &'static str = "Fill";
+    type Rejection = PairRejection;
+
+    fn participants(&self, all: &mut Participants) {
+        for id in self.cents.keys() {
+            all.add::<Cart>(id);
+        }
+    }
+
+    fn decide(self, tx: &mut Tx<'_>) -> Result<(), Abort<PairRejection>> {
+        for (id, cents) in self.cents {
+            tx.send::<Cart>(&id, Command::Add { cents })?;
         }
         Ok(())
     }
@@ -148,6 +174,50 @@ fn a_transaction_works_on_every_node() {
         node.block_on(use_everything(&client, &retrying, &partition))
             .unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_retry_is_replayed_in_any_order_of_its_participants() {
+    let node = TestNode::start(program().transaction::<Fill>());
+    let client = node.client();
+    let cents = (0..8).map(|n| (format!("p!{n}"), 10)).collect();
+    let fill = Fill { cents };
+    for attempt in 0..12 {
+        let done = client.transact(fill.clone()).key("k").await.unwrap();
+        assert_eq!(done.replayed(), attempt > 0);
+        assert_eq!(done.sequence_number::<Cart>("p!0"), Some(1));
+    }
+}
+
+#[tokio::test]
+async fn a_retry_is_replayed_from_a_later_participant_where_other_requests_are_ignored() {
+    let node = TestNode::start(program());
+    let client = node.client();
+    let (tea, milk) = (json!({"article": "tea"}), json!({"article": "milk"}));
+    let send = |first: &str, second: &str, by: &'static str, request: &serde_json::Value| {
+        client
+            .transact(pair(first, second, 1))
+            .by(by)
+            .key_for("k", request)
+    };
+    let done = send("a", "b", "ada", &tea).await.unwrap();
+    assert!(!send("c", "d", "ada", &milk).await.unwrap().replayed());
+    // `c` has the key for another request.
+    for first in ["b", "new", "c"] {
+        let again = send(first, "a", "ada", &tea).await.unwrap();
+        assert!(again.replayed(), "{first}");
+        assert_eq!(again.positions(), done.positions());
+    }
+    // These are decided, and find that `a` is open.
+    for (by, request) in [("ada", &milk), ("bob", &tea)] {
+        let refused = send("new", "a", by, request).await.unwrap_err();
+        assert!(
+            matches!(refused, TransactError::Participant(_)),
+            "{refused:?}"
+        );
+    }
+    let reused = send("c", "new", "ada", &tea).await.unwrap_err();
+    assert_eq!(Error::from(reused).code(), "idempotency-key-reused");
 }
 
 #[tokio::test]

@@ -42,6 +42,14 @@ pub(crate) trait Members {
     fn observe(&mut self, participant: usize);
 }
 
+/// The enforced schemas of the participants' commands.
+pub(crate) trait Schemas {
+    /// Whether the command has one; a hidden command has none.
+    fn has(&self, participant: usize, name: &str) -> bool;
+
+    fn check(&self, participant: usize, name: &str, body: &[u8]) -> Result<(), Failure>;
+}
+
 /// Why a decision stores nothing.
 #[derive(Debug)]
 pub(crate) struct Aborted {

@@ -25,6 +25,8 @@ use crate::runtime::types::Prepared;
 pub(crate) struct TransactionRequest {
     /// The command name in its header.
     pub(crate) name: String,
+    /// Whether the application's code names the participants. Their order may then differ in a retry.
+    pub(crate) is_named: bool,
     pub(crate) key: Key,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
@@ -60,7 +62,7 @@ enum Arrival {
     Lent(Box<dyn Loan>),
     /// The participant has no state to lend. The failure waits for this ticket.
     Declined(u64, Failure),
-    /// The first participant knows the key.
+    /// The participant has the reply, or is the first and knows the key from another request.
     Answered(Earlier),
 }
 
@@ -91,9 +93,16 @@ impl Lend {
         (0..count).map(message).collect()
     }
 
-    /// The request, for the participant that owns its key.
+    /// The request, for a participant that may have its key: the first of this attempt or of an earlier one.
     pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
-        (self.place == 0).then_some(&self.barrier.request)
+        let request = &self.barrier.request;
+        (self.place == 0 || (request.is_named && !request.key.is_new)).then_some(request)
+    }
+
+    /// Whether an earlier use of the key answers the transaction. Another request's counts only at the first
+    /// participant, where this one would store the key.
+    pub(super) fn is_answered_by(&self, earlier: &Earlier) -> bool {
+        self.place == 0 || earlier.reply.is_some()
     }
 
     pub(super) fn grant(mut self, loan: Box<dyn Loan>) {
@@ -141,14 +150,18 @@ impl Barrier {
             ..
         } = waiting;
         let mut loans = Vec::with_capacity(arrivals.len());
-        let (mut earlier, mut declined) = (None, None);
+        let mut earlier: Option<Earlier> = None;
+        let mut declined = None;
         for arrival in arrivals.into_iter().flatten() {
             match arrival {
                 Arrival::Lent(loan) => loans.push(loan),
                 Arrival::Declined(ticket, failure) => {
                     declined = declined.or(Some((ticket, failure)));
                 }
-                Arrival::Answered(answer) => earlier = Some(answer),
+                Arrival::Answered(answer) => {
+                    // A reply wins over another request's use of the key at the first participant.
+                    earlier = earlier.filter(|it| it.reply.is_some()).or(Some(answer));
+                }
             }
         }
         // A stored reply comes first: it stays true whatever became of the participants.

@@ -125,7 +125,7 @@ impl Key {
 }
 
 impl<A: Aggregate> AggregateMessage<A> {
-    /// The idempotency key, if this is a command, or a transaction whose key belongs to this aggregate.
+    /// The idempotency key, if this is a command, or a transaction whose key this aggregate may have.
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {
             Self::Command(command) => Some(&command.key),

@@ -81,6 +81,7 @@ impl CommandModel {
     }
 
     fn transaction_request(&self, transaction: TransactionEnvelope) -> TransactionRequest {
+        let is_named = transaction.name().is_some();
         let mut request = transaction.request;
         let mut key = self.take_key(&mut request, None);
         key.request_digest = transaction.request_digest;
@@ -89,6 +90,7 @@ impl CommandModel {
         TransactionRequest {
             fingerprint: key.fingerprint(&name, &request.body),
             name,
+            is_named,
             key,
             representation: request.representation,
             dry_run: request.dry_run,

@@ -47,6 +47,9 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
     /// Parses a client's command for a transaction, without regard to its schema.
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
 
+    /// Whether the command has a schema that is enforced.
+    fn enforces_schema(&self, name: &str) -> bool;
+
     /// Checks a client's command against its schema, if that is enforced.
     fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure>;
 
@@ -250,6 +253,10 @@ impl<A: Aggregate> ErasedType for Typed<A> {
 
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
         Ok(Box::new(self.parse(name, body, false)?))
+    }
+
+    fn enforces_schema(&self, name: &str) -> bool {
+        self.schemas.get().is_some_and(|schemas| schemas.has(name))
     }
 
     fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {

@@ -3,18 +3,20 @@
 
 mod list;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
 pub use self::list::{ListItem, list_items};
 use super::erased::malformed;
 use super::validation::CommandSchemas;
-use super::{PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, text, variants};
+use super::{
+    ErasedType, PROBLEM_FIELDS, SchemaError, TypeRegistry, VariantDescription, text, variants,
+};
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure};
 use crate::api::transaction::members::{
-    Aborted, Ended, InvalidTransaction, Members, internal, rejected,
+    Aborted, Ended, InvalidTransaction, Members, Schemas, internal, rejected,
 };
 use crate::api::transaction::{Abort, Participants, Transaction, Tx};
 use crate::format::variant::{self, Mismatch, brief};
@@ -100,12 +102,27 @@ impl Registered {
     }
 }
 
+/// The type of each participant, in their order.
+struct ParticipantTypes(Vec<Arc<dyn ErasedType>>);
+
+impl Schemas for ParticipantTypes {
+    fn has(&self, participant: usize, name: &str) -> bool {
+        self.0[participant].enforces_schema(name)
+    }
+
+    fn check(&self, participant: usize, name: &str, body: &[u8]) -> Result<(), Failure> {
+        self.0[participant].check_schema(name, body)
+    }
+}
+
 /// A request that is ready to be decided.
 pub(crate) struct Prepared {
     streams: Vec<StreamName>,
     /// `Err` is the violation of a schema. It waits for the key's lookup, because the request may be the
     /// retry of one that was stored under a looser schema.
     decide: Result<Decide, Box<Aborted>>,
+    /// Set if the commands must be checked as they are sent. Those of a list are checked beforehand.
+    schemas: Option<ParticipantTypes>,
 }
 
 impl Prepared {
@@ -118,6 +135,9 @@ impl Prepared {
     pub(crate) fn decide(self, members: &mut dyn Members) -> Result<(), Box<Aborted>> {
         let decide = self.decide?;
         let mut tx = Tx::new(&self.streams, members);
+        if let Some(schemas) = &self.schemas {
+            tx.enforce(schemas);
+        }
         let returned = guarded(|| Ok(decide(&mut tx)))
             .unwrap_or_else(|panic| Err(Abort(Some(Box::new(Answer::Failed(panicked(&panic)))))));
         tx.finish(returned).map_err(|ended| match ended {
@@ -204,7 +224,19 @@ impl TypeRegistry {
             Ok(()) => Ok(decide),
             Err(failure) => Err(Aborted::whole(Answer::Failed(failure))),
         };
-        Ok(Prepared { streams, decide })
+        let schemas = known.schema.get().and_then(|_| self.types_of(&streams));
+        Ok(Prepared {
+            streams,
+            decide,
+            schemas,
+        })
+    }
+
+    fn types_of(&self, streams: &[StreamName]) -> Option<ParticipantTypes> {
+        let types = streams
+            .iter()
+            .map(|it| self.erased(it.aggregate_type()).cloned());
+        types.collect::<Option<Vec<_>>>().map(ParticipantTypes)
     }
 
     fn registered(&self, name: &str) -> Result<&Registered, InvalidTransaction> {

@@ -107,6 +107,10 @@ impl CommandSchemas {
         Ok(Self { schemas, by_name })
     }
 
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
     /// Checks the body of a command. One without a schema has nothing to violate.
     pub(crate) fn check(&self, name: &str, body: &[u8]) -> Result<(), Mismatch> {
         let Some(index) = self.by_name.get(name) else {

@@ -1,4 +1,4 @@
-//! Finds the reply to a transaction that was sent before, among the keys of its first participant.
+//! Finds the reply to a transaction that was sent before, among the keys of one participant.
 
 use std::sync::Arc;
 

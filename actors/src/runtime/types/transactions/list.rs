@@ -152,6 +152,7 @@ impl TypeRegistry {
         Ok(Prepared {
             streams: all.finish(shards)?,
             decide: violation.map_or(Ok(decide), Err),
+            schemas: None,
         })
     }
 

@@ -89,6 +89,7 @@ impl Transaction for Script {
         match self.then.as_str() {
             "double" => tx.send::<Counter>(id, Command::Double {})?,
             "overdraw" => tx.send::<Counter>(id, overdraw)?,
+            "exceed" => tx.send::<Counter>(id, Command::Add { amount: 1001 })?,
             "reject" => return Err(own.into()),
             "replace" => tx.send::<Counter>(id, overdraw).map_err(|_| own)?,
             "hide" => tx.send::<Counter>("p!x", overdraw).map_err(|_| own)?,
@@ -305,6 +306,23 @@ fn a_violated_schema_waits_for_the_decision_and_comes_before_any_command() {
         list(json!([add(-1), add(1001)])),
         "aborted Some((1, counter/p!a)) MalformedBody at `/commands/1/body/amount`"
     );
+}
+
+#[test]
+fn a_sent_command_must_fit_its_schema_only_where_commands_are_validated() {
+    assert_eq!(
+        script(&["p!a"], "exceed"),
+        "aborted Some((1, counter/p!a)) MalformedBody at ``"
+    );
+
+    let mut types = TypeRegistry::default();
+    types.register::<Counter>().unwrap();
+    types.register_transaction::<Script>().unwrap();
+    let body = br#"{"ids":["p!a"],"then":"exceed"}"#;
+    let prepared = types.prepare_transaction(Some("Script"), body, 8).unwrap();
+    let mut counters = Counters(vec![(0, 0)], Vec::new());
+    prepared.decide(&mut counters).unwrap();
+    assert_eq!(counters.1, ["0 Add: 2", "0 Add: 1003"]);
 }
 
 #[test]
