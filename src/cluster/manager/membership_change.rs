@@ -189,7 +189,7 @@ impl MembersClient {
             traceparent: None,
             origin: None,
         };
-        let answer = router.command(&stream, &request, COMMAND_TIMEOUT);
+        let answer = Box::pin(router.command(&stream, &request, COMMAND_TIMEOUT));
         match in_time(answer, FailureKind::OutcomeUnknown).await {
             Answer::Accepted(_) => Ok(()),
             Answer::Rejected {

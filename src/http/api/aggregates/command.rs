@@ -303,9 +303,11 @@ pub(crate) async fn answer(
         .await;
     }
     let limit = app.limits.request_timeout();
-    let answered = timer
-        .within(limit, command.route(app, app.limits.answer_within()))
-        .await;
+    let answered = {
+        // Pinned here, or this future would hold it twice.
+        let routed = std::pin::pin!(command.route(app, app.limits.answer_within()));
+        timer.within(limit, routed).await
+    };
     crash_point!("http::before_reply");
     let accepted = match answered {
         Ok(Ok(Answer::Accepted(accepted))) => accepted,
