@@ -158,7 +158,7 @@ fn a_transaction_is_left_out_whole_with_a_state_that_it_changed_or_read() {
         let body = json!({"amount_cents": 2});
         json!({"aggregate_type": "account", "aggregate_id": id, "command": command, "body": body})
     };
-    let is_paid = json!({"aggregate_type": "account", "aggregate_id": "acme!payee", "if_match": 3});
+    let is_paid = json!({"aggregate_type": "account", "aggregate_id": "acme!payee", "if_match": 4});
     let list =
         json!({"commands": [item("acme!b", "Withdraw"), item("acme!c", "Deposit"), is_paid]});
     for request in [
