@@ -148,8 +148,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the keys that [`Settings`] has no field for; the node does not start with invalid ones.
-    /// [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
+    /// Sets the keys that [`Settings`](crate::settings::Settings) has no field for; the node does not start with
+    /// invalid ones. [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
     #[must_use]
     pub fn extra_settings(mut self, extra: ExtraSettings) -> Self {
         self.extra = extra;

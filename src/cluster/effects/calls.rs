@@ -176,8 +176,8 @@ async fn run(
     let stored = match slot.run(input, attempt).await {
         Returned::Done(output) => outcomes.store_output(&output).await,
         Returned::Rejected(code) => outcomes.store_rejection(&code).await,
-        Returned::Failed(_) => return Ok(None),
         Returned::Unstorable(reason) => return Err(Undeliverable::Unstorable(reason)),
+        _ => return Ok(None),
     };
     stored.map(Some).map_err(Undeliverable::Target)
 }

@@ -128,6 +128,7 @@ impl<E: Error> From<E> for CallError {
 /// What a handler has returned, without its types.
 #[doc(hidden)]
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum Returned {
     /// Its output.
     Done(Box<RawValue>),
