@@ -191,6 +191,7 @@ fn every_crash_point_of_the_sources_is_visited_here() {
         }
     }
     found.sort_unstable();
+    found.dedup();
     // A repair needs other members.
     let repairs = concat!(
         include_str!("../cluster/repairs.rs"),
