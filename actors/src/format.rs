@@ -5,6 +5,9 @@ pub mod catalog;
 pub mod codec;
 pub mod effects;
 #[doc(hidden)]
+pub mod finite;
+pub mod group;
+#[doc(hidden)]
 pub mod idempotency;
 pub mod json_patch;
 mod json_text;

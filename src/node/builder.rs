@@ -12,7 +12,10 @@ use phalanx_actors::projection::{Projection, ProjectionError, ProjectionRegistry
 use phalanx_actors::publication::Publication;
 use phalanx_actors::runtime::inboxes::{InboxError, InboxRegistry};
 use phalanx_actors::runtime::publications::{PublicationError, PublicationRegistry};
-use phalanx_actors::runtime::types::{CallSetupError, RegistrationError, TypeRegistry};
+use phalanx_actors::runtime::types::{
+    CallSetupError, RegistrationError, TransactionSetupError, TypeRegistry,
+};
+use phalanx_actors::transaction::Transaction;
 
 use self::application::Application;
 pub(crate) use self::launch::{journal_options, listen};
@@ -21,6 +24,7 @@ use super::{NodeError, NodeFailure, hidden_types};
 use crate::auth::Catalog;
 use crate::cluster::effects::calls;
 use crate::domain::inboxes::PaymentInbox;
+use crate::domain::move_money::MoveMoney;
 use crate::domain::publications::{Payments, Shipping};
 use crate::domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
@@ -30,12 +34,13 @@ use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Trans
 use crate::settings::ExtraSettings;
 use crate::telemetry::metrics;
 
-/// Collects a node's aggregate types, reactors, projections, publications and inboxes.
+/// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]
 pub struct NodeBuilder {
     types: TypeRegistry,
     refused: Option<RegistrationError>,
     refused_call: Option<CallSetupError>,
+    refused_transaction: Option<TransactionSetupError>,
     projections: ProjectionRegistry,
     refused_projection: Option<ProjectionError>,
     publications: PublicationRegistry,
@@ -57,6 +62,16 @@ impl NodeBuilder {
         let _reported_later = metrics::install();
         if let Err(error) = self.types.register::<A>() {
             self.refused.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Adds a transaction, which is then served at `POST /v1/transactions/NAME`. The types of its participants
+    /// must be added too, before or after.
+    #[must_use]
+    pub fn transaction<T: Transaction>(mut self) -> Self {
+        if let Err(error) = self.types.register_transaction::<T>() {
+            self.refused_transaction.get_or_insert(error);
         }
         self
     }
@@ -98,8 +113,8 @@ impl NodeBuilder {
     }
 
     /// Refuses a client's command that violates its JSON Schema, such as `#[schemars(range(max = 99))]`, with
-    /// 400 and a pointer. It holds for all types, added before or after. Effects are not checked, and a retry
-    /// still gets its stored reply.
+    /// 400 and a pointer. It holds for all types and transactions, added before or after. Effects are not
+    /// checked, and a retry still gets its stored reply.
     #[must_use]
     pub fn validate_commands(mut self) -> Self {
         self.validates_commands = true;
@@ -133,8 +148,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the keys that [`Settings`] has no field for; the node does not start with invalid ones.
-    /// [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
+    /// Sets the keys that [`Settings`](crate::settings::Settings) has no field for; the node does not start with
+    /// invalid ones. [`cli::run`](crate::cli::run) replaces them with those of the file and the environment.
     #[must_use]
     pub fn extra_settings(mut self, extra: ExtraSettings) -> Self {
         self.extra = extra;
@@ -148,7 +163,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds the sample aggregates of the stock node, with their views, publications and inbox.
+    /// Adds the sample aggregates of the stock node, with their transaction, views, publications and inbox.
     #[must_use]
     pub fn samples(self) -> Self {
         self.aggregate::<Account>()
@@ -158,6 +173,7 @@ impl NodeBuilder {
             .aggregate::<Transfer>()
             .aggregate::<StandingOrder>()
             .aggregate::<Customer>()
+            .transaction::<MoveMoney>()
             .publication::<Payments>()
             .publication::<Shipping>()
             .inbox::<PaymentInbox>()
@@ -195,6 +211,9 @@ impl NodeBuilder {
         self.check_calls(&self.extra)?;
         if let Some(error) = self.refused {
             return Err(NodeError::from(error).into());
+        }
+        if let Some(error) = self.refused_transaction {
+            return Err(error.into());
         }
         if let Some(error) = self.refused_projection {
             return Err(NodeError::from(error).into());

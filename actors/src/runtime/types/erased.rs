@@ -10,7 +10,8 @@ use crate::api::aggregate::Aggregate;
 use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::evolution;
 use crate::api::names::{Position, ShardId, StreamName};
-use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, StateView};
+use crate::api::request::{Answer, CommandRequest, EventView, Failure, FailureKind, StateView};
+use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::correlation_id;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
@@ -23,10 +24,10 @@ use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::verify::{self, StreamCheck};
-use crate::runtime::actor::{AggregateMessage, CommandMessage, Key};
+use crate::runtime::actor::{AggregateMessage, CommandMessage, Key, stored_views};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
-use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::shard_term::{Lender, ShardTerm};
 
 /// What the model asks of a type that it does not know statically.
 pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
@@ -43,6 +44,15 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
     /// Parses a command and drops it.
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure>;
 
+    /// Parses a client's command for a transaction, without regard to its schema.
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
+
+    /// Whether the command has a schema that is enforced.
+    fn enforces_schema(&self, name: &str) -> bool;
+
+    /// Checks a client's command against its schema, if that is enforced.
+    fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure>;
+
     /// From now on, the commands of clients must fit their schemas.
     fn validate_commands(&self) -> Result<(), SchemaError>;
 
@@ -51,6 +61,21 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
 
     /// Asks the aggregate for its state.
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
+
+    /// Makes the aggregate a participant of the transaction that has this reply.
+    fn lender(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        stream: &StreamName,
+        reply: &mut Reply,
+    ) -> Result<Lender, Failure>;
+
+    /// The events of a stored record as the first reply showed them, or why they cannot be read.
+    fn replayed_events(
+        &self,
+        view: &RecordView<'_>,
+        representation: bool,
+    ) -> Result<Vec<EventView>, Failure>;
 
     /// The events of a stored record, from sequence number `from` on.
     fn events(
@@ -179,7 +204,7 @@ impl<A: Aggregate> Typed<A> {
     }
 }
 
-fn malformed(mismatch: Mismatch) -> Failure {
+pub(super) fn malformed(mismatch: Mismatch) -> Failure {
     Failure {
         pointer: Some(mismatch.pointer),
         ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
@@ -202,13 +227,8 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         let fingerprint = if key.refusal(&request).is_some() {
             // Without the body, so that any later refusal counts as a retry and learns of the first.
             Fingerprint::of_bytes(&request.command, &[])
-        } else if let Some(digest) = &key.request_digest {
-            Fingerprint::of_bytes(&request.command, digest)
-        } else if key.is_new || key.is_of_effect() {
-            // A key that a node made up is only ever retried by that node, with the same bytes.
-            Fingerprint::of_bytes(&request.command, &request.body)
         } else {
-            Fingerprint::of_value(&request.command, &request.body)
+            key.fingerprint(&request.command, &request.body)
         };
         shard_term.deliver::<A>(stream, &self.metrics, reply, |reply| {
             AggregateMessage::Command(Box::new(CommandMessage {
@@ -231,6 +251,18 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         self.validate(name, body, is_effect)
     }
 
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
+        Ok(Box::new(self.parse(name, body, false)?))
+    }
+
+    fn enforces_schema(&self, name: &str) -> bool {
+        self.schemas.get().is_some_and(|schemas| schemas.has(name))
+    }
+
+    fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
+        self.validate(name, body, false)
+    }
+
     fn validate_commands(&self) -> Result<(), SchemaError> {
         let schemas = CommandSchemas::of::<A>()?;
         self.schemas.get_or_init(|| schemas);
@@ -244,6 +276,24 @@ impl<A: Aggregate> ErasedType for Typed<A> {
 
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
         shard_term.deliver::<A>(stream, &self.metrics, reply, AggregateMessage::Read);
+    }
+
+    fn lender(
+        &self,
+        shard_term: &Arc<ShardTerm>,
+        stream: &StreamName,
+        reply: &mut Reply,
+    ) -> Result<Lender, Failure> {
+        shard_term.lender::<A>(stream, &self.metrics, reply)
+    }
+
+    fn replayed_events(
+        &self,
+        view: &RecordView<'_>,
+        representation: bool,
+    ) -> Result<Vec<EventView>, Failure> {
+        fold::guarded(|| stored_views::<A>(view, representation))
+            .map_err(|reason| Failure::new(FailureKind::Internal, reason))
     }
 
     fn events(
