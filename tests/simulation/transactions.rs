@@ -227,7 +227,7 @@ impl Client {
         outcome
     }
 
-    /// Sends again what was accepted. Whoever answers has to say the same, and that it is a replay.
+    /// Resends an accepted request. Any node must replay the first reply.
     async fn repeat(&self, request: &Request, first: &Outcome) {
         match Box::pin(self.attempt(request)).await {
             Heard::Replayed(again) if again == *first => {}

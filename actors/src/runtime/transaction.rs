@@ -85,7 +85,7 @@ enum Verdict {
     Refusal(TransactionAnswer),
 }
 
-/// The way back to whoever sent a transaction.
+/// The reply channel of a transaction.
 ///
 /// The sequencer holds back an ordinary [`Reply`]. The verdict travels beside it, and can be read only with
 /// the answer that the sequencer has released.

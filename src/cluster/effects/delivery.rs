@@ -62,7 +62,7 @@ pub(super) enum Undeliverable {
     Reply(RequestError),
     #[error("an earlier effect for the same target is parked")]
     Behind,
-    /// Whoever may read the source's history sees a reason, so it quotes no error of a handler.
+    /// Omits the handler's error, because readers of the source's history can see this text.
     #[error(
         "the call has no outcome: it is older than its give_up_after_s. Ask its provider whether it took \
          effect; the log has the handler's errors"

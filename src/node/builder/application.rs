@@ -252,7 +252,7 @@ impl Application {
         self.calls.iter().try_for_each(|configure| configure(app))
     }
 
-    /// Refuses public routes on a port where strangers would find `/v1` open too.
+    /// Refuses public routes on a non-loopback address that would also expose `/v1` without authentication.
     pub(crate) fn check_exposure(&self, settings: &Settings) -> Result<(), ApplicationError> {
         let address = settings.http.listen;
         let is_open = !settings.auth.is_on() && !address.ip().to_canonical().is_loopback();

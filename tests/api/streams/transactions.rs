@@ -32,7 +32,7 @@ fn event_streams_watches_and_change_streams_follow_a_transaction() {
     let request = Request::post("/v1/transactions/MoveMoney", body.to_string()).key("move");
     let reply = client::expect_success(http, &request).json();
 
-    // Whoever hears of the withdrawal finds the deposit too.
+    // Once the stream reports the withdrawal, the view has the deposit too.
     assert_eq!(changes.event()["rows"][0]["key"], "acme!a");
     let page = client::expect_success(http, &Request::get("/v1/views/accounts")).json();
     assert_eq!(page["rows"][1]["balance_cents"], 30, "{page}");

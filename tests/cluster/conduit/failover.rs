@@ -49,7 +49,7 @@ fn a_kill_loses_nothing_and_retries_duplicate_nothing() {
     let again = register();
     assert_eq!(again.status, 201, "{}", again.text());
     assert_eq!(publish().json(), once.json());
-    // Whoever has only the key gets no token.
+    // The idempotency key without the password gets no token.
     let mut other = registration("dee");
     other["user"]["password"] = json!("another horse");
     let reused = guest.send("POST", "/users", &other, "sign-up");
