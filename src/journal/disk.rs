@@ -3,6 +3,7 @@
 mod blob_files;
 pub(super) mod blocking;
 pub(super) mod derived;
+mod expiry_filter;
 pub(super) mod memory;
 pub(super) mod overlay;
 mod reclaim;

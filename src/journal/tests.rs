@@ -10,6 +10,7 @@ mod effects;
 mod failure;
 mod feed;
 mod golden;
+mod key_rows;
 pub(crate) mod kit;
 mod quarantine;
 mod snapshots;

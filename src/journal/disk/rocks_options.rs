@@ -14,14 +14,13 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use phalanx_actors::replay::ports::Clock;
-use rocksdb::compaction_filter::Decision;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
     DBRecoveryMode, Options, SliceTransform,
 };
 
+use super::expiry_filter::ExpiryFilterFactory;
 use crate::journal::format::disk::Table;
 use crate::journal::format::rows;
 use crate::journal::format::types::JournalOptions;
@@ -170,22 +169,8 @@ fn index(options: &JournalOptions, cache: &Cache, clock: &Arc<dyn Clock>) -> Opt
     cf.set_memtable_prefix_bloom_ratio(0.05);
     cf.set_memtable_whole_key_filtering(true);
     cf.set_block_based_table_factory(&blocks(cache, true));
-    let clock = Arc::clone(clock);
-    cf.set_compaction_filter("phalanx.expiry.1", move |_, key: &[u8], value: &[u8]| {
-        if is_expired(key, value, clock.now()) {
-            Decision::Remove
-        } else {
-            Decision::Keep
-        }
-    });
+    cf.set_compaction_filter_factory(ExpiryFilterFactory(Arc::clone(clock)));
     cf
-}
-
-/// Whether a row is that of a forgotten idempotency key. A damaged row stays, to be reported when
-/// it is read.
-fn is_expired(key: &[u8], value: &[u8], now: Timestamp) -> bool {
-    rows::is_dedup_key(key)
-        && rows::DedupRow::open(value).is_ok_and(|row| row.expires_us <= now.as_microsecond())
 }
 
 fn snapshot(options: &JournalOptions, cache: &Cache) -> Options {

@@ -1,0 +1,52 @@
+//! The compaction filter that removes the index rows of expired idempotency keys.
+//!
+//! A compaction reads the clock once, after its input files are chosen. So a row is removed only if it
+//! had expired at a moment when it was already stored, and the other rows cost no clock reading.
+
+use std::ffi::CStr;
+use std::sync::Arc;
+
+use phalanx_actors::replay::ports::Clock;
+use rocksdb::compaction_filter::{CompactionFilter, Decision};
+use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
+
+use crate::journal::format::rows::{self, DedupRow};
+
+const NAME: &CStr = c"phalanx.expiry.1";
+
+/// Makes an [`ExpiryFilter`] for each compaction.
+pub(super) struct ExpiryFilterFactory(pub(super) Arc<dyn Clock>);
+
+impl CompactionFilterFactory for ExpiryFilterFactory {
+    type Filter = ExpiryFilter;
+
+    fn create(&mut self, _context: CompactionFilterContext) -> ExpiryFilter {
+        ExpiryFilter {
+            now_us: self.0.now().as_microsecond(),
+        }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
+
+/// The filter of one compaction. A damaged row stays, to be reported when it is read.
+pub(super) struct ExpiryFilter {
+    now_us: i64,
+}
+
+impl CompactionFilter for ExpiryFilter {
+    fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> Decision {
+        let is_expired = |row: DedupRow| row.expires_us <= self.now_us;
+        if rows::is_dedup_key(key) && DedupRow::open(value).is_ok_and(is_expired) {
+            Decision::Remove
+        } else {
+            Decision::Keep
+        }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
