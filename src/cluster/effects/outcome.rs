@@ -278,6 +278,9 @@ async fn ask(
 }
 
 /// Waits, on a record's leader, until the commands that it sent are settled.
+///
+/// A record never changes and a settled effect never returns, so an index of any age proves both. Only the other
+/// reports need a barrier, which costs a commit and an index write under load.
 pub(super) async fn inspect(
     service: &Effects,
     leadership: &Leadership,
@@ -285,11 +288,31 @@ pub(super) async fn inspect(
     wait: Duration,
     names_events: bool,
 ) -> Result<Report, Failure> {
-    let deadline = Instant::now() + wait;
-    let (journal, shard) = (&service.journal, leadership.shard());
+    let (shard, deadline) = (leadership.shard(), Instant::now() + wait);
+    if matches!(step, Step::Event(..)) {
+        // The client's own command was committed a moment ago.
+        let journal = &service.journal;
+        let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
+        indexed.await.map_err(unreadable)?;
+    }
+    match report(service, shard, step, deadline, names_events).await? {
+        Report::Missing | Report::Unsettled => leadership.barrier().await?,
+        proven => return Ok(proven),
+    }
+    report(service, shard, step, deadline, names_events).await
+}
+
+/// What the index shows of a step by `deadline`. It gets a record and the rows of its effects in one batch.
+async fn report(
+    service: &Effects,
+    shard: ShardId,
+    step: &Step,
+    deadline: Instant,
+    names_events: bool,
+) -> Result<Report, Failure> {
+    let journal = &service.journal;
     let news = journal.watch_effects(shard);
     let mut news = news.ok_or_else(|| internal("there is no such shard"))?;
-    leadership.barrier().await?;
     let Some(record) = record_of(service, shard, step).await.map_err(unreadable)? else {
         return Ok(Report::Missing);
     };
@@ -305,6 +328,8 @@ pub(super) async fn inspect(
         if effect.delivery.timer.is_some() {
             continue;
         }
+        let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
+        indexed.await.map_err(unreadable)?;
         while let Some(pending) =
             (journal.fetch_effect(shard, &effect.id).await).map_err(unreadable)?
         {

@@ -141,3 +141,18 @@ fn there_is_no_outcome_of_what_has_not_run() {
     assert_eq!(held.json()["settled"], false);
     assert_eq!(held.json().get("outcome"), None);
 }
+
+#[test]
+fn the_steps_of_a_settled_saga_are_read_without_a_barrier() {
+    let fixture = bank();
+    let request = transfer("t", "wait=9s", "b", 30).key("k");
+    let first = outcome(&fixture, &request);
+    let gated = || fixture.node.metric("phalanx_read_gate_answers_sum");
+    let before = gated().expect("the transfer's guard has read states");
+    for _ in 0..20 {
+        assert_eq!(outcome(&fixture, &request), first);
+    }
+    // A barrier for each step would make 100.
+    let passed = gated().unwrap() - before;
+    assert!(passed < 20.0, "{passed} answers passed the read gate");
+}
