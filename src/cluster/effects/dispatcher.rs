@@ -148,6 +148,8 @@ impl<'a> Dispatcher<'a> {
         // An effect that is unparked later would enter its queue behind the read position.
         let indexed = self.leadership.updates_indexed().await;
         indexed.map_err(DispatchError::Leadership)?;
+        // Those of an earlier leader or dispatcher, or of an operator.
+        self.effects.announce_updates(self.shard);
         let mut settling: Option<BoxFuture<'static, Vec<Finished>>> = None;
         let mut next_timer = self.refill().await?;
         let mut next_aging = Instant::now() + AGING_INTERVAL;
@@ -288,6 +290,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Takes effects out of their backlogs once the index shows what became of them.
     async fn release(&mut self, settled: Vec<Finished>) -> Result<(), JournalError> {
+        self.effects.announce_updates(self.shard);
         self.counts = self.effects.journal.fetch_effect_counts(self.shard).await?;
         for Finished { entry, result } in settled {
             let backlog = self.backlog_of(&entry);

@@ -311,8 +311,8 @@ async fn report(
     names_events: bool,
 ) -> Result<Report, Failure> {
     let journal = &service.journal;
-    let news = journal.watch_effects(shard);
-    let mut news = news.ok_or_else(|| internal("there is no such shard"))?;
+    let updates = service.watch_updates(shard);
+    let mut updates = updates.ok_or_else(|| internal("there is no such shard"))?;
     let Some(record) = record_of(service, shard, step).await.map_err(unreadable)? else {
         return Ok(Report::Missing);
     };
@@ -328,17 +328,13 @@ async fn report(
         if effect.delivery.timer.is_some() {
             continue;
         }
-        let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
-        indexed.await.map_err(unreadable)?;
         while let Some(pending) =
             (journal.fetch_effect(shard, &effect.id).await).map_err(unreadable)?
         {
-            let changed = tokio::time::timeout_at(deadline, news.changed());
+            let changed = tokio::time::timeout_at(deadline, updates.changed());
             if pending.parked.is_some() || !matches!(changed.await, Ok(Ok(()))) {
                 return Ok(Report::Unsettled);
             }
-            let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
-            indexed.await.map_err(unreadable)?;
         }
         sent.push(Sent::of(*effect));
     }

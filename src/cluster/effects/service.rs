@@ -14,7 +14,7 @@ use phalanx_actors::replay::ports::{BoxFuture, Clock, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::calls::Calls;
@@ -53,6 +53,8 @@ pub(super) struct Effects {
     pub(super) max_loop_width: usize,
     manager: Arc<ClusterManager>,
     turns: Vec<Turn>,
+    /// For each shard; see [`Self::watch_updates`].
+    updates: Vec<watch::Sender<()>>,
 }
 
 /// Lets others stop a shard's dispatcher, so that nothing overtakes an effect that they unpark.
@@ -79,6 +81,7 @@ pub(crate) fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHan
         max_loop_width: settings.max_loop_width,
         manager: deps.manager,
         turns: shards.clone().map(|_| Turn::default()).collect(),
+        updates: shards.clone().map(|_| watch::Sender::new(())).collect(),
     });
     router.serve_leader_calls(SERVICE, Arc::<Effects>::downgrade(&effects));
     let spawn = |shard| {
@@ -98,6 +101,19 @@ impl Effects {
         match self.manager.clock_lead() {
             lead if lead > MAX_CLOCK_LEAD => now.checked_sub(lead).unwrap_or(now),
             _ => now,
+        }
+    }
+
+    /// Changes once the index shows that effects of the shard were settled or parked.
+    pub(super) fn watch_updates(&self, shard: ShardId) -> Option<watch::Receiver<()>> {
+        Some(self.updates.get(usize::try_from(shard).ok()?)?.subscribe())
+    }
+
+    /// Wakes the receivers of [`Self::watch_updates`].
+    pub(super) fn announce_updates(&self, shard: ShardId) {
+        let index = usize::try_from(shard).ok();
+        if let Some(updates) = index.and_then(|index| self.updates.get(index)) {
+            updates.send_replace(());
         }
     }
 
@@ -141,6 +157,7 @@ impl Effects {
         // In line first: the lock is fair, so the dispatcher cannot take it again before this call.
         let (guard, ()) = join(turn.lock.lock(), async { turn.wanted.notify_one() }).await;
         leadership.barrier().await?;
+        self.announce_updates(leadership.shard());
         Ok(guard)
     }
 

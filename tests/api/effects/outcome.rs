@@ -1,10 +1,12 @@
 //! The `outcome` of a command that is sent with `?wait=`.
 
-use harness::client;
+use std::time::{Duration, Instant};
+
 use harness::http::Request;
+use harness::{client, wait};
 use serde_json::{Value, json};
 
-use super::{balance, bank, command, get, in_parallel, post};
+use super::{SOON, balance, bank, command, get, in_parallel, post};
 use crate::cases::Fixture;
 
 fn transfer(id: &str, query: &str, to: &str, amount_cents: i64) -> Request {
@@ -155,4 +157,22 @@ fn the_steps_of_a_settled_saga_are_read_without_a_barrier() {
     // A barrier for each step would make 100.
     let passed = gated().unwrap() - before;
     assert!(passed < 20.0, "{passed} answers passed the read gate");
+}
+
+#[test]
+fn a_request_that_waits_through_a_pause_is_answered_when_its_saga_is_settled() {
+    let fixture = bank();
+    post(&fixture, "/v1/effects/pause");
+    let mut http = fixture.node.client();
+    let began = Instant::now();
+    let waiting = std::thread::spawn(move || http.send(&transfer("t", "wait=9s", "b", 30)));
+    wait::until("the withdrawal is pending", SOON, || {
+        (get(&fixture, "/v1/effects")["effects"] != json!([])).then_some(())
+    });
+    post(&fixture, "/v1/effects/resume");
+    let reply = waiting.join().unwrap().json();
+    // Without a wake-up, the end of the wait would find the saga settled too.
+    assert!(began.elapsed() < Duration::from_secs(9), "{reply}");
+    assert_eq!(reply["settled"], true, "{reply}");
+    assert_eq!(get(&fixture, "/v1/effects")["effects"], json!([]));
 }
