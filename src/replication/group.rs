@@ -5,6 +5,7 @@
 //! term is applied, which settles all older entries.
 
 mod candidacy;
+mod early_election;
 pub mod handle;
 pub mod heartbeat;
 mod membership_change;
@@ -113,6 +114,7 @@ pub struct Group {
     options: GroupOptions,
     raft: ShardRaft,
     journal: Journal,
+    peers: Arc<dyn Peers>,
     /// What the followers have promised this node.
     leader_lease: Arc<LeaderLease>,
     /// Until when a lease granted before the restart may still be valid; see [`Group::vote`].
@@ -125,6 +127,8 @@ pub struct Group {
     vote_guard: Arc<VoteGuard>,
     /// Who goes first when several stand at once.
     tie_break: Arc<TieBreak>,
+    /// Whether a task waits for this node's turn in an early election.
+    awaits_turn: AtomicBool,
     /// Held while the voters are being changed.
     reshaping: tokio::sync::Mutex<()>,
     /// Entries that leaders have said to be committed.
@@ -180,7 +184,7 @@ impl Group {
         let network = Network::new(
             shard,
             log.clone(),
-            peers,
+            Arc::clone(&peers),
             Arc::clone(&leader_lease),
             pace,
             patience,
@@ -201,12 +205,14 @@ impl Group {
             options,
             raft,
             journal,
+            peers,
             leader_lease,
             promised_until: if initialized { now + lease } else { now },
             candidacy,
             vote_floor: VoteFloor::new(is_copy),
             vote_guard,
             tie_break,
+            awaits_turn: AtomicBool::new(false),
             reshaping: tokio::sync::Mutex::default(),
             told: AtomicU64::new(0),
             told_first: OnceLock::new(),
@@ -418,26 +424,6 @@ impl Group {
                 tracing::error!(shard = self.shard, term, %error, "the raft group stopped");
                 None
             }
-        }
-    }
-
-    /// Tells the followers that this node still leads, if it does and `reaches` enough of them.
-    ///
-    /// The group's clock serves elections alone, so it stands still while there is a leader. It runs again at most
-    /// two beats after the leader's last word, which is before any election is due.
-    pub(crate) async fn heartbeat(&self, reaches: impl Fn(NodeId) -> bool) {
-        let leads = {
-            let metrics = self.raft.server_metrics();
-            let now = metrics.borrow_watched();
-            now.state == ServerState::Leader
-        };
-        let heard = self.heard.swap(false, Ordering::Relaxed);
-        self.raft.runtime_config().tick(!leads && !heard);
-        if leads
-            && !self.makes_way(reaches)
-            && let Err(error) = self.raft.trigger().heartbeat().await
-        {
-            tracing::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
         }
     }
 

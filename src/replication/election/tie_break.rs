@@ -37,6 +37,11 @@ impl TieBreak {
         }
     }
 
+    /// For how long one pre-candidate is supported.
+    pub(crate) fn window(&self) -> Duration {
+        self.moment
+    }
+
     /// Waits until this node may ask for a pre-vote.
     pub(crate) async fn ask(&self) {
         self.back(self.me, |backed| backed != self.me).await;

@@ -27,6 +27,11 @@ struct Reasons {
 }
 
 impl Reasons {
+    fn are_clear(&self) -> bool {
+        let counts = self.retired.is_none() && self.behind.is_none();
+        !self.promised && !self.aside && !self.restored && counts
+    }
+
     fn are_over(&self, membership: Option<RaftLogId>) -> bool {
         let is_older = |end: LogEnd| membership.is_none_or(|at| end_at(at) <= end);
         self.retired.is_some_and(|then| membership <= then) || self.behind.is_some_and(is_older)
@@ -51,6 +56,11 @@ impl Candidacy {
                 restored: false,
             }),
         }
+    }
+
+    /// Whether the group may campaign now.
+    pub(super) fn stands(&self) -> bool {
+        self.reasons.lock().are_clear()
     }
 
     pub(super) fn promises_are_over(&self, raft: &ShardRaft) {
@@ -103,9 +113,7 @@ impl Candidacy {
     fn change<T>(&self, raft: &ShardRaft, change: impl FnOnce(&mut Reasons) -> T) -> T {
         let mut reasons = self.reasons.lock();
         let outcome = change(&mut reasons);
-        let counts = reasons.retired.is_none() && reasons.behind.is_none();
-        let stands = !reasons.promised && !reasons.aside && !reasons.restored && counts;
-        raft.runtime_config().elect(stands);
+        raft.runtime_config().elect(reasons.are_clear());
         outcome
     }
 }

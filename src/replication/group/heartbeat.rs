@@ -5,8 +5,13 @@
 //! leader ignores the trigger.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::Group;
 use super::service::RaftCalls;
 use crate::net::NodeId;
 use crate::util::aligned_interval::AlignedInterval;
@@ -22,6 +27,32 @@ pub async fn send_heartbeats(
         rounds.next().await;
         for group in groups.all() {
             group.heartbeat(&reaches).await;
+        }
+    }
+}
+
+impl Group {
+    /// Tells the followers that this node still leads, if it does and `reaches` enough of them.
+    ///
+    /// The group's clock serves elections alone, so it stands still while there is a leader. It runs again at most
+    /// two beats after the leader's last word, which is before any election is due.
+    pub(crate) async fn heartbeat(self: &Arc<Self>, reaches: impl Fn(NodeId) -> bool) {
+        let leads = {
+            let metrics = self.raft.server_metrics();
+            let now = metrics.borrow_watched();
+            now.state == ServerState::Leader
+        };
+        let heard = self.heard.swap(false, Ordering::Relaxed);
+        let is_silent = !leads && !heard;
+        self.raft.runtime_config().tick(is_silent);
+        if is_silent {
+            self.schedule_early_election();
+        }
+        if leads
+            && !self.makes_way(reaches)
+            && let Err(error) = self.raft.trigger().heartbeat().await
+        {
+            tracing::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
         }
     }
 }

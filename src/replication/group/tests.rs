@@ -1,5 +1,6 @@
 //! Three groups of one shard, each with a transport and a simulated disk of its own.
 
+mod disconnects;
 mod late;
 mod probes;
 mod rests;
@@ -70,13 +71,8 @@ impl Member {
         self.group.shutdown().await;
     }
 
-    /// The term in which it leads and may serve: an entry of that term is applied.
     fn term_led(&self) -> Option<u64> {
-        let metrics = self.group.raft.metrics();
-        let now = metrics.borrow_watched();
-        let applied = now.last_applied.map(|id| **id.committed_leader_id());
-        let serves = now.state == ServerState::Leader && applied == Some(now.current_term);
-        serves.then_some(now.current_term)
+        term_led(&self.group)
     }
 
     fn log_end(&self) -> LogEnd {
@@ -87,6 +83,15 @@ impl Member {
             index: now.last_log_index.unwrap(),
         }
     }
+}
+
+/// The term in which a group leads and may serve: an entry of that term is applied.
+fn term_led(group: &Group) -> Option<u64> {
+    let metrics = group.raft.metrics();
+    let now = metrics.borrow_watched();
+    let applied = now.last_applied.map(|id| **id.committed_leader_id());
+    let serves = now.state == ServerState::Leader && applied == Some(now.current_term);
+    serves.then_some(now.current_term)
 }
 
 fn contacts(me: NodeId, addresses: &BTreeMap<NodeId, String>) -> PeerAddresses {

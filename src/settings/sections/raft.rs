@@ -16,9 +16,10 @@ pub struct RaftSettings {
     pub heartbeat_interval_ms: u64,
     /// Minimum extra wait before a follower starts an election, after its leader has been silent for
     /// `election_timeout_max_ms`, in milliseconds. It must be at least two heartbeat intervals. With the
-    /// defaults, a dead leader is replaced after 1.0 to 1.2 s.
+    /// defaults, a silent leader is replaced after 1.0 to 1.2 s. A follower whose connection to the leader
+    /// is closed, as after a crash of its process, skips this wait.
     ///
-    /// Default 400, range 20 to 60000. Larger tolerates pauses and slow networks; smaller replaces a dead
+    /// Default 400, range 20 to 60000. Larger tolerates pauses and slow networks; smaller replaces a silent
     /// leader sooner.
     pub election_timeout_min_ms: u64,
     /// Maximum of that extra wait, in milliseconds; it must exceed `election_timeout_min_ms`. It is also the

@@ -468,7 +468,7 @@ fn heartbeat_of_second(term: u64, commit: Option<(u64, u64)>) -> Bytes {
     bytes
 }
 
-async fn wait_until_confirmed(group: &Group, term: u64) {
+async fn wait_until_confirmed(group: &Arc<Group>, term: u64) {
     let confirmed = tokio::time::timeout(LONG, async {
         loop {
             group.heartbeat(|_| true).await;

@@ -39,7 +39,7 @@ async fn heir(lacking: u64) -> (Script, Arc<Group>, tempfile::TempDir) {
 }
 
 /// Waits until node 3 has the log up to the new leader's own entry.
-async fn has_all(script: &Script, group: &Group) {
+async fn has_all(script: &Script, group: &Arc<Group>) {
     let began = Instant::now();
     while script.0[&3].last.load(Ordering::Acquire) <= LAST {
         assert!(began.elapsed() < LONG, "node 3 does not get the log");

@@ -1,0 +1,95 @@
+//! Starts an election as soon as the lease has expired, if the connection to the leader is closed.
+//!
+//! The election timeout that follows the lease tolerates a slow leader and keeps candidates apart. A leader
+//! whose process has ended is not slow, and its connections close. Its followers then start pre-votes in a
+//! fixed order, one tie-break window apart, so that the next takes over from one whose log is too short. If
+//! no turn succeeds, the election timeout applies.
+//!
+//! Invariant: this only starts pre-votes. openraft neither starts nor grants one during a lease, so a closed
+//! connection shortens no lease, and deposes no leader that a quorum still hears.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use phalanx_actors::runtime::tasks::Tasks;
+
+use super::Group;
+use crate::net::NodeId;
+
+/// Turns of all followers together. Two followers get two each, because the other's lease may outlast the
+/// first. More would postpone the ordinary election, whose timeout restarts with each pre-vote.
+const TURNS: u32 = 4;
+/// Between the end of the lease and the first turn: followers receive the same message at slightly different
+/// times.
+const LEASE_SKEW: Duration = Duration::from_millis(5);
+
+impl Group {
+    /// Schedules this node's pre-votes if it has lost the connection to its leader. Does not wait.
+    pub(super) fn schedule_early_election(self: &Arc<Self>) {
+        if self.early_turns().is_empty() || self.awaits_turn.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let this = Arc::clone(self);
+        Tasks::current().spawn("raft-early-election", async move {
+            this.take_turns().await;
+            this.awaits_turn.store(false, Ordering::Relaxed);
+        });
+    }
+
+    /// Starts a pre-vote at each turn that is still ahead, until the reason for it has gone.
+    async fn take_turns(&self) {
+        let mut awaited: Option<Duration> = None;
+        while let Some(silence) = self.leader_silence().await {
+            let turns = self.early_turns();
+            let is_due = awaited.is_some_and(|turn| turn <= silence && turns.contains(&turn));
+            if is_due && self.raft.trigger().elect(true).await.is_err() {
+                return;
+            }
+            awaited = turns.into_iter().find(|turn| *turn > silence);
+            let Some(turn) = awaited else { return };
+            tokio::time::sleep(turn - silence).await;
+        }
+    }
+
+    /// The time since this node last renewed its lease grant or changed its vote; `None` once the group has
+    /// stopped.
+    async fn leader_silence(&self) -> Option<Duration> {
+        let renewed = self
+            .raft
+            .with_raft_state(|state| state.vote_last_modified())
+            .await;
+        Some(renewed.ok()??.elapsed())
+    }
+
+    /// This node's turns, as lengths of the leader's silence. None unless the leader is disconnected and this
+    /// node is a voter that could serve the shard.
+    fn early_turns(&self) -> Vec<Duration> {
+        let me = self.options.node_id;
+        let (leader, membership) = {
+            let metrics = self.raft.server_metrics();
+            let now = metrics.borrow_watched();
+            (now.current_leader, Arc::clone(&now.membership_config))
+        };
+        let is_lost = |leader: &NodeId| *leader != me && !self.peers.is_connected(*leader);
+        let Some(leader) = leader.filter(is_lost) else {
+            return Vec::new();
+        };
+        // openraft does not check candidacy for a triggered election.
+        if !self.candidacy.stands() || self.journal.is_full() || self.journal.is_damaged(self.shard)
+        {
+            return Vec::new();
+        }
+        let followers: Vec<NodeId> = membership.voter_ids().filter(|id| *id != leader).collect();
+        // Rotated by shard, so that the shards of one leader get different successors.
+        let order = followers.into_iter().cycle().skip(self.shard as usize);
+        let first = Duration::from_millis(self.options.election_timeout_max_ms) + LEASE_SKEW;
+        (0..TURNS)
+            .zip(order)
+            .filter(|(_, follower)| *follower == me)
+            .map(|(turn, _)| first + self.tie_break.window() * turn)
+            .collect()
+    }
+}
