@@ -2,5 +2,6 @@
 
 mod changes;
 mod events;
+mod shards;
 mod transactions;
 mod watch;

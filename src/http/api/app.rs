@@ -156,7 +156,7 @@ impl App {
         });
         let view_links = view_links.collect();
         let documents = Documents {
-            types: types::render_all(registry).into(),
+            types: types::render_all(registry, app.router.shards()).into(),
             openapi: openapi::document(registry, &app.definitions, &app.callers, &app.public_url)
                 .to_string()
                 .into(),

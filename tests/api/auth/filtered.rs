@@ -157,6 +157,18 @@ fn the_event_stream_has_only_the_callers_events_and_resumes() {
     drop(stream);
     let mut resumed = open(&format!("/v1/events?lastEventId={last_id}"));
     assert_eq!(event_ids(&resumed.events(2)), deposited);
+    drop(resumed);
+    let later = client::store(http, &by("root", deposit("acme:1", 1).key("later")));
+    let (shard, _) = later.split_once(':').unwrap();
+    let mut of_shard = open(&format!("/v1/events?shards={shard}"));
+    loop {
+        let event = of_shard.event();
+        let id = event["id"].as_str().unwrap();
+        assert!(id.starts_with("account/acme:"), "{id}");
+        if event["position"] == later {
+            break;
+        }
+    }
 
     for (principal, query) in [
         ("ann", "?aggregate_type=account,order"),

@@ -45,9 +45,16 @@ fn a_lost_position_is_refused_however_far_the_log_grows_again() {
             .header("Phalanx-Timeline", timeline)
     };
     let unknown = "position-unknown";
+    let one_shard = format!("?shards={}", split(&lost).0);
     cases::run(
         &node,
         &[
+            case(
+                "stream of one shard, lost id",
+                stream(&one_shard).header("Last-Event-ID", &format!("only,{lost_id}")),
+                409,
+                unknown,
+            ),
             case("read, kept", client::fresh_after("a-1", &kept), 200, ""),
             case("read, new", client::fresh_after("a-1", &new), 200, ""),
             case(
@@ -77,6 +84,9 @@ fn a_lost_position_is_refused_however_far_the_log_grows_again() {
         ],
     );
     let mut resumed = Stream::open(node.address, "/v1/events", Some(&kept_id));
+    assert_eq!(resumed.event()["data"]["amount_cents"], 10);
+    let target = format!("/v1/events{one_shard}");
+    let mut resumed = Stream::open(node.address, &target, Some(&kept_id));
     assert_eq!(resumed.event()["data"]["amount_cents"], 10);
     // Where the other shards stand: at the ends of their gaps.
     let mut now = Stream::open(node.address, "/v1/events?after=now", None);

@@ -17,12 +17,17 @@ use crate::cases::{Fixture, case, run};
 /// How long a node that ends waits for what is under way.
 const GRACE_MS: u64 = 25_000;
 
-fn id(event: &Value) -> String {
+pub(super) fn id(event: &Value) -> String {
     event["id"].as_str().expect("an id").to_owned()
 }
 
 /// Opens accounts and pays into each of them.
-fn fill(fixture: &Fixture, prefix: &str, accounts: usize, deposits: usize) -> BTreeSet<String> {
+pub(super) fn fill(
+    fixture: &Fixture,
+    prefix: &str,
+    accounts: usize,
+    deposits: usize,
+) -> BTreeSet<String> {
     let mut http = fixture.node.client();
     let mut ids = BTreeSet::new();
     for account in 0..accounts {
@@ -37,7 +42,7 @@ fn fill(fixture: &Fixture, prefix: &str, accounts: usize, deposits: usize) -> BT
 }
 
 /// In each shard, positions follow each other.
-fn assert_in_order(events: &[Value]) {
+pub(super) fn assert_in_order(events: &[Value]) {
     let mut last: BTreeMap<u64, u64> = BTreeMap::new();
     for event in events {
         let position = event["position"].as_str().expect("a position");

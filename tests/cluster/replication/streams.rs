@@ -126,3 +126,40 @@ fn every_node_accepts_positions_of_this_history_and_refuses_those_of_another() {
     assert_all(&cluster, &kept, 200);
     assert_all(&cluster, &lost[..1], 409);
 }
+
+#[test]
+fn a_lost_shard_outside_the_selection_does_not_disturb_a_stream() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(|setup| {
+        let setup = setup.set("CLUSTER__SHARDS", 3);
+        setup.set("CLUSTER__REPLICATION_FACTOR", 1)
+    });
+    cluster.start_ready();
+    let accounts = cluster.open_accounts(16);
+    // An account and its shard, whose only replica is on this node.
+    let on = |node: u64| {
+        let mut http = cluster.anywhere();
+        let found = accounts.iter().find_map(|(id, position)| {
+            let served = cluster.served_by(&mut http, id, position);
+            (served.node == node).then(|| (id.clone(), served.shard))
+        });
+        found.expect("every node has an account")
+    };
+    let ((id, remote), (_, lost)) = (on(2), on(3));
+    let target = format!("/v1/events?shards={remote}&after=now");
+    assert_eq!(settled_status(&cluster, 1, &target), 200);
+    let mut stream = Stream::open(cluster.address(1), &target, None);
+
+    cluster.kill(3);
+    for needs_it in [format!("/v1/events?shards={lost}"), "/v1/events".to_owned()] {
+        wait::until("a stream of the lost shard is refused", SOON, || {
+            (cluster.ask(1, &Request::new("HEAD", &needs_it)).status == 503).then_some(())
+        });
+    }
+    let stored = cluster.store_at(1, &client::deposit(&id, 1).key("open"));
+    assert_eq!(stream.event()["position"], stored.json()["position"]);
+    let stored = cluster.store_at(1, &client::deposit(&id, 1).key("resumed"));
+    let mut resumed = Stream::open(cluster.address(1), &target, Some(&stream.last_id));
+    assert_eq!(resumed.event()["position"], stored.json()["position"]);
+}

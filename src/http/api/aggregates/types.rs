@@ -23,7 +23,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .shared_body()
             .reply_schema(
                 200,
-                "`types` and `transactions`, each with its JSON Schemas.",
+                "`types` and `transactions`, each with its JSON Schemas, and the number of `shards`.",
                 any_object(),
             )
             .problems(&[400]),
@@ -80,7 +80,7 @@ async fn event_schema(
 }
 
 /// Renders `/v1/types`.
-pub(crate) fn render_all(registry: &TypeRegistry) -> String {
+pub(crate) fn render_all(registry: &TypeRegistry, shards: u32) -> String {
     let types: Vec<Value> = registry.iter().map(describe).collect();
     let transactions = registry.transactions().map(|transaction| {
         json!({
@@ -91,7 +91,7 @@ pub(crate) fn render_all(registry: &TypeRegistry) -> String {
         })
     });
     let transactions: Vec<Value> = transactions.collect();
-    json!({"types": types, "transactions": transactions}).to_string()
+    json!({"types": types, "transactions": transactions, "shards": shards}).to_string()
 }
 
 fn describe(description: &TypeDescription) -> Value {

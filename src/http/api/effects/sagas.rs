@@ -18,6 +18,7 @@ use crate::cluster::listing;
 use crate::http::api::app::App;
 use crate::http::api::extract::{AggregatePath, AppState};
 use crate::http::api::streams::scan::{self, Progress, Scan, Scope};
+use crate::http::api::streams::selection::Selection;
 use crate::http::api::{Endpoint, access};
 use crate::http::request::query;
 use crate::http::response::answers::{not_found, not_reached, timed_out};
@@ -173,7 +174,8 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
         return Err(Problem::query("status", detail).into());
     }
     let wanted = |_: ShardId, record: &Record| scope.contains(record) && steps::begins_saga(record);
-    let mut scan = Scan::open(&app, cursor.as_deref(), &wanted).await?;
+    let all = Selection::all(app.router.shards());
+    let mut scan = Scan::open(&app, &all, cursor.as_deref(), &wanted).await?;
     let mut found: Vec<(Record, Saga)> = Vec::new();
     loop {
         let mut starts = Vec::new();

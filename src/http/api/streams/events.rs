@@ -1,13 +1,9 @@
-//! `GET /v1/events`: an endless stream of the committed events of all shards.
+//! `GET /v1/events`: an endless stream of the committed events of all shards, or of some.
 //!
 //! Each server-sent event is one CloudEvent, in order within a shard. Only a cursor is kept per
 //! reader; the journal is read when the client has taken the previous output. Invariant: an event's
-//! `id` records the reader's position in every shard, so resuming from it neither skips nor repeats
-//! events.
-//!
-//! An id lists `shard:number.checksum`, or `shard:number.parts` between the parts of a split event.
-//! A node without checksum support reads a checksum as a count of parts that covers the whole
-//! event, so it resumes at the right place.
+//! `id` records the reader's position in every shard that it reads, so resuming from it neither skips
+//! nor repeats events. No other shard is read or waited for.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -25,6 +21,8 @@ use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
 use tokio::time::Instant;
 
+use super::event_id::{self, IdError, Seen};
+use super::selection::{self, Selection};
 use crate::http::api::Endpoint;
 use crate::http::api::access::EventFilter;
 use crate::http::api::aggregates::history::put_event;
@@ -37,7 +35,6 @@ use crate::http::api::sse::{self, Ticket, Woken};
 use crate::http::request::query;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::http::response::render::put_number;
 use crate::http::routes::operation::{Response, Tag, query, string};
 use crate::http::routes::{NodeRole, Permission};
 use crate::projection::REPLICA_MOVE_TIMEOUT;
@@ -59,10 +56,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "An endless stream. Its `id` lines resume it without a gap or a repeat. A keepalive \
                  comment is sent every 15 seconds. A caller whose permissions cover only some ids gets \
-                 only their events.",
+                 only their events. Consumers share the stream by `shards`. An id resumes the shards \
+                 that it was issued for, or some of them; ids joined by a comma resume the shards of all.",
             )
             .parameters([
                 query("after", after, string()),
+                selection::parameter(),
                 query("aggregate_type", "Only these types, comma-separated.", string()),
                 query("event_type", "Only these events, comma-separated.", string()),
             ])
@@ -80,7 +79,8 @@ async fn answer(
 ) -> Result<http::Response<Body>, Box<Problem>> {
     let names = ["after", "aggregate_type", "event_type"];
     let options = sse::Options::read(&parts)?;
-    let parameters = options.route_parameters();
+    let (selection, parameters) =
+        Selection::take(&options.route_parameters(), app.router.shards())?;
     let [after, aggregate_type, event_type] = query::parse(Some(&parameters), names)?;
     let feed = app.feed.clone().ok_or_else(nothing_to_read)?;
     let types = words(aggregate_type.as_deref());
@@ -90,33 +90,32 @@ async fn answer(
     }
     let events = words(event_type.as_deref());
     check_events(&app, &types, &events)?;
-    let sent = options.last_event_id.as_ref().map(|id| &*id.text);
-    if let Some(list) = sent.or(after.as_deref()) {
-        check_shards(list, app.router.shards())?;
+    let sent = options.last_event_id.as_ref();
+    let from = sent.map(|id| &*id.text).or(after.as_deref());
+    let from = from.unwrap_or("start");
+    check_shards(from, app.router.shards())?;
+    if from == "now" {
+        feed.look_around().await;
     }
-    let mut start = match &options.last_event_id {
-        Some(id) => seen(&app, &*feed, &id.text).ok_or_else(|| id.malformed(FORM))?,
-        None => {
-            let after = after.as_deref().unwrap_or("start");
-            if after == "now" {
-                feed.look_around().await;
-            }
-            seen(&app, &*feed, after).ok_or_else(|| Problem::query("after", FORM))?
-        }
-    };
-    let unreadable = unreadable(&*feed, |_| true).await;
+    let mut start = seen(&app, &*feed, from, &selection).map_err(|error| match sent {
+        Some(id) => id.malformed(&error.to_string()),
+        None => Problem::query("after", error.to_string()),
+    })?;
+    let unreadable = unreadable(&*feed, |shard| selection.contains(*shard)).await;
     if !unreadable.is_empty() {
         return Err(Box::new(not_here(&unreadable)));
     }
     let ticket = Ticket::take(&app, &connection)?;
-    verify(&app, &mut start).await?;
+    verify(&app, &selection, &mut start).await?;
     let reader = Reader {
         app: Arc::clone(&app),
         feed,
         cursors: (0..)
             .zip(&start)
+            .filter(|(shard, _)| selection.contains(*shard))
             .map(|(shard, seen)| FeedCursor::after(shard, seen.whole()))
             .collect(),
+        selection,
         seen: start,
         filter: EventFilter::new(&parts, &types),
         types,
@@ -130,12 +129,10 @@ async fn answer(
     Ok(sse::respond(&parts.method, reader))
 }
 
-const FORM: &str = "positions are `start`, `now` or a list such as 0:17,3:204, each shard once";
-
 /// An id that a node issued for a shard which does not exist here is of another history. Without a
 /// checksum it is taken for a typing error.
 fn check_shards(list: &str, shards: u32) -> Result<(), Problem> {
-    let mut places = list.split(',').filter_map(Seen::parse);
+    let mut places = event_id::elements(list).filter_map(Seen::parse);
     match places.find(|(shard, seen)| *shard >= shards && seen.checksum.is_some()) {
         Some((shard, Seen { number, .. })) => Err(other_history(Position { shard, number })),
         None => Ok(()),
@@ -143,10 +140,13 @@ fn check_shards(list: &str, shards: u32) -> Result<(), Problem> {
 }
 
 /// Checks that the positions belong to this history, and adds the checksums that are missing.
-async fn verify(app: &App, start: &mut [Seen]) -> Result<(), Problem> {
+async fn verify(app: &App, selection: &Selection, start: &mut [Seen]) -> Result<(), Problem> {
     let deadline = Instant::now() + app.limits.answer_within();
     let mut checksums = Checksums::new(app);
     for (shard, seen) in (0..).zip(&*start) {
+        if !selection.contains(shard) {
+            continue;
+        }
         let number = seen.number;
         let position = Position { shard, number };
         match seen.checksum {
@@ -220,94 +220,30 @@ fn words(list: Option<&str>) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// Up to where a reader has seen a shard.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Seen {
-    /// The last position that it has seen, at least in part.
-    number: u64,
-    /// How many parts of the event there it has seen, if that was split and there are more; else 0.
-    parts: usize,
-    /// Of the record at that position, if known.
-    checksum: Option<Checksum>,
-}
-
-impl Seen {
-    fn all(number: u64) -> Self {
-        Self {
-            number,
-            ..Self::default()
-        }
-    }
-
-    /// Moves to the end of a record, unless it is further already.
-    fn pass(&mut self, record: &Record) {
-        if record.last_position() >= self.number {
-            *self = Self::all(record.last_position());
-            self.checksum = Some(Checksum::of(record));
-        }
-    }
-
-    /// The last position that it has seen as a whole.
-    fn whole(self) -> u64 {
-        self.number - u64::from(self.parts > 0)
-    }
-
-    /// Whether it has seen a part, counted from 0, of the event at a position.
-    fn covers(self, number: u64, part: usize) -> bool {
-        let within = number == self.number && (self.parts == 0 || part < self.parts);
-        number < self.number || within
-    }
-
-    /// Reads `shard:number`, `shard:number.checksum` or `shard:number.parts`.
-    fn parse(text: &str) -> Option<(u32, Self)> {
-        let Some((position, suffix)) = text.split_once('.') else {
-            let Position { shard, number } = text.parse().ok()?;
-            return Some((shard, Self::all(number)));
-        };
-        let Position { shard, number } = position.parse().ok()?;
-        let checksum = Checksum::parse(suffix);
-        let parts = match checksum {
-            Some(_) => 0,
-            None => suffix.parse().ok().filter(|parts| *parts > 0)?,
-        };
-        let seen = Self {
-            number,
-            parts,
-            checksum,
-        };
-        (number > 0).then_some((shard, seen))
-    }
-}
-
-/// Up to where a reader has seen each shard. A shard that is not named has not been seen.
-fn seen(app: &App, feed: &dyn Feed, positions: &str) -> Option<Vec<Seen>> {
-    let shards = app.router.shards();
-    match positions {
-        "start" => Some((0..shards).map(|_| Seen::default()).collect()),
+/// Up to where a reader has seen each shard, indexed by shard.
+fn seen(
+    app: &App,
+    feed: &dyn Feed,
+    from: &str,
+    selection: &Selection,
+) -> Result<Vec<Seen>, IdError> {
+    match from {
+        "start" => Ok(event_id::by_shard(selection, |_| Seen::default())),
         // What this node has answered may be a moment ahead of what the feed shows.
-        "now" => {
-            let newest = |s| {
-                let committed = feed.committed_position(s);
-                Seen::all(committed.max(app.router.released_position(s)))
-            };
-            Some((0..shards).map(newest).collect())
-        }
-        list => seen_in_list(list, shards),
+        "now" => Ok(event_id::by_shard(selection, |shard| {
+            let committed = feed.committed_position(shard);
+            Seen::all(committed.max(app.router.released_position(shard)))
+        })),
+        id => event_id::read(id, selection),
     }
-}
-
-fn seen_in_list(list: &str, shards: u32) -> Option<Vec<Seen>> {
-    let mut places = query::by_shard(list, Seen::parse)?;
-    let seen = (0..shards).map(|shard| places.remove(&shard).unwrap_or_default());
-    let seen = seen.collect();
-    // What is left is of shards that do not exist.
-    places.is_empty().then_some(seen)
 }
 
 /// One client's place in the events, and what it wants of them.
 struct Reader {
     app: Arc<App>,
     feed: Arc<dyn Feed>,
+    selection: Selection,
+    /// One for each selected shard.
     cursors: Vec<FeedCursor>,
     /// What the client has seen, by shard; a cursor may be ahead within its record.
     seen: Vec<Seen>,
@@ -316,7 +252,7 @@ struct Reader {
     types: Vec<String>,
     events: Vec<String>,
     checkpoints: bool,
-    /// The shard that is read first, so that a busy one does not keep the others waiting.
+    /// The cursor that is read first, so that a busy shard does not keep the others waiting.
     turn: usize,
     /// Whether the client knows where it began: one that loses the connection before the first event comes
     /// back with that.
@@ -362,9 +298,9 @@ impl Reader {
     async fn read(&mut self, piece: &mut BytesMut) -> bool {
         let mut moved = false;
         for _ in 0..self.cursors.len() {
-            let shard = self.turn;
+            let turn = self.turn;
             self.turn = (self.turn + 1) % self.cursors.len();
-            moved |= self.read_shard(shard, piece).await;
+            moved |= self.read_shard(turn, piece).await;
             if self.ended || piece.len() >= PIECE_BYTES {
                 break;
             }
@@ -372,10 +308,11 @@ impl Reader {
         moved
     }
 
-    async fn read_shard(&mut self, shard: usize, piece: &mut BytesMut) -> bool {
-        let Some(cursor) = self.cursors.get_mut(shard) else {
+    async fn read_shard(&mut self, turn: usize, piece: &mut BytesMut) -> bool {
+        let Some(cursor) = self.cursors.get_mut(turn) else {
             return false;
         };
+        let shard = cursor.shard() as usize;
         if self.feed.committed_position(cursor.shard()) <= cursor.position() {
             return false;
         }
@@ -466,7 +403,7 @@ impl Reader {
             seen.pass(record);
         }
         let mut resume_after = BytesMut::new();
-        put_places(&behind, &mut resume_after);
+        event_id::put(&self.selection, &behind, &mut resume_after);
         let detail = format!(
             "the events of {aggregate} from position {position} on cannot be shown: {reason}; to \
              skip that command's events, resume with `resume_after` as Last-Event-ID"
@@ -481,18 +418,15 @@ impl Reader {
         sse::put_problem(out, &problem);
     }
 
-    /// Where the reader stands; shards of which it has seen nothing are left out.
+    /// Where the reader stands.
     fn put_id(&self, out: &mut BytesMut) {
-        if self.seen.iter().all(|seen| seen.number == 0) {
-            // An empty id would be none.
-            out.put_slice(b"0:0");
-        }
-        put_places(&self.seen, out);
+        event_id::put(&self.selection, &self.seen, out);
     }
 
     /// Says that the stream lives, unless it could not hear of new events: another node may.
     async fn beat(&self) -> Option<Bytes> {
-        let hears = unreadable(&*self.feed, |_| true).await.is_empty();
+        let is_selected = |shard: &ShardId| self.selection.contains(*shard);
+        let hears = unreadable(&*self.feed, is_selected).await.is_empty();
         hears.then(|| self.heartbeat())
     }
 
@@ -515,26 +449,6 @@ impl Reader {
     }
 }
 
-/// Places by shard; those of which nothing was seen are left out.
-fn put_places(seen: &[Seen], out: &mut BytesMut) {
-    let mut first = true;
-    for (shard, seen) in (0..).zip(seen).filter(|(_, seen)| seen.number > 0) {
-        if !std::mem::take(&mut first) {
-            out.put_u8(b',');
-        }
-        put_number(out, shard);
-        out.put_u8(b':');
-        put_number(out, seen.number);
-        if seen.parts > 0 {
-            out.put_u8(b'.');
-            put_number(out, seen.parts as u64);
-        } else if let Some(checksum) = seen.checksum {
-            out.put_u8(b'.');
-            put_number(out, checksum.number());
-        }
-    }
-}
-
 /// Ready when any shard has more than was read.
 fn more<'a>(feed: &'a dyn Feed, cursors: &'a [FeedCursor]) -> impl Future<Output = ()> + 'a {
     let waits = cursors
@@ -546,43 +460,6 @@ fn more<'a>(feed: &'a dyn Feed, cursors: &'a [FeedCursor]) -> impl Future<Output
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_list_names_each_shard_at_most_once_and_only_those_that_exist() {
-        let part_of = |number, parts| Seen {
-            parts,
-            ..Seen::all(number)
-        };
-        let seen = |list| seen_in_list(list, 3);
-        assert_eq!(
-            seen("2:17,0:4"),
-            Some(vec![Seen::all(4), Seen::all(0), Seen::all(17)])
-        );
-        assert_eq!(
-            seen("1:9.2"),
-            Some(vec![Seen::all(0), part_of(9, 2), Seen::all(0)])
-        );
-        for bad in [
-            "", "x", "0", "0:", "0:1,0:2", "3:1", "0:1,", "-1:2", "0:1;1:2", "0:1.0", "0:1.",
-            "0:0.1", "0:1.x", "0:1.2.3",
-        ] {
-            assert_eq!(seen_in_list(bad, 3), None, "{bad}");
-        }
-    }
-
-    #[test]
-    fn a_place_between_two_parts_covers_those_before_it() {
-        let seen = Seen {
-            parts: 2,
-            ..Seen::all(9)
-        };
-        assert_eq!(seen.whole(), 8);
-        let covered = [(8, 5), (9, 0), (9, 1)].map(|(number, part)| seen.covers(number, part));
-        assert_eq!(covered, [true; 3]);
-        let ahead = [(9, 2), (10, 0)].map(|(number, part)| seen.covers(number, part));
-        assert_eq!(ahead, [false; 2]);
-        assert!(Seen::all(9).covers(9, 7) && !Seen::all(9).covers(10, 0));
-    }
 
     #[test]
     fn words_stand_between_commas() {

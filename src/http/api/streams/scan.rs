@@ -1,4 +1,4 @@
-//! Reads the logs of all shards backwards, for the searches of past events and of sagas.
+//! Reads the logs of the shards backwards, for the searches of past events and of sagas.
 //!
 //! There is no index by time, and an import or a change of leader can put a log out of time order. So a search
 //! skips nothing: it reads for a while, and hands out a cursor with its position in every shard.
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::events::{not_here, nothing_to_read, unreadable};
+use super::selection::Selection;
 use crate::http::api::app::App;
 use crate::http::api::export;
 use crate::http::api::positions::require_resumable;
@@ -32,6 +33,8 @@ const MIN_WINDOW: u64 = 128;
 const MAX_WINDOW: u64 = 8192;
 /// Matches that are held for one shard.
 const MAX_FOUND_BYTES: usize = 256 << 10;
+/// In a cursor, stands for a shard that the search leaves out.
+const UNSELECTED: &str = "-";
 
 /// Whether a search wants a record of a shard.
 pub(crate) type Wanted<'a> = &'a (dyn Fn(ShardId, &Record) -> bool + Sync);
@@ -156,27 +159,28 @@ impl<'a> Scan<'a> {
     /// From a page's `next_cursor`, or else from the newest records.
     pub(crate) async fn open(
         app: &'a App,
+        selection: &Selection,
         cursor: Option<&str>,
         wanted: Wanted<'a>,
     ) -> Result<Scan<'a>, Problem> {
         let feed = app.feed.as_deref().ok_or_else(nothing_to_read)?;
-        let (shards, within) = (app.router.shards(), app.limits.answer_within());
+        let within = app.limits.answer_within();
         let deadline = Instant::now() + within;
-        let resumed = given(cursor).map(|text| read_cursor(text, shards));
+        let resumed = given(cursor).map(|text| read_cursor(text, selection));
         let resumed = resumed.transpose()?;
-        let missing = unreadable(feed, |_| true).await;
+        let missing = unreadable(feed, |shard| selection.contains(*shard)).await;
         if !missing.is_empty() {
             return Err(not_here(&missing));
         }
         let mut tails = Vec::new();
-        if let Some(numbers) = resumed {
-            for (shard, number) in (0..shards).zip(numbers) {
-                Box::pin(require_resumable(app, Position { shard, number }, deadline)).await?;
-                tails.push(Tail::new(shard, number));
+        if let Some(positions) = resumed {
+            for position in positions {
+                Box::pin(require_resumable(app, position, deadline)).await?;
+                tails.push(Tail::new(position.shard, position.number));
             }
         } else {
             feed.look_around().await;
-            for shard in 0..shards {
+            for &shard in selection.shards() {
                 let released = app.router.released_position(shard);
                 let newest = feed.committed_position(shard).max(released);
                 tails.push(Tail::new(shard, newest));
@@ -213,8 +217,12 @@ impl<'a> Scan<'a> {
 
     pub(crate) fn finish(mut self) -> Progress {
         let time_us = newest(&mut self.tails).map(|tail| tail.time_us());
-        let positions = self.tails.iter().map(|tail| tail.position().to_string());
-        let positions: Vec<String> = positions.collect();
+        let mut positions = vec![UNSELECTED.to_owned(); self.app.router.shards() as usize];
+        for tail in &self.tails {
+            if let Some(position) = positions.get_mut(tail.shard as usize) {
+                *position = tail.position().to_string();
+            }
+        }
         Progress {
             next_cursor: time_us.is_some().then(|| positions.join(".")),
             searched_to: time_us.and_then(|us| Timestamp::from_microsecond(us).ok()),
@@ -228,10 +236,25 @@ fn newest(tails: &mut [Tail]) -> Option<&mut Tail> {
     unfinished.max_by_key(|tail| tail.time_us())
 }
 
-fn read_cursor(text: &str, shards: u32) -> Result<Vec<u64>, Problem> {
-    let numbers: Option<Vec<u64>> = text.split('.').map(|it| it.parse().ok()).collect();
-    let numbers = numbers.filter(|all| u32::try_from(all.len()) == Ok(shards));
-    numbers.ok_or_else(|| Problem::query("cursor", "`cursor` is the `next_cursor` of a page"))
+/// The positions of a cursor in the selected shards.
+fn read_cursor(text: &str, selection: &Selection) -> Result<Vec<Position>, Problem> {
+    let malformed = || Problem::query("cursor", "`cursor` is the `next_cursor` of a page");
+    let numbers: Vec<&str> = text.split('.').collect();
+    if numbers.len() != selection.shard_count() as usize {
+        return Err(malformed());
+    }
+    let mut positions = Vec::new();
+    for (shard, number) in (0..selection.shard_count()).zip(numbers) {
+        if number != UNSELECTED {
+            let number = number.parse().map_err(|_| malformed())?;
+            positions.push(Position { shard, number });
+        } else if selection.contains(shard) {
+            let detail = format!("`cursor` is of a search whose `shards` left out shard {shard}");
+            return Err(Problem::query("cursor", detail));
+        }
+    }
+    positions.retain(|position| selection.contains(position.shard));
+    Ok(positions)
 }
 
 impl Tail {

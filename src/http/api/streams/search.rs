@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 
 use super::events::check_events;
 use super::scan::{self, Progress, Scan, Scope};
+use super::selection::{self, Selection};
 use crate::auth::Need;
 use crate::http::api::aggregates::history::put_event;
 use crate::http::api::app::App;
@@ -41,6 +42,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  `next_cursor` ends the search. It needs `events:` for the type, or for all, too.",
             )
             .parameters([
+                selection::parameter(),
                 query("event_type", "Only this event.", string()),
                 query(
                     "correlation_id",
@@ -80,8 +82,10 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
         "limit",
         "cursor",
     ];
+    let parameters = head.uri.query().unwrap_or_default();
+    let (selection, parameters) = Selection::take(parameters, app.router.shards())?;
     let [kind, name, correlation, since, until, limit, cursor] =
-        query::parse(head.uri.query(), names)?;
+        query::parse(Some(&parameters), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
     access::require(&app, &head, Need::Events(scope.aggregate_type))?;
     let limit = scan::limit(limit.as_deref())?;
@@ -97,7 +101,7 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
         scope.contains(record)
             && (decode(&app, shard, record).ok()).is_none_or(|all| all.iter().any(matches))
     };
-    let mut scan = Scan::open(&app, cursor.as_deref(), &wanted).await?;
+    let mut scan = Scan::open(&app, &selection, cursor.as_deref(), &wanted).await?;
     let (mut events, mut unreadable, mut bytes) = (Vec::new(), Vec::new(), 0);
     while events.len() + unreadable.len() < limit && bytes < PAGE_BYTES {
         let Some((shard, record)) = scan.next_match().await? else {
