@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{NodeUrl, get};
+use crate::cluster::membership::advice::ClusterStatus;
 use crate::net::NodeId;
 use crate::net::status::{ClusterView, MemberRole, MemberState, MemberView, ShardView};
 use crate::settings::values::roles::Role;
@@ -114,10 +115,13 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
         let both = json!({ "cluster": cluster, "shards": shards.get("shards") });
         return Ok(format!("{both:#}\n"));
     }
-    let cluster: ClusterView = serde_json::from_slice(cluster)?;
+    let ClusterStatus { view, advice } = serde_json::from_slice(cluster)?;
     let Shards { shards } = serde_json::from_slice(shards)?;
-    let shards = shard_table(&shards, cluster.node);
-    Ok(format!("{}\n{shards}", members(&cluster)))
+    let mut text = format!("{}\n{}", members(&view), shard_table(&shards, view.node));
+    for advice in &advice {
+        writeln!(text, "\nadvice: {}", output::printable(advice)).ok();
+    }
+    Ok(text)
 }
 
 fn members(cluster: &ClusterView) -> String {

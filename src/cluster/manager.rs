@@ -240,6 +240,11 @@ impl ClusterManager {
         self.node.member_ids()
     }
 
+    /// This node's `cluster.replication_factor`.
+    pub(crate) fn replication_factor(&self) -> usize {
+        self.node.membership.replication_factor
+    }
+
     /// Gives `consent` once this node may found the shards of which it is to have a copy. `placed` has their
     /// voters, by shard.
     pub async fn bootstrap(

@@ -1,5 +1,6 @@
 //! The members of the cluster and the placement of replicas on them.
 
+pub(crate) mod advice;
 pub mod cache;
 pub mod members;
 pub mod placement;

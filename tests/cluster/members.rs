@@ -5,6 +5,7 @@
 //! members only, and the loads of the members differ by at most one.
 
 mod alone;
+mod few_shards;
 mod haste;
 mod join;
 mod leave;

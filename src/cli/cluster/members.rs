@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use super::super::{output, refusal};
+use super::super::{output, refusal, settings};
 use super::{REQUEST_TIMEOUT, role};
 use crate::cli::client::{AskError, delete, get, post};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cluster::membership::advice::ClusterStatus;
 use crate::net::NodeId;
 use crate::net::status::{
     ClusterView, MemberChange, MemberRole, MemberState, MemberView, MembershipStatus,
@@ -91,8 +92,19 @@ impl Join {
         let asked = post(&self.whom.url, "/v1/nodes", &body, CHANGE_TIMEOUT);
         let reached = Cell::new((Instant::now(), 0));
         let joined = || self.has_joined(&reached);
-        self.whom
-            .end(self.id, asked, joined, "has joined the cluster")
+        let code = (self.whom).end(self.id, asked, joined, "has joined the cluster");
+        if code == ExitCode::SUCCESS {
+            for advice in self.advice().unwrap_or_default() {
+                settings::warn(&output::printable(&advice));
+            }
+        }
+        code
+    }
+
+    /// The cluster's advice with the new member. The join stands even if this fails.
+    fn advice(&self) -> Result<Vec<String>, WaitError> {
+        let answer = get(&self.whom.url, "/v1/cluster", REQUEST_TIMEOUT)?;
+        Ok(self.whom.read::<ClusterStatus>(&answer)?.advice)
     }
 
     /// How far the node is; `reached` is when it was last connected both ways or got a copy, and its copies then. A

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::cluster::manager::{ChangeError, UndrainError};
+use crate::cluster::membership::advice::ClusterStatus;
 use crate::http::api::Endpoint;
 use crate::http::api::app::App;
 use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody, parameters};
@@ -25,7 +26,7 @@ use crate::http::routes::operation::{Tag, any_object};
 use crate::http::routes::{NodeRole, Permission};
 use crate::net::NodeId;
 use crate::net::status::{
-    ClusterView, Drained, MemberChange, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
+    Drained, MemberChange, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
 };
 use crate::settings::is_host_port;
 
@@ -35,7 +36,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/cluster", members)
             .access(Permission::Operate, NodeRole::Any)
             .describe("readCluster", Tag::OPERATION, "List the members")
-            .reply::<ClusterView>(200, "As this node sees them.")
+            .reply::<ClusterStatus>(200, "As this node sees them.")
             .problems(&[400]),
         Endpoint::get("/v1/shards", shards)
             .access(Permission::Operate, NodeRole::Any)
@@ -97,7 +98,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 /// Answers with the members.
 async fn members(State(app): AppState, _: NoQuery) -> Answered {
-    rendered(&app.manager.cluster().await)
+    let view = app.manager.cluster().await;
+    rendered(&ClusterStatus::new(view, app.manager.replication_factor()))
 }
 
 /// Answers with the shards.

@@ -39,6 +39,7 @@ function* ofCluster({ readiness, cluster, shards }) {
     if (member.disk_full) yield { tone: "warn", text: `The disk of node ${member.id} is full.` };
   }
   if (cluster.pending_moves) yield { tone: "info", text: `${count(cluster.pending_moves, "replica")} still to be moved.` };
+  for (const advice of cluster.advice ?? []) yield { tone: "info", text: `Advice: ${advice}.` };
   const all = shards?.shards ?? [];
   const leaderless = all.filter((shard) => !isLed(shard, cluster.members)).map((shard) => shard.shard);
   if (leaderless.length) yield { tone: "bad", text: `No leader with a quorum for ${count(leaderless.length, "shard")}: ${leaderless.join(", ")}.` };

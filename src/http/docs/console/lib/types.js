@@ -28,7 +28,7 @@
  *
  * @typedef {{id: number, address: string, state: string, reason: string | null, role: string, leads: number,
  *   follows: number, disk_full: boolean}} Member
- * @typedef {{name: string, node: number, shards: number, pending_moves: number, members: Member[]}} Cluster
+ * @typedef {{name: string, node: number, shards: number, pending_moves: number, members: Member[], advice?: string[]}} Cluster
  * @typedef {{shard: number, voters: number[], learners: number[], leader: number | null, term: number,
  *   followers: {node: number, lag: number}[], refusal: string | null}} Shard
  *

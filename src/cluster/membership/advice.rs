@@ -1,0 +1,120 @@
+//! Advice on the shape of a healthy cluster, which `GET /v1/cluster` gives with the members.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::net::status::{ClusterView, MemberRole, MemberState, MemberView};
+use crate::settings::values::roles::Role;
+
+/// `GET /v1/cluster`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
+pub(crate) struct ClusterStatus {
+    #[serde(flatten)]
+    pub(crate) view: ClusterView,
+    /// What an operator could improve, such as too few shards for the members. None of it is a fault.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) advice: Vec<String>,
+}
+
+impl ClusterStatus {
+    pub(crate) fn new(view: ClusterView, replication_factor: usize) -> Self {
+        let advice = Vec::from_iter(too_few_shards(&view, replication_factor));
+        Self { view, advice }
+    }
+}
+
+/// Says so if some members can lead nothing. Up to the replication factor, they are needed all the same.
+///
+/// A member that is down does not count, because the one that joins may be its replacement.
+fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<String> {
+    // Until a joining node has announced its roles, it is listed with all of them. A replica proves `command`.
+    let is_expected = |m: &MemberView| m.role == MemberRole::Joining && m.leads + m.follows == 0;
+    let is_up = |m: &MemberView| matches!(m.state, MemberState::This | MemberState::Connected);
+    let can_lead = |m: &&MemberView| {
+        m.roles.contains(&Role::Command)
+            && m.role != MemberRole::Leaving
+            && (is_up(m) || is_expected(m))
+    };
+    let candidates: Vec<&MemberView> = cluster.members.iter().filter(can_lead).collect();
+    let (members, shards) = (candidates.len(), cluster.shards as usize);
+    if members <= shards.max(replication_factor) {
+        return None;
+    }
+    let condition = if candidates.into_iter().any(is_expected) {
+        ", if the joining nodes have the role `command`"
+    } else {
+        ""
+    };
+    let without_replica = match members.saturating_sub(shards.saturating_mul(replication_factor)) {
+        0 => String::new(),
+        count => format!(", and {count} will hold no replica"),
+    };
+    Some(format!(
+        "too few shards{condition}: {members} members can lead, but cluster.shards is {shards}, so \
+         at least {} will lead nothing{without_replica}. For more shards, stop the clients, run \
+         `phalanx backup point NAME`, then `phalanx restore --config FILE --point NAME --shards N` \
+         with an empty data directory and N at least {members}, set cluster.shards = N on all \
+         nodes, and join the others anew. Every position changes; see \"Change the number of \
+         shards\" in docs/backup.md",
+        members - shards
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(shards: u32, members: u64) -> ClusterView {
+        let member = |id| MemberView {
+            id,
+            address: format!("node-{id}:7080"),
+            incarnation: None,
+            state: MemberState::Connected,
+            reason: None,
+            role: MemberRole::Serving,
+            roles: Role::ALL.to_vec(),
+            leads: 0,
+            follows: 1,
+            disk_full: false,
+        };
+        ClusterView {
+            name: "phalanx".to_owned(),
+            node: 1,
+            shards,
+            pending_moves: 0,
+            members: (1..=members).map(member).collect(),
+        }
+    }
+
+    #[test]
+    fn members_beyond_the_shards_and_the_replication_factor_get_advice() {
+        let advice = |shards, members, factor| too_few_shards(&cluster(shards, members), factor);
+        assert_eq!(advice(8, 8, 3), None);
+        assert_eq!(advice(1, 3, 3), None);
+        let ninth = advice(8, 9, 3).unwrap();
+        assert!(ninth.contains("at least 1 will lead nothing. "), "{ninth}");
+        let idle = advice(1, 5, 3).unwrap();
+        let words = "at least 4 will lead nothing, and 2 will hold no replica";
+        assert!(idle.contains(words), "{idle}");
+    }
+
+    #[test]
+    fn only_members_that_stay_and_can_lead_are_counted() {
+        let with_ninth = |change: fn(&mut MemberView)| {
+            let mut cluster = cluster(8, 9);
+            change(&mut cluster.members[8]);
+            too_few_shards(&cluster, 3)
+        };
+        assert_eq!(with_ninth(|m| m.role = MemberRole::Leaving), None);
+        assert_eq!(with_ninth(|m| m.roles = vec![Role::Query]), None);
+        assert_eq!(with_ninth(|m| m.state = MemberState::Unreachable), None);
+        let drained = with_ninth(|m| m.role = MemberRole::Draining).unwrap();
+        assert!(drained.starts_with("too few shards: 9 "), "{drained}");
+        let just_added = with_ninth(|m| {
+            (m.role, m.state, m.follows) = (MemberRole::Joining, MemberState::Unreachable, 0);
+        });
+        let just_added = just_added.unwrap();
+        assert!(just_added.contains("if the joining nodes"), "{just_added}");
+    }
+}
