@@ -4,12 +4,15 @@
 //! the processes, and the table. It refuses to compare what it could not measure: a peer that is
 //! not installed is named as skipped, one that fails makes the run fail.
 
+mod client;
 mod contestant;
 mod idle;
 mod measure;
 mod plot;
 mod process;
 mod running;
+mod sagas;
+mod scenarios;
 mod start;
 mod table;
 mod usage;
@@ -25,6 +28,7 @@ use thiserror::Error;
 
 use contestant::Contestant;
 use measure::{Load, Sample};
+use scenarios::{Outcome, Scenario};
 use variant::Variant;
 
 /// Settings of a comparison.
@@ -68,6 +72,8 @@ pub(crate) struct Args {
     json: PathBuf,
     #[command(flatten)]
     variants: variants::Options,
+    #[command(flatten)]
+    scenarios: scenarios::ScenarioOptions,
 }
 
 /// Why a contestant could not be measured.
@@ -88,6 +94,13 @@ pub(crate) enum CompareError {
         name: String,
         reason: String,
         output: String,
+    },
+    /// A request that must succeed did not.
+    #[error("{path} was answered with {status}: {body}")]
+    Refused {
+        path: String,
+        status: u16,
+        body: String,
     },
     /// The load generator failed or saw something unexpected.
     #[error("the measurement failed: {0}")]
@@ -138,25 +151,35 @@ pub(crate) fn run(args: &Args) -> ExitCode {
 
 /// Measures and prints; returns what failed on the way.
 async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
+    let mut outcome = Outcome::default();
+    let chosen = args.scenarios.chosen();
+    if !chosen.is_empty() {
+        scenarios::measure(args, &chosen, &mut outcome).await?;
+        table::publish(args, &outcome.render(), &outcome)?;
+        return Ok(outcome.failures);
+    }
     if !args.variants.variants.is_empty() {
-        return variants::compare(args).await;
+        return Box::pin(variants::compare(args)).await;
     }
     let unable = |one: &&Contestant| args.transfers && !one.has_transactions();
     if let Some(contestant) = args.only.iter().find(unable) {
         let why = format!("{} takes no transfers", contestant.name());
         return Err(CompareError::Measure(why));
     }
-    let (contestants, skipped) = installed(args);
+    let contestants = installed(args, &mut outcome);
     let mut samples = Samples::new();
     let (idle, failures) = everything(args, &contestants, &mut samples).await;
-    table::print(args, &samples, &idle, &skipped, &failures)?;
-    Ok(failures)
+    outcome.failures = failures;
+    if args.only.is_empty() && !args.transfers {
+        scenarios::measure(args, &Scenario::STANDARD, &mut outcome).await?;
+    }
+    table::print(args, &samples, &idle, &outcome)?;
+    Ok(outcome.failures)
 }
 
-/// Who takes part, and who is missing and why.
-fn installed(args: &Args) -> (Vec<Contestant>, Vec<String>) {
+/// Who takes part; `outcome` gets who is missing and why.
+fn installed(args: &Args, outcome: &mut Outcome) -> Vec<Contestant> {
     let mut here = Vec::new();
-    let mut skipped = Vec::new();
     let wanted = |one: &Contestant| {
         (args.only.is_empty() || args.only.contains(one))
             && (!args.transfers || one.has_transactions())
@@ -164,13 +187,10 @@ fn installed(args: &Args) -> (Vec<Contestant>, Vec<String>) {
     for contestant in Contestant::ALL.into_iter().filter(wanted) {
         match contestant.missing(args) {
             None => here.push(contestant),
-            Some(reason) => {
-                eprintln!("compare: SKIPPED {}: {reason}", contestant.name());
-                skipped.push(format!("{}: {reason}", contestant.name()));
-            }
+            Some(reason) => outcome.skip(contestant.name(), &reason),
         }
     }
-    (here, skipped)
+    here
 }
 
 /// The rounds, and then three idle nodes if three nodes take part. Returns their use of the processor, and what failed.

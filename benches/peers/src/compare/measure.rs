@@ -7,6 +7,8 @@ use tokio::process::Command;
 
 use super::contestant::Contestant;
 use super::running::Running;
+use super::sagas::{self, Sagas};
+use super::variant::Variant;
 use super::{Args, CompareError};
 
 /// What is asked of a contestant.
@@ -135,12 +137,47 @@ pub(super) struct Load<'a> {
     pub(super) warmup_seconds: u32,
     /// Deposits for everyone, instead of withdrawals too and orders for Phalanx.
     pub(super) only_deposits: bool,
+    /// Requests a second of an open loop; `None` for a closed one.
+    pub(super) rate: Option<f64>,
+    /// Whether commands have idempotency keys.
+    pub(super) keys: bool,
+    sagas: Option<Sagas>,
+    /// Whether a second generator reads a view meanwhile.
+    reader: bool,
+    /// Further options of the generator. They override the others.
+    options: &'static [&'static str],
     ledger: Option<LedgerLoad>,
     /// Whether the aggregates are created first.
     prepare: bool,
 }
 
-impl Load<'_> {
+impl<'a> Load<'a> {
+    /// Deposits, or what the variant sends in their place.
+    pub(super) fn of_variant(args: &'a Args, variant: &Variant) -> Self {
+        Self {
+            route: &args.variants.route,
+            aggregates: variant.aggregates.unwrap_or(args.aggregates),
+            only_deposits: true,
+            keys: variant.features.keys,
+            sagas: variant.features.sagas,
+            reader: variant.features.reader,
+            ..Self::of(args, &WRITES)
+        }
+    }
+
+    /// The view reader that runs beside this load.
+    fn of_reader(self) -> Self {
+        Self {
+            clients: 4,
+            reads: 1.0,
+            route: "any",
+            rate: Some(READER_RATE),
+            options: &["--view", "accounts"],
+            prepare: false,
+            ..self
+        }
+    }
+
     /// The workload at the length and size of this comparison.
     pub(super) fn of(args: &Args, workload: &Workload) -> Self {
         Self {
@@ -151,6 +188,11 @@ impl Load<'_> {
             seconds: args.seconds.into(),
             warmup_seconds: args.warmup_seconds,
             only_deposits: false,
+            rate: None,
+            keys: false,
+            sagas: None,
+            reader: false,
+            options: &[],
             ledger: workload.ledger,
             prepare: false,
         }
@@ -211,6 +253,11 @@ impl Sample {
     }
 }
 
+/// The id that the generator gives the account with this number.
+pub(super) fn account_id(number: u64) -> String {
+    format!("bench-{number:08}")
+}
+
 /// Creates the aggregates of `load`, and warms up a contestant that has a JIT compiler.
 pub(super) async fn prepare(
     args: &Args,
@@ -223,10 +270,21 @@ pub(super) async fn prepare(
         route: "any",
         seconds: 0.2,
         warmup_seconds: 0,
+        rate: None,
         prepare: true,
         ..load
     };
-    measure(args, running, load).await?;
+    generate(args, running, load).await?;
+    if load.sagas.is_some() {
+        let options: &[&str] = &FUNDS;
+        generate(args, running, Load { options, ..load }).await?;
+    }
+    if load.reader {
+        // Until the view has every row. A 404 during a warm-up is no failure.
+        let mut reader = load.of_reader();
+        reader.warmup_seconds = 2;
+        generate(args, running, reader).await?;
+    }
     if !matches!(running.contestant, Contestant::Pekko | Contestant::Pekko3) {
         return Ok(());
     }
@@ -236,15 +294,35 @@ pub(super) async fn prepare(
         load.seconds = (args.jit_seconds - done)
             .min(JIT_STEP_SECONDS.into())
             .into();
-        let sample = measure(args, running, load).await?.sample;
+        let sample = generate(args, running, load).await?.sample;
         let name = format!("JIT warm-up from {done} s");
         eprintln!("compare:   {name:<36} {}", sample.describe());
     }
     Ok(())
 }
 
-/// Runs the generator once.
+/// Applies the load once. The requests of a view reader are in no figure.
 pub(super) async fn measure(
+    args: &Args,
+    running: &Running,
+    load: Load<'_>,
+) -> Result<Measured, CompareError> {
+    let commands = Box::pin(async {
+        match load.sagas {
+            Some(mode) => sagas::measure(running, mode, load).await,
+            None => generate(args, running, load).await,
+        }
+    });
+    if !load.reader {
+        return commands.await;
+    }
+    let reader = Box::pin(generate(args, running, load.of_reader()));
+    let (measured, _) = tokio::try_join!(commands, reader)?;
+    Ok(measured)
+}
+
+/// Runs the generator once.
+async fn generate(
     args: &Args,
     running: &Running,
     load: Load<'_>,
@@ -255,7 +333,8 @@ pub(super) async fn measure(
         .args(["--duration", &load.seconds.to_string()])
         .args(["--warmup", &load.warmup_seconds.to_string()])
         .args(["--aggregates", &load.aggregates.to_string()])
-        .args(["--reads", &load.reads.to_string()]);
+        .args(["--reads", &load.reads.to_string()])
+        .args(load.options);
     if !load.prepare {
         command.arg("--skip-setup");
     }
@@ -313,6 +392,16 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
     if running.contestant == Contestant::Phalanx3 {
         command.args(["--route", load.route]);
     }
+    if let Some(token) = &running.token {
+        command.env("PHALANX_TOKEN", token);
+        command.env_remove("PHALANX_TOKEN_FILE");
+    }
+    if let Some(rate) = load.rate {
+        command.args(["--mode", "open", "--rate", &rate.to_string()]);
+    }
+    if load.keys {
+        command.args(["--keys", "client"]);
+    }
     if load.prepare {
         // A JVM takes seconds over its first requests.
         command.args(["--timeout", "60s"]);
@@ -334,6 +423,18 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
 }
 
 const JIT_STEP_SECONDS: u8 = 10;
+
+/// Rows a second. The rate matters little: with any reader, a node commits its views every
+/// `projections.commit_interval_ms` instead of every `projections.unread_interval_ms`.
+const READER_RATE: f64 = 100.0;
+
+/// Enough that no saga is rejected.
+const FUNDS: [&str; 4] = [
+    "--setup-command",
+    "Deposit",
+    "--setup-body",
+    r#"{"amount_cents":1000000000}"#,
+];
 
 /// Without withdrawals an account needs no first deposit, which halves the preparation.
 const DEPOSITS: [&str; 6] = [

@@ -117,6 +117,13 @@ impl Process {
         }
     }
 
+    /// Ends the process at once, as `kill -9` does, without waiting.
+    pub(super) fn kill(&self) -> Result<(), CompareError> {
+        kill_process_group(self.group, Signal::KILL)
+            .map_err(std::io::Error::from)
+            .map_err(CompareError::system(format!("kill {}", self.name)))
+    }
+
     /// Waits until the process and its group are gone; false when they are still there.
     fn gone_within(&mut self, patience: Duration) -> bool {
         let give_up = Instant::now() + patience;
@@ -148,6 +155,21 @@ impl Drop for Process {
             eprintln!("compare: {} cannot be killed", self.name);
         }
     }
+}
+
+/// Runs a short program that must succeed, and returns its standard output.
+pub(super) async fn output_of(
+    name: &str,
+    command: &mut tokio::process::Command,
+) -> Result<String, CompareError> {
+    let output = Box::pin(command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = output.map_err(CompareError::system(format!("run {name}")))?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let why = format!("{name} ended with {}: {}", output.status, stderr.trim());
+        return Err(CompareError::Measure(why));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Loopback addresses that nobody listens on, each another one.

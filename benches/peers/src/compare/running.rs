@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::CompareError;
+use super::client::{Client, Request};
 use super::contestant::Contestant;
 use super::process::Process;
 use super::start::{START_WITHIN, streaming_standbys};
@@ -25,8 +25,13 @@ pub(super) struct Running {
     pub(super) addresses: Vec<SocketAddr>,
     /// Where PostgreSQL's primary has its socket, and its port, when it has standbys.
     pub(super) primary: Option<(PathBuf, u16)>,
+    /// Where the nodes of a Phalanx cluster reach each other.
+    pub(super) members: Vec<SocketAddr>,
+    /// What clients must send, if anything.
+    pub(super) token: Option<String>,
+    /// A database comes before the nodes that use it.
     pub(super) processes: Vec<Process>,
-    pub(super) _directory: TempDir,
+    pub(super) directory: TempDir,
 }
 
 impl Drop for Running {
@@ -39,6 +44,24 @@ impl Drop for Running {
 }
 
 impl Running {
+    /// The processes that listen at `addresses`, in that order.
+    pub(super) fn nodes(&self) -> &[Process] {
+        let databases = self.processes.len().saturating_sub(self.addresses.len());
+        &self.processes[databases..]
+    }
+
+    /// A new client of the node at this place, counted from 0 and wrapping around.
+    pub(super) fn client(&self, at: usize) -> Client {
+        let address = self.addresses[at % self.addresses.len()];
+        Client::new(address, self.token.as_deref())
+    }
+
+    /// The shards of Phalanx, as its first node sees them.
+    pub(super) async fn shards(&self) -> Result<Vec<Shard>, CompareError> {
+        let Shards { shards } = self.client(0).json(Request::get("/v1/shards")).await?;
+        Ok(shards)
+    }
+
     /// Waits until every node answers and is whole.
     pub(super) async fn ready(&mut self) -> Result<(), CompareError> {
         let give_up = Instant::now() + START_WITHIN;
@@ -73,15 +96,19 @@ impl Running {
             self.answers(address).await?;
         }
         if let Some((socket, port)) = &self.primary {
-            let standbys = streaming_standbys(socket, *port).await?;
+            let standbys = Box::pin(streaming_standbys(socket, *port)).await?;
             if standbys != 2 {
                 return Err(format!("{standbys} of 2 standbys are synchronous"));
             }
         }
-        match (self.contestant, self.addresses.first()) {
-            (Contestant::Phalanx3, Some(&first)) => leaders_are_spread(first).await,
-            _ => Ok(()),
+        if self.contestant == Contestant::Phalanx3 {
+            let shards = self.shards().await.map_err(|error| error.to_string())?;
+            if !leaders_are_spread(&shards) {
+                let leaders: Vec<_> = shards.iter().map(|shard| shard.leader).collect();
+                return Err(format!("the shards are led by {leaders:?}"));
+            }
         }
+        Ok(())
     }
 
     async fn answers(&self, address: SocketAddr) -> Result<(), String> {
@@ -97,10 +124,10 @@ impl Running {
             _ => "/readyz",
         };
         // Peers without such a page answer 404, which will do.
-        match get(address, path).await {
-            Ok((status, _)) if status != 503 => Ok(()),
+        match Client::new(address, None).send(Request::get(path)).await {
+            Ok(reply) if reply.status != 503 => Ok(()),
             Ok(_) => Err(format!("{address} says that it is not ready")),
-            Err(error) => Err(format!("{address} does not answer: {error}")),
+            Err(error) => Err(error.to_string()),
         }
     }
 }
@@ -110,54 +137,24 @@ struct Shards {
     shards: Vec<Shard>,
 }
 
+/// A shard of Phalanx. Node ids count from 1.
 #[derive(Debug, Deserialize)]
-struct Shard {
-    leader: Option<u64>,
+pub(super) struct Shard {
+    pub(super) leader: Option<usize>,
+    voters: Vec<usize>,
 }
 
-/// Whether each node leads as many shards as any other, give or take one. From then on, leaders
+/// Whether every shard has a leader that leads at most one shard more than each of its voters. From then on, leaders
 /// stay where they are.
-async fn leaders_are_spread(node: SocketAddr) -> Result<(), String> {
-    let (_, body) = get(node, "/v1/shards")
-        .await
-        .map_err(|error| format!("{node} does not tell its shards: {error}"))?;
-    let Shards { shards } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
-    let led = |id: u64| shards.iter().filter(|s| s.leader == Some(id)).count();
-    let counts = [led(1), led(2), led(3)];
-    let fewest = counts.iter().min().copied().unwrap_or(0);
-    let most = counts.iter().max().copied().unwrap_or(0);
-    if counts.iter().sum::<usize>() == shards.len() && !shards.is_empty() && most - fewest <= 1 {
-        Ok(())
-    } else {
-        Err(format!(
-            "the nodes lead {counts:?} of {} shards",
-            shards.len()
-        ))
-    }
-}
-
-/// One question over a connection of its own: status and body.
-async fn get(address: SocketAddr, path: &str) -> std::io::Result<(u16, Vec<u8>)> {
-    let exchange = async {
-        let mut stream = tokio::net::TcpStream::connect(address).await?;
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut reply = Vec::new();
-        stream.read_to_end(&mut reply).await?;
-        Ok::<_, std::io::Error>(reply)
+fn leaders_are_spread(shards: &[Shard]) -> bool {
+    let led = |id: usize| shards.iter().filter(|s| s.leader == Some(id)).count();
+    let stays = |shard: &Shard| {
+        shard.leader.is_some_and(|leader| {
+            let voters = &shard.voters;
+            voters.contains(&leader) && voters.iter().all(|&id| led(leader) <= led(id) + 1)
+        })
     };
-    let reply = tokio::time::timeout(Duration::from_secs(5), exchange)
-        .await
-        .map_err(|_| std::io::ErrorKind::TimedOut)??;
-    split(&reply).ok_or_else(|| std::io::ErrorKind::InvalidData.into())
-}
-
-fn split(reply: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let head_end = reply.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let (head, body) = reply.split_at_checked(head_end + 4)?;
-    let status = std::str::from_utf8(head).ok()?.split(' ').nth(1)?;
-    Some((status.parse().ok()?, body.to_vec()))
+    !shards.is_empty() && shards.iter().all(stays)
 }
 
 #[cfg(test)]
@@ -165,10 +162,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_split() {
-        let reply = b"HTTP/1.1 503 Service Unavailable\r\nX: y\r\n\r\n{}";
-        assert_eq!(split(reply), Some((503, b"{}".to_vec())));
-        assert_eq!(split(b"HTTP/1.1 200 OK\r\n"), None);
-        assert_eq!(split(b""), None);
+    fn leaders_are_spread_when_none_would_move_to_another_voter() {
+        let spread = |leaders: &[Option<usize>], voters: &[usize]| {
+            let shard = |&leader: &Option<usize>| Shard {
+                leader,
+                voters: voters.to_vec(),
+            };
+            leaders_are_spread(&leaders.iter().map(shard).collect::<Vec<_>>())
+        };
+        let leaders = [Some(1), Some(1), Some(2)];
+        assert!(spread(&leaders, &[1, 2]));
+        assert!(!spread(&leaders, &[1, 2, 3]));
+        assert!(!spread(&leaders, &[]));
+        assert!(!spread(&[Some(1), None], &[1, 2]));
+        assert!(!spread(&[], &[1]));
     }
 }

@@ -25,6 +25,7 @@ use super::{Args, CompareError};
 
 pub(super) use etcd::PROGRAM as ETCD;
 pub(super) use pekko::is_built as pekko_is_built;
+pub(super) use phalanx::data_dir;
 pub(super) use postgres::{program as postgres_program, streaming_standbys};
 
 /// How long a contestant may take until it is ready.
@@ -43,28 +44,24 @@ impl Variant {
             contestant: self.contestant,
             addresses: Vec::new(),
             primary: None,
+            members: Vec::new(),
+            token: None,
             processes: Vec::new(),
-            _directory: directory,
+            directory,
         };
         match self.contestant {
-            Contestant::Phalanx3 => phalanx::start_three(args, self, &path, &mut running)?,
+            Contestant::Phalanx | Contestant::PhalanxAccount | Contestant::Phalanx3 => {
+                Box::pin(phalanx::start(args, self, &path, &mut running)).await?;
+            }
             Contestant::Etcd3 => etcd::start_three(&path, &mut running)?,
             Contestant::Postgres => postgres::start(&path, 0, &mut running).await?,
             Contestant::Postgres3 => postgres::start(&path, 2, &mut running).await?,
             Contestant::Pekko => pekko::start(args, self, &path, 1, &mut running).await?,
             Contestant::Pekko3 => pekko::start(args, self, &path, 3, &mut running).await?,
-            Contestant::Phalanx
-            | Contestant::PhalanxAccount
-            | Contestant::RocksdbFloor
-            | Contestant::Wal
-            | Contestant::Redis
-            | Contestant::Map => {
+            Contestant::RocksdbFloor | Contestant::Wal | Contestant::Redis | Contestant::Map => {
                 let [address] = free_addresses()?;
                 running.addresses.push(address);
                 let process = match self.contestant {
-                    Contestant::Phalanx | Contestant::PhalanxAccount => {
-                        phalanx::start_one(args, self, &path, address)?
-                    }
                     Contestant::Redis => start_redis(&path, address)?,
                     _ => start_peer(self.contestant, &path, address)?,
                 };

@@ -9,6 +9,7 @@ use super::idle::SHARDS;
 use super::measure::{
     DETOURS, HOT_TRANSFERS, LEDGER, LEDGER_DEPOSITS, Sample, TRANSFERS, WORKLOADS,
 };
+use super::scenarios::Outcome;
 use super::{Args, CompareError, Samples};
 
 /// What goes into the file.
@@ -23,8 +24,8 @@ struct File<'a> {
     transfers: Vec<Transfers>,
     /// Of each of three idle nodes.
     idle_percent_of_a_core: &'a [f64],
-    skipped: &'a [String],
-    failures: &'a [String],
+    #[serde(flatten)]
+    outcome: &'a Outcome,
 }
 
 /// One cell of the table.
@@ -64,8 +65,7 @@ pub(super) fn print(
     args: &Args,
     samples: &Samples,
     idle: &[f64],
-    skipped: &[String],
-    failures: &[String],
+    outcome: &Outcome,
 ) -> Result<(), CompareError> {
     let (medians, detours) = (rows(samples), detours(samples));
     let mut text = render(args, &medians, &detours);
@@ -80,12 +80,7 @@ pub(super) fn print(
     if !idle.is_empty() {
         text += &format!("\nthree idle nodes with {SHARDS} shards, % of a core: {idle:.1?}\n");
     }
-    for line in skipped {
-        text += &format!("SKIPPED {line}\n");
-    }
-    for line in failures {
-        text += &format!("FAILED {line}\n");
-    }
+    text += &outcome.render();
     let (rounds, seconds, aggregates) = (args.rounds, args.seconds, args.aggregates);
     let file = File {
         rounds,
@@ -96,8 +91,7 @@ pub(super) fn print(
         detours,
         transfers,
         idle_percent_of_a_core: idle,
-        skipped,
-        failures,
+        outcome,
     };
     publish(args, &text, &file)
 }

@@ -1,5 +1,6 @@
-//! The processor time and memory of servers and their children, from Linux's `/proc`.
+//! The processor time, memory and disk writes of servers and their children, from Linux's `/proc`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::CompareError;
@@ -27,6 +28,26 @@ pub(super) fn resident_bytes(servers: &[Process]) -> Result<u64, CompareError> {
         size.split_whitespace().next()?.parse::<u64>().ok()
     };
     Ok(1024 * with_children(servers)?.iter().filter_map(of).sum::<u64>())
+}
+
+/// What a process has caused to be written to disk since it started. A page counts again after each sync.
+pub(super) fn written_bytes(server: &Process) -> Result<u64, CompareError> {
+    let file = format!("/proc/{}/io", server.id());
+    let text = std::fs::read_to_string(&file);
+    let text = text.map_err(CompareError::system(format!("read {file}")))?;
+    let bytes = text
+        .lines()
+        .find_map(|line| line.strip_prefix("write_bytes: "));
+    let bytes = bytes.and_then(|bytes| bytes.parse::<u64>().ok());
+    bytes.ok_or_else(|| CompareError::Measure(format!("{file} has no write_bytes")))
+}
+
+/// The length of the files in a flat directory. One that is deleted meanwhile does not count.
+pub(super) fn directory_bytes(directory: &Path) -> Result<u64, CompareError> {
+    let action = format!("read {}", directory.display());
+    let entries = std::fs::read_dir(directory).map_err(CompareError::system(action))?;
+    let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
+    Ok(files.map(|file| file.len()).sum())
 }
 
 /// By parent, because PostgreSQL's children leave its process group.

@@ -6,7 +6,9 @@ use std::str::FromStr;
 use clap::ValueEnum as _;
 use thiserror::Error;
 
+use super::Args;
 use super::contestant::{Contestant, Group};
+use super::sagas::Sagas;
 
 /// A contestant, and how it differs from the stock one.
 #[derive(Debug, Clone)]
@@ -18,7 +20,49 @@ pub(super) struct Variant {
     pub(super) binary: Option<PathBuf>,
     /// In place of `--aggregates`.
     pub(super) aggregates: Option<u64>,
+    /// Those of its contestant, except under `--growth`.
+    pub(super) nodes: usize,
+    /// How many of them keep views, if not all.
+    pub(super) query_nodes: Option<usize>,
+    pub(super) features: Features,
     variables: Vec<Variable>,
+}
+
+/// What a variant of Phalanx uses beyond bare deposits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Features {
+    /// Each command has an idempotency key.
+    pub(super) keys: bool,
+    /// Each request has an API token.
+    pub(super) token: bool,
+    /// A backup to a directory.
+    pub(super) backup: bool,
+    /// Rows of a view are read beside the load.
+    pub(super) reader: bool,
+    /// The views are in PostgreSQL.
+    pub(super) postgres: bool,
+    /// Transfers by saga replace the deposits.
+    pub(super) sagas: Option<Sagas>,
+}
+
+impl Features {
+    /// Turns on what `text` names; false if it names none.
+    fn enable(&mut self, text: &str) -> bool {
+        match text {
+            "keys" => self.keys = true,
+            "token" => self.token = true,
+            "backup" => self.backup = true,
+            "reader" => self.reader = true,
+            "production" => {
+                (self.keys, self.token, self.backup, self.reader) = (true, true, true, true);
+            }
+            "views=postgres" => self.postgres = true,
+            "sagas" => self.sagas = Some(Sagas::Unawaited),
+            "sagas=awaited" => self.sagas = Some(Sagas::Awaited),
+            _ => return false,
+        }
+        true
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -34,7 +78,11 @@ struct Variable {
 pub(super) enum VariantError {
     #[error("`{0}` is not a contestant with HTTP; see --only for the names")]
     Contestant(String),
-    #[error("`{0}` is none of section.key=VALUE, VARIABLE=VALUE, binary=PATH and aggregates=COUNT")]
+    #[error(
+        "`{0}` is none of section.key=VALUE, VARIABLE=VALUE, binary=PATH, aggregates=COUNT, \
+         query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas and \
+         sagas=awaited"
+    )]
     Change(String),
     #[error("`{0}` names a node that the contestant does not have")]
     Node(String),
@@ -50,6 +98,12 @@ impl Variant {
             contestant,
             binary: None,
             aggregates: None,
+            nodes: match contestant.group() {
+                Group::One => 1,
+                Group::Three => 3,
+            },
+            query_nodes: None,
+            features: Features::default(),
             variables: Vec::new(),
         }
     }
@@ -65,7 +119,20 @@ impl Variant {
         self.variables.push(Variable { name, value, nodes });
     }
 
-    /// The extra variables of a node, counted from 1.
+    /// The same, unless the variant has its own value.
+    pub(super) fn set_default(&mut self, key: &str, value: &str, nodes: Vec<usize>) {
+        self.set(key, value, nodes);
+        self.variables.rotate_right(1);
+    }
+
+    /// Why it cannot take part, if so.
+    pub(super) fn missing(&self, args: &Args) -> Option<String> {
+        let database = self.features.postgres.then_some(Contestant::Postgres);
+        let mut needed = std::iter::once(self.contestant).chain(database);
+        needed.find_map(|contestant| contestant.missing(args))
+    }
+
+    /// The extra variables of a node, counted from 1. Of two with the same name, the later one applies.
     pub(super) fn environment(&self, node: usize) -> impl Iterator<Item = (&str, &str)> {
         self.variables
             .iter()
@@ -76,12 +143,16 @@ impl Variant {
     fn change(&mut self, text: &str) -> Result<(), VariantError> {
         use Contestant::{Pekko, Pekko3, Phalanx, Phalanx3, PhalanxAccount};
         let unreadable = || VariantError::Change(text.to_owned());
-        let (key, value) = text.split_once('=').ok_or_else(unreadable)?;
+        let no_effect = || VariantError::NoEffect(text.to_owned());
         let is_phalanx = matches!(self.contestant, Phalanx | PhalanxAccount | Phalanx3);
+        if self.features.enable(text) {
+            return if is_phalanx { Ok(()) } else { Err(no_effect()) };
+        }
+        let (key, value) = text.split_once('=').ok_or_else(unreadable)?;
         let is_pekko = matches!(self.contestant, Pekko | Pekko3);
         let (name, nodes) = match key.split_once('@') {
             Some((name, nodes)) => {
-                let nodes = self.nodes(nodes);
+                let nodes = self.node_list(nodes);
                 (name, nodes.ok_or_else(|| VariantError::Node(text.into()))?)
             }
             None => (key, Vec::new()),
@@ -91,19 +162,21 @@ impl Variant {
         match key {
             "aggregates" => self.aggregates = Some(value.parse().map_err(|_| unreadable())?),
             "binary" if is_phalanx => self.binary = Some(value.into()),
+            "query-nodes" if self.contestant == Phalanx3 => {
+                let count = value.parse::<usize>().ok().filter(|&count| count > 0);
+                self.query_nodes = Some(count.ok_or_else(unreadable)?);
+            }
+            "query-nodes" => return Err(no_effect()),
             _ if key != "binary" && !is_setting && !is_variable => return Err(unreadable()),
             _ if is_phalanx || (is_pekko && is_variable) => self.set(name, value, nodes),
-            _ => return Err(VariantError::NoEffect(text.to_owned())),
+            _ => return Err(no_effect()),
         }
         Ok(())
     }
 
     /// Reads `2,3`.
-    fn nodes(&self, list: &str) -> Option<Vec<usize>> {
-        let count = match self.contestant.group() {
-            Group::One => 1,
-            Group::Three => 3,
-        };
+    fn node_list(&self, list: &str) -> Option<Vec<usize>> {
+        let count = self.nodes;
         let node = |text: &str| text.parse().ok().filter(|node| (1..=count).contains(node));
         list.split(',').map(node).collect()
     }
@@ -142,6 +215,27 @@ mod tests {
     }
 
     #[test]
+    fn production_is_four_features() {
+        let features = |text: &str| text.parse::<Variant>().unwrap().features;
+        let all = features("phalanx+keys+token+backup+reader");
+        assert_eq!(features("phalanx+production"), all);
+        assert!(all.keys && all.token && all.backup && all.reader && !all.postgres);
+        assert_eq!(features("phalanx+sagas").sagas, Some(Sagas::Unawaited));
+        assert_eq!(
+            features("phalanx+sagas=awaited").sagas,
+            Some(Sagas::Awaited)
+        );
+    }
+
+    #[test]
+    fn a_default_yields_to_the_variants_own_setting() {
+        let mut variant: Variant = "phalanx-3+cluster.shards=96".parse().unwrap();
+        variant.set_default("cluster.shards", "24", Vec::new());
+        let applies = variant.environment(1).last();
+        assert_eq!(applies, Some(("PHALANX__CLUSTER__SHARDS", "96")));
+    }
+
+    #[test]
     fn a_change_that_would_be_ignored_is_refused() {
         use VariantError::{Change, Contestant, NoEffect, Node};
         for (text, error) in [
@@ -150,6 +244,10 @@ mod tests {
             ("phalanx+aggregates=many", Change("aggregates=many".into())),
             ("phalanx-3+binary@1=/old", Change("binary@1=/old".into())),
             ("phalanx+X@2=1", Node("X@2=1".into())),
+            ("phalanx+sagas=later", Change("sagas=later".into())),
+            ("phalanx-3+query-nodes=0", Change("query-nodes=0".into())),
+            ("phalanx+query-nodes=1", NoEffect("query-nodes=1".into())),
+            ("postgres+keys", NoEffect("keys".into())),
             ("wal+binary=/old", NoEffect("binary=/old".into())),
             (
                 "pekko+cluster.shards=1",

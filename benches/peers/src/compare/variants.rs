@@ -4,6 +4,8 @@
 //! cost their time once. A turn lasts until the variant is idle again: work that it puts off counts
 //! as its processor time, and does not slow the next one.
 
+mod soak;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -17,6 +19,7 @@ use super::usage::{processor_time, resident_bytes};
 use super::usl::Usl;
 use super::variant::Variant;
 use super::{Args, CompareError};
+use soak::Soak;
 
 /// A variant is idle when it takes at most `IDLE_TIME` of processor time in `IDLE_WINDOW`.
 const IDLE_WINDOW: Duration = Duration::from_millis(200);
@@ -30,7 +33,8 @@ pub(super) struct Options {
     ///
     /// Each is a contestant, then any of `+section.key=VALUE` (a setting of Phalanx),
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
-    /// to those nodes only.
+    /// to those nodes only. Phalanx also takes `+keys`, `+token`, `+backup`, `+reader`, `+production` (those four),
+    /// `+sagas`, `+sagas=awaited`, `+views=postgres` and `+query-nodes=COUNT`.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
     /// Clients of the variants. Four or more counts are fitted to the Universal Scalability Law.
@@ -46,10 +50,14 @@ pub(super) struct Options {
     reads: bool,
     /// Which node of a `phalanx-3` variant gets a request; `any` spreads the clients evenly.
     #[arg(long, default_value = "any", value_parser = ["any", "leader", "other"], requires = "variants")]
-    route: String,
+    pub(super) route: String,
     /// Draw the variants' throughput against clients into this SVG file.
     #[arg(long, requires = "variants")]
     plot: Option<PathBuf>,
+    /// Load each variant for so many minutes, in turns of `--seconds`, and show each minute. Replaces `--rounds` and
+    /// `--warmup-seconds`.
+    #[arg(long, requires = "variants", value_parser = clap::value_parser!(u16).range(1..))]
+    soak_minutes: Option<u16>,
 }
 
 /// One measurement.
@@ -75,9 +83,17 @@ struct Results<'a> {
 /// Measures the variants and prints their table; returns the turns that failed.
 pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     let options = &args.variants;
+    let args = &match options.soak_minutes {
+        Some(minutes) => soak::schedule(args, minutes)?,
+        None => args.clone(),
+    };
     for variant in &options.variants {
-        if let Some(reason) = variant.contestant.missing(args) {
+        if let Some(reason) = variant.missing(args) {
             return Err(CompareError::Measure(format!("{}: {reason}", variant.name)));
+        }
+        if variant.features.sagas.is_some() && (options.reads || options.route != "any") {
+            let why = format!("{}: sagas take neither --reads nor --route", variant.name);
+            return Err(CompareError::Measure(why));
         }
     }
     let mut started = Vec::new();
@@ -117,12 +133,9 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
 }
 
 fn load<'a>(args: &'a Args, variant: &Variant, clients: u16) -> Load<'a> {
-    let mut load = Load::of(args, &measure::WRITES);
+    let mut load = Load::of_variant(args, variant);
     load.clients = clients.into();
     load.reads = if args.variants.reads { 1.0 } else { 0.0 };
-    load.route = &args.variants.route;
-    load.aggregates = variant.aggregates.unwrap_or(args.aggregates);
-    load.only_deposits = true;
     load
 }
 
@@ -223,6 +236,8 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
     let (options, rounds, seconds) = (&args.variants, args.rounds, args.seconds);
     let unit = if options.reads {
         "reads/s"
+    } else if options.variants.iter().any(|v| v.features.sagas.is_some()) {
+        "completed/s"
     } else {
         "deposits/s"
     };
@@ -239,12 +254,21 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
     for one in series.iter().filter(|one| one.fit.is_some()) {
         text += &format!("{}\n", one.describe());
     }
+    let mut soaks = Vec::new();
+    if options.soak_minutes.is_some() {
+        for &clients in &options.clients {
+            let of_each = results.iter().map(|one| Soak::new(one, clients, seconds));
+            let all: Vec<Soak<'_>> = of_each.collect();
+            text.extend(all.iter().filter_map(|one| Some(one.table(all.first()?))));
+            soaks.extend(all);
+        }
+    }
     for line in failures {
         text += &format!("FAILED {line}\n");
     }
     let file = serde_json::json!({
         "unit": unit, "seconds": seconds, "aggregates": args.aggregates,
-        "variants": results, "medians": series, "failures": failures,
+        "variants": results, "medians": series, "soak": soaks, "failures": failures,
     });
     publish(args, &text, &file)?;
     options.plot.as_ref().map_or(Ok(()), |path| {
@@ -257,7 +281,7 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
 mod tests {
     use super::*;
 
-    fn results(rates: &[(usize, f64)]) -> Results<'static> {
+    pub(super) fn results(rates: &[(usize, f64)]) -> Results<'static> {
         let turn = |&(round, per_second): &(usize, f64)| Turn {
             round,
             clients: 64,

@@ -8,6 +8,7 @@
 )]
 
 mod interrupted;
+mod scenarios;
 mod transfers;
 mod variants;
 
@@ -32,6 +33,25 @@ fn comparison(scratch: &Path) -> Option<Command> {
         .arg("--json")
         .arg(scratch.join("samples.json"));
     Some(command)
+}
+
+/// The samples of one round that must succeed; `None` if some of it was skipped.
+fn samples(what: &str, arguments: &str) -> Option<serde_json::Value> {
+    let scratch = open_directory();
+    let Some(mut command) = comparison(scratch.path()) else {
+        skipped(what, "phalanx is not built");
+        return None;
+    };
+    command.args(["--rounds", "1"]).args(arguments.split(' '));
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let json = std::fs::read(scratch.path().join("samples.json")).unwrap();
+    let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
+    if let Some(why) = json["skipped"][0].as_str() {
+        skipped(what, why);
+        return None;
+    }
+    Some(json)
 }
 
 /// A directory that PostgreSQL's user may enter, too.

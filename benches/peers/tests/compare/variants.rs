@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{comparison, open_directory, skipped};
+use crate::{comparison, open_directory, samples, skipped};
 
 #[test]
 fn a_sweep_gives_every_figure_a_fit_and_a_plot() {
@@ -39,4 +39,17 @@ fn a_setting_reaches_the_node_and_its_refusal_is_shown() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("PHALANX__CLUSTER__SHARDS"), "{said}");
     assert_eq!(std::fs::read_dir(scratch.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn sagas_and_the_production_set_up_are_measured() {
+    let arguments = "--clients 4 phalanx+sagas phalanx+sagas=awaited+token phalanx+production";
+    let Some(json) = samples("sagas and production", arguments) else {
+        return;
+    };
+    assert_eq!(json["unit"], "completed/s");
+    for at in 0..3 {
+        let rate = json["variants"][at]["turns"][0]["per_second"].as_f64();
+        assert!(rate > Some(0.0), "{json}");
+    }
 }

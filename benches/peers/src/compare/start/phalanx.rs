@@ -1,51 +1,110 @@
-//! One node of Phalanx, or three.
+//! One node of Phalanx or a cluster, with the token, backup and database that its variant asks for.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::compare::process::{Process, free_addresses};
+use super::postgres;
+use crate::compare::process::{Process, free_addresses, output_of};
 use crate::compare::running::Running;
 use crate::compare::variant::Variant;
 use crate::compare::{Args, CompareError};
 
-/// Starts one node with the shipped settings.
-pub(super) fn start_one(
-    args: &Args,
-    variant: &Variant,
-    path: &Path,
-    address: SocketAddr,
-) -> Result<Process, CompareError> {
-    let [cluster] = free_addresses()?;
-    let mut command = serve(args, variant, 1, &args.config);
-    command
-        .env("PHALANX__NODE__DATA_DIR", path.join("data"))
-        .env("PHALANX__HTTP__LISTEN", address.to_string())
-        .env("PHALANX__CLUSTER__LISTEN", cluster.to_string());
-    Process::start("phalanx", &mut command, path, Signal::TERM)
-}
-
-/// Starts three nodes. Their settings differ from the defaults in what must differ.
-pub(super) fn start_three(
+/// Starts the nodes of a variant, and first what they need.
+pub(super) async fn start(
     args: &Args,
     variant: &Variant,
     path: &Path,
     running: &mut Running,
 ) -> Result<(), CompareError> {
-    let clients: [SocketAddr; 3] = free_addresses()?;
-    let members: [SocketAddr; 3] = free_addresses()?;
-    for (at, client) in clients.iter().enumerate() {
+    let mut variant = variant.clone();
+    if variant.features.token {
+        let policy = path.join("policy.toml");
+        running.token = Some(new_token(args, &policy).await?);
+        variant.set_default("auth.policy_file", &policy.to_string_lossy(), Vec::new());
+    }
+    if variant.features.backup {
+        let directory = path.join("backup");
+        std::fs::create_dir(&directory).map_err(CompareError::system("make a directory"))?;
+        let url = format!("file://{}", directory.display());
+        variant.set_default("backup.url", &url, Vec::new());
+        // With the default of 10 s, most of a turn's events would be copied during the next variant's turn.
+        variant.set_default("backup.interval_s", "1", Vec::new());
+    }
+    if variant.features.postgres {
+        let port = Box::pin(postgres::start_database(path, 0, running)).await?;
+        let url = format!("postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable");
+        variant.set_default("projections.store", &url, Vec::new());
+    }
+    if let Some(count) = variant.query_nodes.filter(|&count| count < variant.nodes) {
+        let others = (count + 1..=variant.nodes).collect();
+        variant.set_default("node.roles", "command,gateway", others);
+    }
+    if variant.nodes == 1 {
+        start_one(args, &variant, path, running)
+    } else {
+        start_cluster(args, &variant, path, running)
+    }
+}
+
+/// The data directory of the node at this place, counted from 0.
+pub(in crate::compare) fn data_dir(path: &Path, at: usize) -> PathBuf {
+    path.join(format!("data-{}", at + 1))
+}
+
+/// Writes a policy, and returns a token to which it allows everything.
+async fn new_token(args: &Args, policy: &Path) -> Result<String, CompareError> {
+    std::fs::write(policy, "[roles.admin]\nallow = [\"*\"]\n")
+        .map_err(CompareError::system("write a policy"))?;
+    let mut command = tokio::process::Command::new(&args.phalanx);
+    command.args(["token", "new", "--name", "compare", "--role", "admin"]);
+    command.arg("--policy").arg(policy);
+    let token = output_of("phalanx token new", &mut command).await?;
+    Ok(token.trim().to_owned())
+}
+
+/// Starts one node with the shipped settings.
+fn start_one(
+    args: &Args,
+    variant: &Variant,
+    path: &Path,
+    running: &mut Running,
+) -> Result<(), CompareError> {
+    let [address, cluster] = free_addresses()?;
+    let mut command = serve(args, variant, 1, &args.config);
+    command
+        .env("PHALANX__NODE__DATA_DIR", data_dir(path, 0))
+        .env("PHALANX__HTTP__LISTEN", address.to_string())
+        .env("PHALANX__CLUSTER__LISTEN", cluster.to_string());
+    let process = Process::start("phalanx", &mut command, path, Signal::TERM)?;
+    running.processes.push(process);
+    running.addresses.push(address);
+    Ok(())
+}
+
+/// Starts a cluster. Its settings differ from the defaults in what must differ.
+fn start_cluster(
+    args: &Args,
+    variant: &Variant,
+    path: &Path,
+    running: &mut Running,
+) -> Result<(), CompareError> {
+    for _ in 0..variant.nodes {
+        let [client, member] = free_addresses()?;
+        running.addresses.push(client);
+        running.members.push(member);
+    }
+    for (at, client) in running.addresses.iter().enumerate() {
         let name = format!("phalanx-{}", at + 1);
         let file = path.join(format!("{name}.toml"));
-        let settings = settings(at, path, *client, &members);
+        let settings = settings(at, path, *client, &running.members);
         std::fs::write(&file, settings).map_err(CompareError::system("write settings"))?;
         let mut command = serve(args, variant, at + 1, &file);
         let process = Process::start(&name, &mut command, path, Signal::TERM)?;
         running.processes.push(process);
     }
-    running.addresses.extend(clients);
     Ok(())
 }
 
@@ -57,8 +116,8 @@ fn serve(args: &Args, variant: &Variant, node: usize, config: &Path) -> Command 
 }
 
 /// The settings of one node; the defaults stand for the rest.
-fn settings(at: usize, path: &Path, client: SocketAddr, members: &[SocketAddr; 3]) -> String {
-    let data_dir = path.join(format!("data-{}", at + 1));
+fn settings(at: usize, path: &Path, client: SocketAddr, members: &[SocketAddr]) -> String {
+    let data_dir = data_dir(path, at);
     let mut text = format!("[node]\nid = {}\ndata_dir = {:?}\n", at + 1, data_dir);
     text += &format!("[http]\nlisten = \"{client}\"\n[cluster]\n");
     for (place, member) in members.iter().enumerate() {
