@@ -474,7 +474,11 @@ impl ClusterManager {
                 if request == protocol::WITH_DAMAGE {
                     self.sync.heard_of_damage.store(true, Ordering::Release);
                 }
-                protocol::node_view(&self.node.node_view(), self.node.peers.protocol(from))
+                let view = match protocol::read_about_shards(request) {
+                    Some(shards) => self.node.view_about(&shards),
+                    None => self.node.node_view(),
+                };
+                protocol::node_view(&view, self.node.peers.protocol(from))
             }
         };
         answer.map_err(|error| error.to_string())

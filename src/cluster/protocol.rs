@@ -44,6 +44,7 @@ pub(crate) use self::relay::{Relayed, Unanswered};
 pub use self::released::{Request, RequestRef, question, read_question, read_said, said};
 pub(crate) use self::requests::{decode as decode_operation, encode as encode_operation};
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
+pub(crate) use self::status::{about_shards, read_about_shards};
 pub(crate) use self::status::{pong, read_pong};
 use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use phalanx_actors::names::ShardId;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::NodeId;
 
@@ -50,6 +50,8 @@ pub struct LeaderCache {
     /// Counts the news of all shards.
     news: AtomicU64,
     changes: metrics::Counter,
+    /// Wakes the leader discovery.
+    misses: Notify,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,8 @@ struct Slot {
     behind: AtomicBool,
     /// The copy here does not grow, and may lack something.
     stranded: AtomicBool,
+    /// A request or a poll has found no leader, and none has confirmed since that it serves.
+    in_doubt: AtomicBool,
     /// For how many status polls in a row no member has served the shard, and under which leader.
     unserved: Mutex<(u32, LeaderInfo)>,
 }
@@ -117,6 +121,7 @@ impl LeaderCache {
             cut_off: AtomicBool::new(false),
             behind: AtomicBool::new(false),
             stranded: AtomicBool::new(false),
+            in_doubt: AtomicBool::new(false),
             unserved: Mutex::default(),
         };
         Self {
@@ -125,6 +130,7 @@ impl LeaderCache {
             silent: RwLock::default(),
             news: AtomicU64::new(0),
             changes: super::metrics::leader_changes(),
+            misses: Notify::new(),
         }
     }
 
@@ -303,6 +309,32 @@ impl LeaderCache {
     pub fn set_stranded(&self, shard: ShardId, stranded: bool) {
         if let Some(slot) = self.slot(shard) {
             slot.stranded.store(stranded, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that a request found no leader or a wrong one. A voter learns of the leader from its own group.
+    pub(crate) fn note_miss(&self, shard: ShardId) {
+        if !self.voters(shard).contains(&self.me) {
+            self.set_in_doubt(shard, true);
+            self.misses.notify_one();
+        }
+    }
+
+    /// Waits for a [miss](Self::note_miss) since the previous call. For one task only.
+    pub(crate) async fn missed(&self) {
+        self.misses.notified().await;
+    }
+
+    /// Whether a request or a poll has found no leader, and none has confirmed since that it serves.
+    pub(crate) fn is_in_doubt(&self, shard: ShardId) -> bool {
+        self.slot(shard)
+            .is_some_and(|slot| slot.in_doubt.load(Ordering::Relaxed))
+    }
+
+    /// Sets what [`Self::is_in_doubt`] says.
+    pub(crate) fn set_in_doubt(&self, shard: ShardId, in_doubt: bool) {
+        if let Some(slot) = self.slot(shard) {
+            slot.in_doubt.store(in_doubt, Ordering::Relaxed);
         }
     }
 

@@ -33,6 +33,10 @@ pub const REPLICA_REPAIRS: &str = "phalanx_replica_repairs_total";
 pub const FEED_EVENTS: &str = "phalanx_feed_remote_events_total";
 /// Times that a shard's events were taken from another member than before.
 pub const FEED_SWITCHES: &str = "phalanx_feed_switches_total";
+/// Long polls for the heads of other members' replicas, by `duty`: `source`, `standby`.
+const FEED_POLLS: &str = "phalanx_feed_polls_total";
+/// Shards that this node follows at another member, by `peer`.
+const FEED_FOLLOWED: &str = "phalanx_feed_followed_shards";
 
 /// When the certificate that this node shows other members runs out, in seconds since 1970.
 pub const CERTIFICATE_EXPIRY: &str = "phalanx_tls_certificate_expiry_timestamp_seconds";
@@ -139,11 +143,19 @@ pub(crate) fn certificate_loads(outcome: &'static str) -> Counter {
     counter!(CERTIFICATE_LOADS, "outcome" => outcome)
 }
 
+/// See [`FEED_FOLLOWED`].
+pub(crate) fn set_followed_shards(peer: NodeId, shards: usize) {
+    describe_gauge!(FEED_FOLLOWED, "Shards that are followed at another node");
+    gauge!(FEED_FOLLOWED, "peer" => peer.to_string()).set(shards as f64);
+}
+
 /// The handles of the feed.
 #[derive(Debug)]
 pub(crate) struct FeedMetrics {
     events: Counter,
     switches: Counter,
+    pub(crate) source_polls: Counter,
+    pub(crate) standby_polls: Counter,
 }
 
 impl Default for FeedMetrics {
@@ -153,9 +165,12 @@ impl Default for FeedMetrics {
             FEED_SWITCHES,
             "Times that a shard's events were taken from another node than before"
         );
+        describe_counter!(FEED_POLLS, "Polls of the replicas on other nodes");
         Self {
             events: counter!(FEED_EVENTS),
             switches: counter!(FEED_SWITCHES),
+            source_polls: counter!(FEED_POLLS, "duty" => "source"),
+            standby_polls: counter!(FEED_POLLS, "duty" => "standby"),
         }
     }
 }

@@ -15,6 +15,8 @@ use crate::cluster::manager::ClusterManager;
 use crate::cluster::remote::feed::{LocalReplicas, ReplicaState};
 use crate::cluster::routing::Router;
 use crate::journal::Journal;
+use crate::net::NodeId;
+use crate::net::leader_cache::LeaderCache;
 
 /// How old an answer may be.
 const CACHE_TTL: Duration = Duration::from_millis(100);
@@ -24,6 +26,7 @@ const CACHE_TTL: Duration = Duration::from_millis(100);
 pub(crate) struct NodeReplicas {
     manager: Arc<ClusterManager>,
     router: Router,
+    leaders: Arc<LeaderCache>,
     journal: Journal,
     seen: Mutex<Option<(Instant, Vec<ReplicaState>)>>,
 }
@@ -34,6 +37,7 @@ impl NodeReplicas {
         Self {
             manager: Arc::clone(&routing.manager),
             router: routing.router.clone(),
+            leaders: Arc::clone(&routing.leaders),
             journal,
             seen,
         }
@@ -64,6 +68,14 @@ impl LocalReplicas for NodeReplicas {
 
     fn released_position(&self, shard: ShardId) -> u64 {
         self.router.released_position(shard)
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.leaders.known(shard).leader
+    }
+
+    fn voters(&self, shard: ShardId) -> Vec<NodeId> {
+        self.leaders.voters(shard).to_vec()
     }
 
     fn isolated_for(&self) -> Duration {

@@ -6,6 +6,7 @@
 
 mod alone;
 mod few_shards;
+mod growth;
 mod haste;
 mod join;
 mod leave;

@@ -328,7 +328,8 @@ impl FeedCursor {
 pub trait Feed: Debug + Send + Sync + 'static {
     /// Position number of the last event of a shard that is known here to be committed; 0 when
     /// there is none. It may take a moment until a feed that gets its events from another node can
-    /// show them.
+    /// show them. Such a feed may follow a shard only while it is asked about: the position is then
+    /// outdated for as long as [`Feed::unreadable_shards`] lists the shard.
     fn committed_position(&self, shard: ShardId) -> u64;
 
     /// [`Feed::committed_position`], or the end of this node's log if that is further. What lies between

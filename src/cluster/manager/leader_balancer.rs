@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use phalanx_actors::names::ShardId;
 
 use super::leader_transfer::{LeaderTransfer, Need, as_asked};
@@ -130,6 +131,11 @@ impl LeaderBalancer {
             };
             if self.transfers.slow_followers().await.contains(&to) {
                 candidates.remove(&to);
+                continue;
+            }
+            // The cached leaders of shards without a replica here may be seconds old.
+            let target = self.node.ask_view(to, Bytes::new()).await;
+            if target.is_some_and(|view| self.node.hear_leaderships(&view)) {
                 continue;
             }
             let Some(from) = self

@@ -1,4 +1,7 @@
 //! Discovers the leader and voters of shards for which no local replica can supply them.
+//!
+//! The known leader is asked first, and the other members only if it does not serve the shard. A shard
+//! without a replica here is asked about rarely, unless something suggests that it has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +13,7 @@ use tokio::time::Instant;
 
 use super::local_node::LocalNode;
 use super::rebalancer::leader_view;
+use crate::net::NodeId;
 use crate::net::leader_cache::LeaderHint;
 use crate::net::status::{LogEnd, NodeView, ShardView};
 
@@ -20,6 +24,15 @@ pub(super) struct LeaderDiscovery {
     pub(super) retired: Mutex<BTreeSet<ShardId>>,
     /// When the leaders of shards were asked last whether they count this node.
     asked: Mutex<BTreeMap<ShardId, Instant>>,
+    confirmed: Mutex<BTreeMap<ShardId, Confirmation>>,
+}
+
+/// A leader's word that it serves a shard without this node, and moves no replica.
+struct Confirmation {
+    led: LeaderHint,
+    /// The sequence number of the membership then.
+    members: Option<u64>,
+    at: Instant,
 }
 
 impl LeaderDiscovery {
@@ -28,6 +41,7 @@ impl LeaderDiscovery {
             node: Arc::clone(node),
             retired: Mutex::default(),
             asked: Mutex::default(),
+            confirmed: Mutex::default(),
         }
     }
 
@@ -62,6 +76,65 @@ impl LeaderDiscovery {
         views.filter(is_gap).map(|view| view.shard).collect()
     }
 
+    fn members_sequence(&self) -> Option<u64> {
+        let heard = self.node.membership.roster.heard();
+        heard.map(|heard| heard.sequence)
+    }
+
+    /// Whether a shard has no replica here, and nothing contradicts its leader's recent confirmation.
+    fn is_settled(&self, shard: ShardId) -> bool {
+        let (node, leaders) = (&self.node, &self.node.leaders);
+        let holds = |confirmed: &Confirmation| {
+            confirmed.at.elapsed() < REFRESH_INTERVAL
+                && confirmed.members == self.members_sequence()
+                && leaders.known(shard).led() == Some(confirmed.led)
+        };
+        let is_elsewhere = |own: ShardView| {
+            let is_up = |voter: &NodeId| *voter != node.me() && node.reaches(*voter);
+            own.last_log_index.is_none() && own.refusal.is_none() && own.voters.iter().all(is_up)
+        };
+        let is_confirmed = self.confirmed.lock().get(&shard).is_some_and(holds);
+        is_confirmed
+            && !leaders.is_in_doubt(shard)
+            && node.groups.shard(shard).is_some_and(is_elsewhere)
+    }
+
+    /// `without` is the leader's view of a shard, if that does not count this node.
+    fn confirm(&self, shard: ShardId, without: Option<&ShardView>, members: Option<u64>) {
+        let steady = without.filter(|view| !view.changing && view.learners.is_empty());
+        let mut confirmed = self.confirmed.lock();
+        confirmed.remove(&shard);
+        if let Some(view) = steady
+            && let Some(node) = view.leader
+        {
+            let (term, at) = (view.term, Instant::now());
+            let led = LeaderHint { node, term };
+            confirmed.insert(shard, Confirmation { led, members, at });
+        }
+    }
+
+    /// Has the next [`Self::fill_gaps`] ask about every shard without a replica here.
+    pub(super) fn expire(&self) {
+        self.confirmed.lock().clear();
+    }
+
+    /// Fills the gaps whenever a request finds no leader, until it is dropped.
+    pub(super) async fn follow_misses(&self) {
+        loop {
+            self.node.leaders.missed().await;
+            self.fill_gaps().await;
+            tokio::time::sleep(MISS_PAUSE).await;
+        }
+    }
+
+    /// Whom to ask first about a shard.
+    fn first_asked(&self, shard: ShardId) -> Vec<NodeId> {
+        match self.node.leaders.known(shard).leader {
+            Some(leader) if leader != self.node.me() => vec![leader],
+            Some(_) | None => self.node.peers.peers(),
+        }
+    }
+
     /// Shards that others lead, as the copy here says, and whose leader was not asked for long. A copy that
     /// went elsewhere while this node was away believes what it heard last, and hears nothing new.
     fn unasked(&self) -> Vec<u32> {
@@ -93,12 +166,18 @@ impl LeaderDiscovery {
     /// Learns of shards that have no copy here, from those who do: nobody else tells.
     pub(super) async fn fill_gaps(&self) {
         let me = self.node.membership.me;
-        let (gaps, mut unasked) = (self.gaps(), self.unasked());
+        let (mut gaps, mut unasked) = (self.gaps(), self.unasked());
         unasked.retain(|shard| !gaps.contains(shard));
+        gaps.retain(|shard| !self.is_settled(*shard));
         if gaps.is_empty() && unasked.is_empty() {
             return;
         }
-        let views = self.node.views().await;
+        let members = self.members_sequence();
+        let mut asked = BTreeMap::new();
+        for &shard in gaps.iter().chain(&unasked) {
+            asked.insert(shard, self.first_asked(shard));
+        }
+        let views = self.node.views_about(&asked).await;
         for shard in unasked {
             let Some(view) = leader_view(&views, shard) else {
                 continue;
@@ -116,6 +195,8 @@ impl LeaderDiscovery {
             let without =
                 view.filter(|view| !view.voters.contains(&me) && !view.learners.contains(&me));
             self.retire(shard, without.map(ShardView::log_end));
+            self.confirm(shard, without, members);
+            self.node.leaders.set_in_doubt(shard, view.is_none());
             let Some(view) = view else {
                 self.hear_second_hand(&views, shard);
                 continue;
@@ -130,5 +211,9 @@ impl LeaderDiscovery {
     }
 }
 
+/// How often the leader of a shard without a replica here is asked while nothing seems to change.
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The least time between two polls that requests cause.
+const MISS_PAUSE: Duration = Duration::from_millis(100);
 /// How often the leader of a shard is asked whether it counts the copy here.
 pub(super) const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! The context shared by all parts of the manager: this node, its Raft groups, its peers and the
 //! known leaders.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 
+use super::rebalancer::leader_view;
 use super::{Groups, Membership};
 use crate::cluster::protocol;
 use crate::net::NodeId;
@@ -67,6 +68,12 @@ impl LocalNode {
         self.view_with(self.groups.shards())
     }
 
+    /// What this node says of itself and of these shards.
+    pub(super) fn view_about(&self, shards: &[ShardId]) -> NodeView {
+        let views = shards.iter().filter_map(|shard| self.groups.shard(*shard));
+        self.view_with(views.collect())
+    }
+
     pub(super) fn view_with(&self, shards: Vec<ShardView>) -> NodeView {
         let mut reached = self.peers.peers();
         reached.retain(|peer| self.reaches(*peer));
@@ -98,6 +105,64 @@ impl LocalNode {
         let mut views: Vec<NodeView> = join_all(asked).await.into_iter().flatten().collect();
         views.push(self.node_view());
         views
+    }
+
+    /// The periodic form of [`Self::views`]: asks the given members about each shard, and the others only if none of
+    /// those serves it. A member may have two views in the result, of different shards.
+    pub(super) async fn views_about(
+        &self,
+        first: &BTreeMap<ShardId, Vec<NodeId>>,
+    ) -> Vec<NodeView> {
+        let own = self.node_view();
+        // Every member is to hear of damage, and a full node must know of each shard whether it is needed.
+        if own.full || own.shards.iter().any(|shard| shard.refusal.is_some()) {
+            return self.views().await;
+        }
+        let mut asked: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        for (shard, members) in first {
+            for member in members.iter().filter(|member| **member != self.me()) {
+                asked.entry(*member).or_default().push(*shard);
+            }
+        }
+        let mut views = self.ask_about(&asked).await;
+        views.push(self.node_view());
+        let mut peers = self.peers.peers();
+        // One timeout is enough.
+        peers.retain(|peer| !asked.contains_key(peer) || views.iter().any(|it| it.node == *peer));
+        let mut rest: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        for (shard, members) in first {
+            if leader_view(&views, *shard).is_none() {
+                for peer in peers.iter().filter(|peer| !members.contains(peer)) {
+                    rest.entry(*peer).or_default().push(*shard);
+                }
+            }
+        }
+        let more = self.ask_about(&rest).await;
+        views.extend(more);
+        views
+    }
+
+    async fn ask_about(&self, asked: &BTreeMap<NodeId, Vec<ShardId>>) -> Vec<NodeView> {
+        let mut calls = Vec::new();
+        for (peer, shards) in asked {
+            calls.push(async move {
+                let mut view = self.ask_view(*peer, protocol::about_shards(shards)).await?;
+                // Earlier releases answer with all shards.
+                view.shards.retain(|at| shards.contains(&at.shard));
+                Some(view)
+            });
+        }
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    /// Records the shards that another member says it leads. Returns whether any of that was news.
+    pub(super) fn hear_leaderships(&self, view: &NodeView) -> bool {
+        let (node, mut is_news) = (view.node, false);
+        for led in view.shards.iter().filter(|at| at.leader == Some(node)) {
+            let term = led.term;
+            is_news |= self.leaders.hear(led.shard, LeaderHint { node, term });
+        }
+        is_news
     }
 
     pub(super) async fn ask_view(&self, peer: NodeId, request: Bytes) -> Option<NodeView> {

@@ -77,7 +77,12 @@ impl MembershipSync {
             let mut pause = interval;
             if let Some(sequence) = sequence.filter(|_| !rest) {
                 settled = None;
-                match self.rebalancer.rebalance(&router).await {
+                let round = self.rebalancer.rebalance(&router).await;
+                if matches!(round, Round::Progress | Round::Stuck) {
+                    // The next steps go by the cached leaders and voters.
+                    self.discovery.expire();
+                }
+                match round {
                     Round::Settled => settled = Some((sequence, Instant::now())),
                     Round::Progress => pause = BUSY_INTERVAL,
                     Round::NotMine | Round::Stuck => {}
@@ -86,6 +91,7 @@ impl MembershipSync {
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = self.members.nudge.notified() => {}
+                () = Box::pin(self.discovery.follow_misses()) => {}
             }
         }
     }

@@ -97,14 +97,7 @@ impl Pinger {
     pub(super) async fn look_around(&self) -> Vec<NodeView> {
         let (views, ()) = tokio::join!(self.node.views(), self.ask_for_members());
         for view in views.iter().filter(|view| view.node != self.node.me()) {
-            let node = view.node;
-            for led in view.shards.iter().filter(|at| at.leader == Some(node)) {
-                let term = led.term;
-                self.node.leaders.hear(
-                    led.shard,
-                    crate::net::leader_cache::LeaderHint { node, term },
-                );
-            }
+            self.node.hear_leaderships(view);
         }
         views
     }

@@ -7,7 +7,7 @@
 //!
 //! Invariant: a node without space receives a shard only if the current leader must go.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -69,8 +69,17 @@ impl StepDown {
     /// Says of each shard whether most of its voters have space, and whether the others do without this node. One
     /// that is away has none to count on, unless it has only just gone: a restart uses up little of what
     /// the others have left.
+    ///
+    /// Of the shards without a replica here, only those whose leader is in doubt are asked about.
     pub(super) async fn spare_voters(&self) {
-        let views = self.node.views().await;
+        let mut asked = BTreeMap::new();
+        for own in self.node.groups.shards() {
+            let is_here = own.last_log_index.is_some() || own.voters.contains(&self.node.me());
+            if is_here || self.node.groups.is_full() || self.node.leaders.is_in_doubt(own.shard) {
+                asked.insert(own.shard, own.voters);
+            }
+        }
+        let views = self.node.views_about(&asked).await;
         let mut full = self.full.lock();
         for view in &views {
             if view.full {
@@ -80,6 +89,11 @@ impl StepDown {
             }
         }
         for ShardView { shard, voters, .. } in self.node.groups.shards() {
+            if !asked.contains_key(&shard) {
+                self.node.groups.set_short(shard, false);
+                self.node.leaders.note_served(shard, true);
+                continue;
+            }
             let has_space = |node: &&NodeId| !self.node.is_lost(**node) && !full.contains(*node);
             let roomy = voters.iter().filter(has_space).count();
             let is_short =

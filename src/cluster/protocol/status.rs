@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use phalanx_actors::names::ShardId;
 
 use super::{WireError, housekeeping, read_housekeeping};
 use crate::cluster::membership::cache::MembershipSnapshot;
@@ -13,6 +14,22 @@ use crate::net::status::NodeView;
 pub const WITH_DAMAGE: Bytes = Bytes::from_static(b"damaged");
 /// What a node says that asks about another one itself, and not about its shards.
 pub const WITHOUT_SHARDS: Bytes = Bytes::from_static(b"brief");
+/// Begins a status request that names shards, each as a little-endian `u32`. Earlier releases answer it with all shards.
+const ABOUT_SHARDS: &[u8] = b"shards";
+
+/// Writes a status request about these shards only.
+pub(crate) fn about_shards(shards: &[ShardId]) -> Bytes {
+    let numbers = shards.iter().flat_map(|shard| shard.to_le_bytes());
+    ABOUT_SHARDS.iter().copied().chain(numbers).collect()
+}
+
+/// The shards that a status request names; `None` if it is about all.
+pub(crate) fn read_about_shards(request: &[u8]) -> Option<Vec<ShardId>> {
+    let numbers = request.strip_prefix(ABOUT_SHARDS)?.chunks(4);
+    numbers
+        .map(|number| number.try_into().ok().map(ShardId::from_le_bytes))
+        .collect()
+}
 
 /// Writes how a node is, for a peer that speaks this version.
 ///

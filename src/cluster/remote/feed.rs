@@ -1,7 +1,8 @@
 //! Serves the committed events of all shards on any node: from the local replica if there is one,
 //! otherwise from a member that has one.
 //!
-//! It tracks the replicas of other members and caches a bounded number of pages of their records.
+//! It follows other members' replicas of the shards that are needed here, and caches a bounded number
+//! of pages of their records.
 //! It exposes only records that the source member has committed, and never serves cached records to
 //! other nodes.
 //!
@@ -13,30 +14,33 @@
 //! reader --read_committed--> local replica
 //!                       \--> pages <--fetch-- a member whose head is beyond the reader
 //!        --wait_committed--> local replica grows, or a page arrives
-//!                       heads <--following-- every member, one long poll each
+//!                       heads <--following-- the replicas that `sources` chooses
 //! ```
 
 mod fetch;
 mod following;
 mod pages;
+mod sources;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::runtime::tasks::Tasks;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::pages::Pages;
+use self::sources::Following;
 use crate::cluster::protocol::{self, RecordsRequest, RecordsResponse, ReplicasRequest};
 use crate::cluster::remote::error::RemoteError;
 use crate::net::NodeId;
@@ -96,6 +100,16 @@ pub trait LocalReplicas: Debug + Send + Sync + 'static {
         0
     }
 
+    /// The last known leader of a shard.
+    fn leader(&self, _shard: ShardId) -> Option<NodeId> {
+        None
+    }
+
+    /// The last known voters of a shard; empty if they are unknown.
+    fn voters(&self, _shard: ShardId) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// See [`Feed::isolated_for`].
     fn isolated_for(&self) -> Duration {
         Duration::ZERO
@@ -114,6 +128,10 @@ struct Inner {
     shards: Vec<Remote>,
     /// The earliest [`State::informed`], as of the last round.
     informed: Mutex<Option<Instant>>,
+    /// Has the sources chosen again before the next round.
+    replan: Notify,
+    /// How many members are the source of a shard.
+    sources: AtomicU32,
     /// What the pages of a shard may weigh.
     shard_bytes: usize,
     page_bytes: usize,
@@ -126,14 +144,15 @@ struct Inner {
 #[derive(Debug)]
 struct Remote {
     state: Mutex<State>,
-    /// Tells that it is worth looking again.
+    /// Tells that it is worth looking again. Its receivers are the readers that wait.
     changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The newest position that each member with a copy has committed.
+    /// The newest position that each polled member with a copy has committed. Empty while the shard is not followed.
     heads: BTreeMap<NodeId, u64>,
+    following: Following,
     /// The newest position that anybody was ever known to have committed.
     known: u64,
     pages: Pages,
@@ -171,6 +190,8 @@ impl ClusterFeed {
             peers,
             shards: (0..shards).map(remote).collect(),
             informed: Mutex::default(),
+            replan: Notify::new(),
+            sources: AtomicU32::new(0),
             shard_bytes: share,
             page_bytes: (share / 4).clamp(MIN_PAGE_BYTES, PAGE_BYTES),
             runtime: tokio::runtime::Handle::current(),
@@ -208,6 +229,15 @@ impl ClusterFeed {
 impl Inner {
     fn remote(&self, shard: ShardId) -> Option<&Remote> {
         self.shards.get(usize::try_from(shard).ok()?)
+    }
+
+    /// Locks the state of a shard for a reader, and has the shard followed for a while.
+    fn need<'a>(&self, remote: &'a Remote) -> MutexGuard<'a, State> {
+        let mut state = remote.state.lock();
+        if state.following.renew() {
+            self.replan.notify_one();
+        }
+        state
     }
 
     async fn tell_records(&self, question: RecordsRequest) -> Result<Bytes, RemoteError> {
@@ -250,7 +280,7 @@ impl Inner {
         let Some(remote) = self.remote(shard) else {
             return Vec::new();
         };
-        let found = remote.state.lock().pages.read(after, max_bytes);
+        let found = self.need(remote).pages.read(after, max_bytes);
         let Some((records, last)) = found else {
             self.want(shard, after);
             return Vec::new();
@@ -269,7 +299,7 @@ impl Inner {
         if copy == ReplicaState::Full {
             return false;
         }
-        let here = remote.state.lock().pages.covers(beyond);
+        let here = self.need(remote).pages.covers(beyond);
         if !here {
             self.want(shard, beyond);
         }
@@ -279,7 +309,7 @@ impl Inner {
 
 impl Feed for ClusterFeed {
     fn committed_position(&self, shard: ShardId) -> u64 {
-        let known = self.0.remote(shard).map(|remote| remote.state.lock().known);
+        let known = self.0.remote(shard).map(|remote| self.0.need(remote).known);
         let local = self.0.local.committed_position(shard);
         local.max(known.unwrap_or_default())
     }

@@ -97,7 +97,9 @@ impl Inner {
                 Err(reason) => why.push(reason.to_string()),
             }
         }
-        for member in self.peers.peers() {
+        let (mut members, voters) = (self.peers.peers(), self.copies.voters(question.shard));
+        members.sort_by_key(|member| !voters.contains(member));
+        for member in members {
             if !self.peers.is_connected(member) {
                 continue;
             }

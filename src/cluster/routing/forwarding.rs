@@ -196,6 +196,7 @@ impl<'a> ForwardingAttempts<'a> {
                 }
                 Step::News => continue,
                 Step::Nobody(reason) => {
+                    self.cluster.leaders.note_miss(self.shard);
                     self.leaderless_since.get_or_insert_with(Instant::now);
                     self.last = Some(reason);
                 }

@@ -116,6 +116,9 @@ impl Router {
                     Err(failure) if failure.kind == FailureKind::NoLeader => failure,
                     answer => return answer,
                 };
+                if let Some(cluster) = &self.0.cluster {
+                    cluster.leaders.note_miss(shard);
+                }
                 // An attempt that lasted had a leader for a while.
                 if began.elapsed() > leader_wait {
                     leaderless_since = None;

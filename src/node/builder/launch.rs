@@ -159,7 +159,9 @@ impl NodeBuilder {
         }
         let streams = settings.node.has(Role::Query) || settings.node.has(Role::Gateway);
         if core.router.has_peers() && streams {
-            background.push(tasks.spawn("feed", core.feed.clone().run()));
+            // A view's lag needs current positions, also while the view is paused or another node writes it.
+            let follow = core.feed.clone().follow_shards(running.is_some());
+            background.push(tasks.spawn("feed", follow));
         }
         let (stop_http, stopping) = watch::channel(false);
         let mut app = HttpApp::new(core.router.clone(), Arc::clone(&core.steward), prometheus);

@@ -1,6 +1,7 @@
 //! What a node learns of shards whose copy it lacks, or may lack.
 
 use super::*;
+use crate::cluster::manager::leader_discovery::REFRESH_INTERVAL;
 
 #[tokio::test]
 async fn a_member_that_leaves_learns_that_its_copy_is_back() {
@@ -83,7 +84,7 @@ async fn whether_a_leader_elsewhere_counts_the_copy_is_asked_now_and_then() {
         .groups
         .leaders
         .report(1, LeaderInfo { term: 6, leader });
-    for (after_s, expected) in [(0, 2), (5, 2), (60, 4)] {
+    for (after_s, expected) in [(0, 1), (5, 1), (60, 2)] {
         tokio::time::advance(Duration::from_secs(after_s)).await;
         house.manager.sync.discovery.fill_gaps().await;
         assert_eq!(asked(), expected, "{after_s}");
@@ -105,4 +106,84 @@ async fn a_leader_out_of_reach_is_learned_of_from_its_followers() {
     house.manager.sync.discovery.fill_gaps().await;
     assert_eq!(leaders.known(1), LeaderInfo { term, leader });
     assert_eq!(house.manager.replicas()[1], ReplicaState::Stranded);
+}
+
+/// Shard 3 has its replicas on nodes 2 and 3, and node 2 leads it. This node leads the rest alone.
+fn without_replica_of_shard_3() -> House {
+    let house = house(ALL_THERE, &[], None);
+    let leaders = &house.groups.leaders;
+    house.groups.blank.store(true, Ordering::Release);
+    for shard in 0..3 {
+        leaders.set_voters(shard, &[[1].into()]);
+    }
+    leaders.set_voters(3, &[[2, 3].into()]);
+    leaders.hear(3, LeaderHint { node: 2, term: 6 });
+    house
+}
+
+/// The status calls of one round of the discovery.
+async fn calls_of_a_round(house: &House) -> usize {
+    house.manager.sync.discovery.fill_gaps().await;
+    house.there.asked.swap(0, Ordering::AcqRel)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_of_a_shard_elsewhere_is_asked_and_rarely_until_something_changes() {
+    let house = without_replica_of_shard_3();
+    let leaders = &house.groups.leaders;
+    assert_eq!(calls_of_a_round(&house).await, 1);
+    assert_eq!(house.groups.retired.lock().len(), 1);
+    assert_eq!(calls_of_a_round(&house).await, 0);
+    tokio::time::advance(REFRESH_INTERVAL).await;
+    assert_eq!(calls_of_a_round(&house).await, 1);
+
+    let joined = with_fourth(8, MembershipStatus::Member);
+    house.manager.members.hear(joined);
+    assert_eq!(calls_of_a_round(&house).await, 1, "the members changed");
+    leaders.hear(3, LeaderHint { node: 3, term: 7 });
+    assert_eq!(calls_of_a_round(&house).await, 1, "the leader changed");
+    assert_eq!(calls_of_a_round(&house).await, 0);
+
+    leaders.set_silent([3].into());
+    for _ in 0..2 {
+        assert_eq!(calls_of_a_round(&house).await, 1, "node 2 may lead by now");
+    }
+    assert!(leaders.is_in_doubt(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_finds_no_leader_starts_a_poll_at_once() {
+    let house = without_replica_of_shard_3();
+    let leaders = &house.groups.leaders;
+    assert_eq!(calls_of_a_round(&house).await, 1);
+    for (shard, expected) in [(0, 0), (3, 1)] {
+        leaders.note_miss(shard);
+        let misses = house.manager.sync.discovery.follow_misses();
+        let _endless = tokio::time::timeout(Duration::from_millis(1), misses).await;
+        assert_eq!(house.there.asked.load(Ordering::Acquire), expected);
+    }
+    assert!(!leaders.is_in_doubt(3), "its leader has confirmed");
+}
+
+#[tokio::test]
+async fn the_space_check_asks_about_a_shard_elsewhere_only_while_its_leader_is_in_doubt() {
+    let house = without_replica_of_shard_3();
+    house.manager.step_down.spare_voters().await;
+    assert_eq!(house.there.asked.load(Ordering::Acquire), 0);
+    house.groups.leaders.note_miss(3);
+    house.manager.step_down.spare_voters().await;
+    assert_eq!(house.there.asked.load(Ordering::Acquire), 2);
+}
+
+#[tokio::test]
+async fn a_status_request_that_names_shards_is_answered_with_those_only() {
+    let house = house(ALL_THERE, &[], None);
+    let named = protocol::about_shards(&[1, 3, 258]);
+    assert_eq!(&named[..], b"shards\x01\0\0\0\x03\0\0\0\x02\x01\0\0");
+    for (request, expected) in [(named, vec![1, 3]), (Bytes::new(), vec![0, 1, 2, 3])] {
+        let answer = house.manager.receive(2, CallKind::Status, &request).await;
+        let view = protocol::read_node_view(&answer.unwrap(), house.there.protocol(2)).unwrap();
+        let shards: Vec<ShardId> = view.shards.iter().map(|at| at.shard).collect();
+        assert_eq!(shards, expected);
+    }
 }

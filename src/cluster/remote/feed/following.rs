@@ -1,27 +1,26 @@
-//! Tracks which members have replicas and how far those have committed.
+//! Asks other members how far their replicas have committed, and answers such questions.
 //!
-//! One long poll per member makes a commit anywhere known here at once, while an idle cluster
-//! exchanges one message per poll every ten seconds. Polling stops while this node has full
-//! replicas of all shards. Invariant: the state of a member that does not answer is not relied on.
+//! A long poll makes a commit known here at once, while an idle cluster exchanges one message per
+//! poll every ten seconds. Invariant: the state of a member that does not answer is not relied on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::{ClusterFeed, Inner, ReplicaState};
+use super::Inner;
 use crate::cluster::protocol::{self, ReplicasRequest, ReplicasResponse};
 use crate::net::NodeId;
 use crate::net::rpc::transport::{CallKind, Lane};
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use crate::util::aligned_interval::GRANULARITY;
 
 /// How often a node looks which copies it has itself.
-const REPLICA_POLL_INTERVAL: Duration = GRANULARITY;
+pub(super) const REPLICA_POLL_INTERVAL: Duration = GRANULARITY;
 /// For how long a member may have nothing new to tell.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// What an answer may take beyond that.
@@ -30,115 +29,64 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// For how long it is repeated to a member that counts as connected.
 const REFRESH_LIMIT: Duration = Duration::from_secs(3);
-/// Between two questions to a member that always has news.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// The pause after a source's answer, times the number of sources: more members do not mean more polls.
+const SOURCE_PAUSE: Duration = Duration::from_millis(3);
+/// The longest such pause.
+const MAX_SOURCE_PAUSE: Duration = Duration::from_millis(25);
+/// The pause after a standby's answer. A source that stands still is noticed within about this time.
+const STANDBY_PAUSE: Duration = Duration::from_secs(1);
 /// Before a member that did not answer is asked again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The shards that are looked for elsewhere.
-type Wanted = Arc<[ShardId]>;
-
-impl ClusterFeed {
-    /// Follows the members that have copies, while this node lacks some, until it is dropped.
-    pub async fn run(self) {
-        let mut rounds = AlignedInterval::every(REPLICA_POLL_INTERVAL);
-        let wanted = watch::Sender::new(Wanted::default());
-        let mut tasks = JoinSet::new();
-        let mut followed: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
-        let mut before: Vec<ReplicaState> = Vec::new();
-        loop {
-            rounds.next().await;
-            let copies = self.look(&before);
-            if copies != before {
-                let lacks = (0..)
-                    .zip(&copies)
-                    .filter(|(_, copy)| **copy != ReplicaState::Full);
-                wanted.send_replace(lacks.map(|(shard, _)| shard).collect());
-                before = copies;
-            }
-            let members: BTreeSet<NodeId> = if wanted.borrow().is_empty() {
-                BTreeSet::new()
-            } else {
-                self.0.peers.peers().into_iter().collect()
-            };
-            followed.retain(|member, task| {
-                let stays = members.contains(member);
-                if !stays {
-                    task.abort();
-                    self.0.forget(*member);
-                }
-                stays
-            });
-            // A word may have come in while its task was being ended.
-            for remote in &self.0.shards {
-                let mut state = remote.state.lock();
-                state
-                    .heads
-                    .retain(|member, _| followed.contains_key(member));
-            }
-            for member in members {
-                followed.entry(member).or_insert_with(|| {
-                    let inner = Arc::clone(&self.0);
-                    let follow = inner.follow(member, wanted.subscribe());
-                    tasks.spawn(self.0.tasks.supervise("feed-follower", follow))
-                });
-            }
-            while tasks.try_join_next().is_some() {}
-        }
-    }
-
-    /// The copies of this node; readers of those that have come or gone look again.
-    fn look(&self, before: &[ReplicaState]) -> Vec<ReplicaState> {
-        let mut copies = Vec::with_capacity(self.0.shards.len());
-        let mut informed = None;
-        for (shard, remote) in (0..).zip(&self.0.shards) {
-            let copy = self.0.copies.copy(shard);
-            let (now, mut state) = (Some(Instant::now()), remote.state.lock());
-            if copy.counts() {
-                state.counted = now;
-            }
-            if copy == ReplicaState::Full || !state.heads.is_empty() {
-                state.informed = now;
-            }
-            informed = informed.into_iter().chain(state.informed).min();
-            drop(state);
-            if before.get(copies.len()) != Some(&copy) {
-                if copy == ReplicaState::Full {
-                    remote.state.lock().pages.clear();
-                }
-                remote.changed.send_replace(());
-            }
-            copies.push(copy);
-        }
-        *self.0.informed.lock() = informed;
-        copies
-    }
+/// Why a member is polled about a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Duty {
+    /// Its replica is the one that is followed.
+    Source,
+    /// It may have a replica that can succeed the source.
+    Standby,
 }
 
 impl Inner {
-    /// Asks one member again and again.
-    async fn follow(self: Arc<Self>, member: NodeId, mut wanted: watch::Receiver<Wanted>) {
+    /// Polls one member about the `wanted` shards, until their sender is dropped.
+    pub(super) async fn follow(
+        self: Arc<Self>,
+        member: NodeId,
+        duty: Duty,
+        mut wanted: watch::Receiver<Vec<ShardId>>,
+    ) {
         loop {
-            let shards = Arc::clone(&wanted.borrow_and_update());
-            let asked = self.ask_copies(member, &shards);
-            let pause = tokio::select! {
-                answer = asked => match answer {
-                    Some(answer) => {
-                        self.note(member, &shards, &answer);
-                        MIN_POLL_INTERVAL
+            let shards = wanted.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                changed = wanted.changed() => {
+                    if changed.is_err() {
+                        return;
                     }
-                    None => {
-                        self.forget(member);
-                        RETRY_BACKOFF
-                    }
-                },
-                changed = wanted.changed() => match changed {
-                    Ok(()) => continue,
-                    Err(_) => return,
-                },
-            };
-            tokio::time::sleep(pause).await;
+                }
+                () = self.poll_and_pause(member, duty, &shards) => {}
+            }
         }
+    }
+
+    async fn poll_and_pause(&self, member: NodeId, duty: Duty, shards: &[ShardId]) {
+        let (polls, pause) = match duty {
+            Duty::Source => {
+                let pause = SOURCE_PAUSE * self.sources.load(Ordering::Relaxed).max(1);
+                (&self.metrics.source_polls, pause.min(MAX_SOURCE_PAUSE))
+            }
+            Duty::Standby => (&self.metrics.standby_polls, STANDBY_PAUSE),
+        };
+        polls.increment(1);
+        let answer = self.ask_copies(member, shards).await;
+        let pause = if answer.is_some() {
+            pause
+        } else {
+            RETRY_BACKOFF
+        };
+        // Without an answer, the member counts as having no replica.
+        self.note(member, shards, &answer.unwrap_or_default());
+        tokio::time::sleep(pause).await;
     }
 
     async fn ask_copies(&self, member: NodeId, shards: &[ShardId]) -> Option<ReplicasResponse> {
@@ -154,36 +102,75 @@ impl Inner {
             .await
     }
 
-    /// Asks every member how far all shards are.
+    /// Asks the leader and the voters of each shard how far it is. The other members are asked only about shards
+    /// whose voters are unknown or do not all report a replica, since the leader may then be among them.
     pub(super) async fn look_around(&self) {
-        let question = ReplicasRequest {
-            wanted: (0..)
-                .take(self.shards.len())
-                .map(|shard| (shard, None))
-                .collect(),
-            wait_ms: 0,
-        };
-        let members = self.peers.peers().into_iter();
-        let answers = join_all(members.map(|member| self.insist(member, &question))).await;
-        for (shard, head) in answers
-            .into_iter()
-            .flatten()
-            .flat_map(|answer| answer.copies)
-        {
+        let deadline = Instant::now() + REFRESH_LIMIT;
+        let shards: Vec<ShardId> = (0..).take(self.shards.len()).collect();
+        let mut first: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
+        for &shard in &shards {
+            let voters = self.copies.voters(shard).into_iter();
+            for member in voters.chain(self.copies.leader(shard)) {
+                first.entry(member).or_default().insert(shard);
+            }
+        }
+        let reports = self.refresh(&first, deadline).await;
+        let mut rest: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
+        for shard in shards {
+            let found = reports.get(&shard).copied().unwrap_or_default();
+            let found = found + usize::from(self.copies.copy(shard).counts());
+            if (1..=found).contains(&self.copies.voters(shard).len()) {
+                continue;
+            }
+            for member in self.peers.peers() {
+                if first.get(&member).is_none_or(|it| !it.contains(&shard)) {
+                    rest.entry(member).or_default().insert(shard);
+                }
+            }
+        }
+        self.refresh(&rest, deadline).await;
+    }
+
+    /// Asks each member about its shards once. Returns how many replicas of each shard were reported.
+    async fn refresh(
+        &self,
+        asked: &BTreeMap<NodeId, BTreeSet<ShardId>>,
+        deadline: Instant,
+    ) -> BTreeMap<ShardId, usize> {
+        let mut calls = Vec::new();
+        for member in self.peers.peers() {
+            if let Some(shards) = asked.get(&member) {
+                let question = ReplicasRequest {
+                    wanted: shards.iter().map(|shard| (*shard, None)).collect(),
+                    wait_ms: 0,
+                };
+                calls.push(self.insist(member, question, deadline));
+            }
+        }
+        let answers = join_all(calls).await.into_iter().flatten();
+        let mut reports = BTreeMap::new();
+        for (shard, head) in answers.flat_map(|answer| answer.copies) {
             if let Some(remote) = self.remote(shard) {
                 let mut state = remote.state.lock();
                 state.known = state.known.max(head);
+                *reports.entry(shard).or_default() += 1;
             }
         }
+        reports
     }
 
     /// A connected member may be the only one that knows the newest positions. It may be busy for a moment, or its
-    /// bulk lane may open later than its others.
-    async fn insist(&self, member: NodeId, question: &ReplicasRequest) -> Option<ReplicasResponse> {
-        let deadline = Instant::now() + REFRESH_LIMIT;
-        while self.peers.is_connected(member) && Instant::now() < deadline {
-            if let Some(answer) = self.ask(member, question, REFRESH_TIMEOUT).await {
-                return Some(answer);
+    /// bulk lane may open later than its others. It is asked at least once.
+    async fn insist(
+        &self,
+        member: NodeId,
+        question: ReplicasRequest,
+        deadline: Instant,
+    ) -> Option<ReplicasResponse> {
+        while self.peers.is_connected(member) {
+            let answer = self.ask(member, &question, REFRESH_TIMEOUT).await;
+            if answer.is_some() || Instant::now() + RETRY_BACKOFF >= deadline {
+                return answer;
             }
             tokio::time::sleep(RETRY_BACKOFF).await;
         }
@@ -231,14 +218,8 @@ impl Inner {
             if before != head {
                 remote.changed.send_replace(());
             }
-        }
-    }
-
-    /// Believes nothing of a member any more.
-    pub(super) fn forget(&self, member: NodeId) {
-        for remote in &self.shards {
-            if remote.state.lock().heads.remove(&member).is_some() {
-                remote.changed.send_replace(());
+            if before.is_some() != head.is_some() {
+                self.replan.notify_one();
             }
         }
     }

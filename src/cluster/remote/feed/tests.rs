@@ -1,5 +1,7 @@
 //! Readers of a feed while members die, lose their copies, fall behind, and tell nonsense.
 
+mod sources;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -98,11 +100,23 @@ impl Feed for Log {
 
 /// What a node has of the shard.
 #[derive(Debug)]
-struct Kept(Mutex<ReplicaState>);
+struct Kept {
+    copy: Mutex<ReplicaState>,
+    /// The voters that it knows of, the leader first.
+    voters: Mutex<Vec<NodeId>>,
+}
 
 impl LocalReplicas for Kept {
     fn copy(&self, _shard: ShardId) -> ReplicaState {
-        *self.0.lock()
+        *self.copy.lock()
+    }
+
+    fn leader(&self, _shard: ShardId) -> Option<NodeId> {
+        self.voters.lock().first().copied()
+    }
+
+    fn voters(&self, _shard: ShardId) -> Vec<NodeId> {
+        self.voters.lock().clone()
     }
 }
 
@@ -123,7 +137,10 @@ struct Member {
 impl Member {
     fn new(history: &Arc<[Record]>, committed: usize, copy: ReplicaState) -> Arc<Self> {
         let log = Arc::new(Log::new(history, committed));
-        let kept = Arc::new(Kept(Mutex::new(copy)));
+        let kept = Arc::new(Kept {
+            copy: Mutex::new(copy),
+            voters: Mutex::default(),
+        });
         let nobody = Arc::new(crate::net::rpc::peers::NoPeers);
         let (local, copies) = (Arc::clone(&log), Arc::clone(&kept));
         Arc::new(Self {
@@ -203,13 +220,26 @@ struct World {
 
 impl World {
     fn new(records: usize, committed: usize, own: ReplicaState) -> Self {
+        let world = Self::unstarted(records, committed, own);
+        tokio::spawn(world.feed.clone().run());
+        world
+    }
+
+    /// A reader without a replica that follows on demand, and takes these members for the voters.
+    fn on_demand(records: usize, committed: usize, voters: &[NodeId]) -> Self {
+        let world = Self::unstarted(records, committed, ReplicaState::None);
+        *world.own.kept.voters.lock() = voters.to_vec();
+        tokio::spawn(world.feed.clone().follow_shards(false));
+        world
+    }
+
+    fn unstarted(records: usize, committed: usize, own: ReplicaState) -> Self {
         let history = history(records);
         let member = |id| (id, Member::new(&history, committed, ReplicaState::Full));
         let net = Net(MEMBERS.map(member).into());
         let own = Member::new(&history, 0, own);
         let (local, copies) = (Arc::clone(&own.log), Arc::clone(&own.kept));
         let feed = ClusterFeed::new(1, local, copies, Arc::new(net.clone()));
-        tokio::spawn(feed.clone().run());
         Self {
             history,
             net,
@@ -283,7 +313,7 @@ impl World {
             }),
             Act::Kill(id) => drop(self.member(id).alive.send_replace(false)),
             Act::Revive(id) => drop(self.member(id).alive.send_replace(true)),
-            Act::Keep(id, copy) => *self.member(id).kept.0.lock() = copy,
+            Act::Keep(id, copy) => *self.member(id).kept.copy.lock() = copy,
             Act::Lie(id, lies) => self.member(id).lies.store(lies, Ordering::Relaxed),
         }
     }
@@ -297,9 +327,10 @@ proptest! {
     fn every_event_comes_once_and_in_order_wherever_it_comes_from(
         acts in acts(),
         honest in prop::sample::select(MEMBERS.to_vec()),
+        voters in prop::sample::select(vec![vec![], vec![1, 2, 3], vec![3, 1, 2]]),
     ) {
         paused().block_on(async {
-            let world = World::new(150, 10, ReplicaState::None);
+            let world = World::on_demand(150, 10, &voters);
             let end = world.history[149].last_position();
             let seen = Arc::<Mutex<Vec<u64>>>::default();
             let readers = [(); 2].map(|()| {

@@ -187,7 +187,11 @@ pub(crate) async fn unreadable(
         if shards.is_empty() || began.elapsed() >= REPLICA_MOVE_TIMEOUT {
             return shards;
         }
-        tokio::time::sleep(REPLICA_MOVE_TIMEOUT / 15).await;
+        for shard in shards {
+            // A shard that was not in use is unreadable until it is followed, which this question starts.
+            feed.committed_position(shard);
+        }
+        tokio::time::sleep(REPLICA_MOVE_TIMEOUT / 75).await;
     }
 }
 

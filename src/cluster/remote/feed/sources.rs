@@ -1,0 +1,213 @@
+//! Chooses which shards are followed, and at which members.
+//!
+//! A shard without a full replica here is followed while it is needed: a reader waits for it, or has
+//! recently read it or asked for its position. One replica is its *source*, preferably the leader,
+//! which knows of a commit first. The other voters are *standbys*, which are polled slowly. They
+//! reveal a source that stands still, and supply records until it is replaced.
+//!
+//! Invariant: a shard that is not followed has no heads and counts as unreadable, so its outdated
+//! position is not taken for a current one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use phalanx_actors::names::ShardId;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::following::{Duty, REPLICA_POLL_INTERVAL};
+use super::{ClusterFeed, Inner, ReplicaState, State};
+use crate::net::{NodeId, metrics};
+use crate::util::aligned_interval::AlignedInterval;
+
+/// For how long a shard is followed after its last use, so that a reader may be busy between two reads.
+pub(super) const LINGER: Duration = Duration::from_secs(5);
+/// Rounds without a replica among the known voters, after which all members are polled.
+const ROUNDS_BEFORE_SEARCH: u32 = 2;
+
+/// The shards that each member is polled about.
+type Plan = BTreeMap<(NodeId, Duty), Vec<ShardId>>;
+
+/// Whether and where one shard is followed.
+#[derive(Debug, Default)]
+pub(super) struct Following {
+    last_needed: Option<Instant>,
+    pub(super) source: Option<NodeId>,
+    /// The furthest head of the last round, and of the one before. A source must have reached the latter.
+    furthest: [u64; 2],
+    /// Rounds in a row in which no member has reported a replica.
+    empty_rounds: u32,
+}
+
+impl Following {
+    /// Notes that the shard is needed now. Returns whether it was not before.
+    pub(super) fn renew(&mut self) -> bool {
+        let now = Instant::now();
+        let before = self.last_needed.replace(now);
+        before.is_none_or(|before| now - before >= LINGER)
+    }
+
+    fn is_needed(&self) -> bool {
+        self.last_needed.is_some_and(|at| at.elapsed() < LINGER)
+    }
+
+    fn count_round(&mut self, heads: &BTreeMap<NodeId, u64>) {
+        let furthest = heads.values().max().copied();
+        self.furthest = [furthest.unwrap_or_default(), self.furthest[0]];
+        self.empty_rounds = match furthest {
+            Some(_) => 0,
+            None => self.empty_rounds.saturating_add(1),
+        };
+    }
+
+    /// Takes the leader, or else keeps the source, unless they lag; then the furthest replica.
+    fn choose(&mut self, heads: &BTreeMap<NodeId, u64>, leader: Option<NodeId>) {
+        let keeps_up = |member: &NodeId| {
+            let head = heads.get(member);
+            head.is_some_and(|head| *head >= self.furthest[1])
+        };
+        let preferred = leader.into_iter().chain(self.source).find(keeps_up);
+        let furthest = heads.iter().max_by_key(|(_, head)| **head);
+        self.source = preferred.or(furthest.map(|(member, _)| *member));
+    }
+}
+
+impl ClusterFeed {
+    /// Follows all shards of which this node lacks a full replica, until it is dropped.
+    pub async fn run(self) {
+        self.follow_shards(true).await;
+    }
+
+    /// As [`Self::run`]. Unless the node `needs_all` of them, each shard is followed only while it is in use.
+    pub(crate) async fn follow_shards(self, needs_all: bool) {
+        let inner = &self.0;
+        let mut rounds = AlignedInterval::every(REPLICA_POLL_INTERVAL);
+        let mut tasks = JoinSet::new();
+        let mut polls: BTreeMap<(NodeId, Duty), watch::Sender<Vec<ShardId>>> = BTreeMap::new();
+        let mut copies = Vec::new();
+        loop {
+            let is_round = tokio::select! {
+                biased;
+                () = rounds.next() => true,
+                () = inner.replan.notified() => false,
+            };
+            copies = inner.look(&copies, needs_all);
+            let plan = inner.plan(&copies, is_round);
+            let sources = plan.keys().filter(|(_, duty)| *duty == Duty::Source);
+            let sources = u32::try_from(sources.count()).unwrap_or(u32::MAX);
+            inner.sources.store(sources, Ordering::Relaxed);
+            // A poll ends with its sender.
+            polls.retain(|poll, _| {
+                let stays = plan.contains_key(poll);
+                if !stays {
+                    show(*poll, 0);
+                }
+                stays
+            });
+            for (poll, shards) in plan {
+                let wanted = polls.entry(poll).or_insert_with(|| {
+                    let (wanted, receiver) = watch::channel(shards.clone());
+                    let follow = Arc::clone(inner).follow(poll.0, poll.1, receiver);
+                    tasks.spawn(inner.tasks.supervise("feed-follower", follow));
+                    show(poll, shards.len());
+                    wanted
+                });
+                if *wanted.borrow() != shards {
+                    show(poll, shards.len());
+                    wanted.send_replace(shards);
+                }
+            }
+            while tasks.try_join_next().is_some() {}
+        }
+    }
+}
+
+fn show((member, duty): (NodeId, Duty), shards: usize) {
+    if duty == Duty::Source {
+        metrics::set_followed_shards(member, shards);
+    }
+}
+
+impl Inner {
+    /// The copies of this node; readers of those that have come or gone look again.
+    fn look(&self, before: &[ReplicaState], needs_all: bool) -> Vec<ReplicaState> {
+        let mut copies = Vec::with_capacity(self.shards.len());
+        let mut informed = None;
+        for (shard, remote) in (0..).zip(&self.shards) {
+            let copy = self.copies.copy(shard);
+            let (now, mut state) = (Some(Instant::now()), remote.state.lock());
+            if needs_all || remote.changed.receiver_count() > 0 {
+                state.following.last_needed = now;
+            }
+            if copy.counts() {
+                state.counted = now;
+            }
+            if !state.is_followed(copy) || !state.heads.is_empty() {
+                state.informed = now;
+            }
+            informed = informed.into_iter().chain(state.informed).min();
+            drop(state);
+            if before.get(copies.len()) != Some(&copy) {
+                remote.changed.send_replace(());
+            }
+            copies.push(copy);
+        }
+        *self.informed.lock() = informed;
+        copies
+    }
+
+    /// Chooses the source and the standbys of each followed shard, and forgets the heads of all other members.
+    fn plan(&self, copies: &[ReplicaState], is_round: bool) -> Plan {
+        let mut connected: BTreeSet<NodeId> = self.peers.peers().into_iter().collect();
+        connected.retain(|member| self.peers.is_connected(*member));
+        let mut plan = Plan::new();
+        for ((shard, remote), copy) in (0..).zip(&self.shards).zip(copies) {
+            let mut state = remote.state.lock();
+            if !state.is_followed(*copy) {
+                state.stop_following();
+                continue;
+            }
+            let State {
+                heads, following, ..
+            } = &mut *state;
+            heads.retain(|member, _| connected.contains(member));
+            if is_round {
+                following.count_round(heads);
+            }
+            let leader = self.copies.leader(shard);
+            following.choose(heads, leader);
+            let voters = self.copies.voters(shard);
+            let searches = voters.is_empty() || following.empty_rounds >= ROUNDS_BEFORE_SEARCH;
+            for &member in &connected {
+                let is_known = voters.contains(&member) || leader == Some(member);
+                let duty = if following.source == Some(member) {
+                    Duty::Source
+                } else if searches || is_known || heads.contains_key(&member) {
+                    Duty::Standby
+                } else {
+                    continue;
+                };
+                plan.entry((member, duty)).or_default().push(shard);
+            }
+        }
+        plan
+    }
+}
+
+impl State {
+    fn is_followed(&self, copy: ReplicaState) -> bool {
+        copy != ReplicaState::Full && self.following.is_needed()
+    }
+
+    fn stop_following(&mut self) {
+        self.heads.clear();
+        self.pages.clear();
+        self.following = Following {
+            last_needed: self.following.last_needed,
+            ..Following::default()
+        };
+    }
+}
