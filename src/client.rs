@@ -5,6 +5,7 @@
 //! may send the commands that `#[schemars(skip)]` hides from HTTP. It reaches no hidden type.
 
 mod draft;
+mod erase;
 mod error;
 mod identity;
 mod positions;
@@ -25,6 +26,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
+pub use self::erase::{Erase, Erased};
 pub use self::error::{Error, SendError};
 pub use self::identity::{IdempotencyKey, Principal};
 pub use self::positions::Positions;
@@ -80,6 +82,21 @@ impl Client {
         T::Rejection: DeserializeOwned,
     {
         SendTransaction::new(self, &transaction)
+    }
+
+    /// Prepares the erasure of the aggregate `id`, which [`Aggregate::erase`] must allow. It is not in the audit trail.
+    pub fn erase<A: Aggregate>(&self, id: &str) -> Erase<'_> {
+        Erase::new(self, A::TYPE, id)
+    }
+
+    /// Whether the data of the erased aggregate `id` is gone from every member and the backup. It asks all of them.
+    ///
+    /// # Errors
+    /// `not-erased` when the aggregate has not been erased; another when its shard has no leader that answers.
+    pub async fn is_purged<A: Aggregate>(&self, id: &str) -> Result<bool, Error> {
+        let stream = self.api().stream(A::TYPE, id).map_err(Error::new)?;
+        let asked = Box::pin(self.api().is_purged(&stream));
+        self.run(asked).await.map_err(Error::new)
     }
 
     /// Prepares a fresh read of the aggregate `id`. It needs [`after`](ReadState::after) or

@@ -27,7 +27,9 @@ pub use self::request::caller::Caller;
 pub use self::request::callers::Callers;
 pub(crate) use self::request::headers::{check_idempotency_key, read_idempotency_key};
 pub use self::request::limits::HttpLimits;
-pub(crate) use self::response::answers::{refusal, sequence_mismatch, transaction_refusal};
+pub(crate) use self::response::answers::{
+    erasure_refusal, refusal, sequence_mismatch, transaction_refusal,
+};
 pub(crate) use self::response::code::Code;
 pub(crate) use self::response::problem::Problem;
 pub use self::server::accept::serve;

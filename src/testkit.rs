@@ -26,10 +26,12 @@ use tokio::runtime::Runtime;
 
 pub use self::request::{TestRequest, TestResponse};
 use crate::client::Client;
+use crate::erasure;
 use crate::node::{Node, NodeBuilder, NodeFailure};
 use crate::settings::Settings;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What is escaped in a path segment: all but the unreserved characters of RFC 3986.
@@ -157,6 +159,40 @@ impl TestNode {
     pub fn transaction(&self, name: &str, body: impl Display) -> TestRequest {
         let path = format!("/v1/transactions/{}", utf8_percent_encode(name, SEGMENT));
         self.request("POST", &path).json(body)
+    }
+
+    /// Prepares the erasure of an aggregate.
+    pub fn erase(&self, aggregate_type: &str, id: &str) -> TestRequest {
+        let [aggregate_type, id] =
+            [aggregate_type, id].map(|segment| utf8_percent_encode(segment, SEGMENT));
+        self.request(
+            "POST",
+            &format!("/v1/aggregates/{aggregate_type}/{id}/erase"),
+        )
+    }
+
+    /// Purges the erased aggregates, and waits until that is done. The views are rebuilt by then.
+    ///
+    /// # Panics
+    /// When the purge cannot be started, or is not done within a minute.
+    #[track_caller]
+    pub fn purge(&self) {
+        let router = self.running().1.router().clone();
+        let deadline = Instant::now() + PURGE_TIMEOUT;
+        let started = self.block_on(Box::pin(erasure::purge_now(&router, PURGE_TIMEOUT)));
+        or_panic(started, "failed to start the purge");
+        loop {
+            let progress = self.block_on(Box::pin(erasure::progress(&router, PURGE_TIMEOUT)));
+            let waiting_for = or_panic(progress, "failed to follow the purge").waiting_for;
+            if waiting_for.is_empty() {
+                return;
+            }
+            assert!(
+                Instant::now() < deadline,
+                "the purge still waits for {waiting_for:?} after {PURGE_TIMEOUT:?}"
+            );
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     #[track_caller]

@@ -124,9 +124,10 @@ impl Catalog {
                 (&self.commands, "aggregate type", kind, command)
             }
             Grant::Transaction(name, _) => (&self.transactions, "transaction", name, None),
-            Grant::Read([kind, _]) | Grant::History([kind, _]) | Grant::Events([kind, _]) => {
-                (&self.commands, "aggregate type", kind, None)
-            }
+            Grant::Read([kind, _])
+            | Grant::History([kind, _])
+            | Grant::Events([kind, _])
+            | Grant::Erase([kind, _]) => (&self.commands, "aggregate type", kind, None),
             Grant::Rows(view, filter) => {
                 let column = Some(("column", filter.name.as_str()));
                 (&self.columns, "view", view, column)

@@ -41,6 +41,8 @@ pub(crate) enum Need<'a> {
     Read(&'a str, &'a str),
     /// To read events and past states: type, and id or `None` for all.
     History(&'a str, Option<&'a str>),
+    /// To erase an aggregate, and to ask how far that has come: type, id.
+    Erase(&'a str, &'a str),
     /// To read all rows of a view.
     View(&'a str),
     /// To follow all events of a type, or with `None` of all types.
@@ -68,6 +70,7 @@ impl fmt::Display for Need<'_> {
             }
             Self::Read(kind, id) => write!(f, "read:{kind}/{id}"),
             Self::History(kind, id) => write!(f, "history:{kind}/{}", id.unwrap_or("*")),
+            Self::Erase(kind, id) => write!(f, "erase:{kind}/{id}"),
             Self::View(view) => write!(f, "view:{view}"),
             Self::Events(kind) => write!(f, "events:{}", kind.unwrap_or("*")),
             Self::Subscription(name) => write!(f, "subscription:{name}"),
@@ -97,6 +100,7 @@ pub(super) enum Grant<P = Pattern> {
     Read([P; 2]),
     History([P; 2]),
     Events([P; 2]),
+    Erase([P; 2]),
     View(P),
     /// The rows of a view that meet the condition.
     Rows(P, Condition<P>),
@@ -125,6 +129,7 @@ impl fmt::Display for Grant {
             Self::History([kind, id]) => write!(f, "history:{kind}/{id}"),
             Self::Events([kind, id]) if *id == Pattern::ANY => write!(f, "events:{kind}"),
             Self::Events([kind, id]) => write!(f, "events:{kind}/{id}"),
+            Self::Erase([kind, id]) => write!(f, "erase:{kind}/{id}"),
             Self::View(view) => write!(f, "view:{view}"),
             Self::Rows(view, Condition { name, value }) => write!(f, "view:{view}?{name}={value}"),
             Self::Subscription(name) => write!(f, "subscription:{name}"),
@@ -149,7 +154,7 @@ fn write_conditions(f: &mut fmt::Formatter<'_>, conditions: &[Condition]) -> fmt
 pub(super) enum GrantError {
     #[error(
         "expected *, metrics, operate, or one of command:, transaction:, read:, history:, view:, \
-         events:, subscription:, inbox: and route:"
+         events:, erase:, subscription:, inbox: and route:"
     )]
     Kind,
     #[error("expected {0}")]
@@ -264,6 +269,7 @@ impl Grant {
                 Self::Events([Pattern::parse(path, Name)?, Pattern::ANY])
             }
             "events" => Self::Events(parts(path, [Name, Id], "events:TYPE or events:TYPE/ID")?),
+            "erase" => Self::Erase(parts(path, [Name, Id], "erase:TYPE/ID")?),
             "subscription" => Self::Subscription(part(path, Id, "subscription:NAME")?),
             "inbox" => Self::Inbox(part(path, Name, "inbox:NAME")?),
             "route" if path.trim() == "*" => Self::Route(None),
@@ -291,7 +297,7 @@ impl Grant {
                 let values = conditions.iter().map(|condition| &condition.value);
                 std::iter::once(name).chain(values).collect()
             }
-            Self::Read(parts) | Self::History(parts) | Self::Events(parts) => {
+            Self::Read(parts) | Self::History(parts) | Self::Events(parts) | Self::Erase(parts) => {
                 parts.iter().collect()
             }
             Self::View(name) | Self::Subscription(name) | Self::Inbox(name) => vec![name],
@@ -320,6 +326,7 @@ impl Grant {
             Self::Read([kind, id]) => Grant::Read([bind(kind)?, bind(id)?]),
             Self::History([kind, id]) => Grant::History([bind(kind)?, bind(id)?]),
             Self::Events([kind, id]) => Grant::Events([bind(kind)?, bind(id)?]),
+            Self::Erase([kind, id]) => Grant::Erase([bind(kind)?, bind(id)?]),
             Self::View(view) => Grant::View(bind(view)?),
             Self::Rows(view, filter) => Grant::Rows(bind(view)?, bind_condition(filter)?),
             Self::Subscription(name) => Grant::Subscription(bind(name)?),
@@ -344,7 +351,8 @@ impl Grant<Scope> {
             (_, Need::SomeCommand(..) | Need::SomeTransaction(_)) => {
                 self.conditions(need).is_some()
             }
-            (Self::Read([a, b]), Need::Read(kind, id)) => a.contains(kind) && b.contains(id),
+            (Self::Read([a, b]), Need::Read(kind, id))
+            | (Self::Erase([a, b]), Need::Erase(kind, id)) => a.contains(kind) && b.contains(id),
             (Self::History([a, b]), Need::History(kind, id)) => a.contains(kind) && b.covers(id),
             (Self::Events([a, b]), Need::Events(kind)) => a.covers(kind) && b.is_all(),
             (Self::View(names), Need::View(name))

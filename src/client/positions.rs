@@ -7,7 +7,7 @@ use std::str::FromStr;
 use phalanx_actors::Aggregate;
 use phalanx_actors::names::{InvalidPosition, Position, ShardId};
 
-use super::{Sent, Transacted};
+use super::{Erased, Sent, Transacted};
 
 /// The writes that a read must reflect: the last position in each shard.
 ///
@@ -46,6 +46,12 @@ impl From<&Self> for Positions {
 impl<A: Aggregate> From<&Sent<A>> for Positions {
     fn from(sent: &Sent<A>) -> Self {
         sent.positions()
+    }
+}
+
+impl From<&Erased> for Positions {
+    fn from(erased: &Erased) -> Self {
+        erased.positions()
     }
 }
 

@@ -142,7 +142,7 @@ fn encode<C: Serialize>(command: &C) -> Result<(&'static str, Bytes), Error> {
     Ok((name, Bytes::copy_from_slice(body.get().as_bytes())))
 }
 
-async fn submit(
+pub(super) async fn submit(
     client: &Client,
     draft: Result<(StreamName, Draft), Error>,
     wait: Option<Duration>,
@@ -150,6 +150,17 @@ async fn submit(
     let (stream, draft) = draft?;
     let sent = Box::pin(client.api().send(stream, draft.into_command(), wait));
     client.run(sent).await.map_err(Error::new)
+}
+
+/// The position of a command and, if it has an outcome, those of all its steps.
+pub(super) fn positions_of(accepted: &Accepted, settlement: &Settlement) -> Positions {
+    let mut positions = Positions::from(accepted.position);
+    if let Settlement::Settled(Some(saga)) = settlement {
+        for (&shard, &number) in &saga.positions {
+            positions.include(Position { shard, number });
+        }
+    }
+    positions
 }
 
 /// A rejection that this build cannot read, as from a newer leader, stays a problem with its code.
@@ -216,20 +227,15 @@ pub struct Outcome {
 
 impl<A: Aggregate> Sent<A> {
     fn new(accepted: Accepted, settlement: Settlement) -> Self {
-        let mut positions = Positions::from(accepted.position);
+        let positions = positions_of(&accepted, &settlement);
         let (settled, saga) = match settlement {
             Settlement::Unsettled => (false, None),
             Settlement::Settled(saga) => (true, saga),
         };
-        let outcome = saga.map(|saga| {
-            for (shard, number) in saga.positions {
-                positions.include(Position { shard, number });
-            }
-            Outcome {
-                sequence_number: saga.sequence_number,
-                events: saga.events.into_values().flatten().collect(),
-                rejections: saga.rejections,
-            }
+        let outcome = saga.map(|saga| Outcome {
+            sequence_number: saga.sequence_number,
+            events: saga.events.into_values().flatten().collect(),
+            rejections: saga.rejections,
         });
         Self {
             accepted,

@@ -11,7 +11,7 @@ use super::{Client, Error, Positions};
 use crate::http::Code;
 
 /// A read of an aggregate's current state from its leader. Awaiting it gives the state, or the error
-/// `aggregate-not-found`.
+/// `aggregate-not-found` or `aggregate-erased`.
 #[derive(Debug)]
 #[must_use = "a state is read only when this is awaited"]
 pub struct ReadState<'a, A> {
@@ -53,16 +53,19 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
         self
     }
 
-    /// The state, or `None` if there is no such aggregate. That includes an id which none can have.
+    /// The state, or `None` if there is no such aggregate. That includes an erased one, and an id which none can have.
     ///
     /// # Errors
     /// When the read is not justified or over its rate, or no leader answers.
     pub async fn optional(self) -> Result<Option<A::State>, Error> {
+        let absent = [
+            Code::AggregateNotFound,
+            Code::AggregateErased,
+            Code::InvalidId,
+        ];
         match self.versioned().await {
             Ok((state, _)) => Ok(Some(state)),
-            Err(error) if error.is(Code::AggregateNotFound) || error.is(Code::InvalidId) => {
-                Ok(None)
-            }
+            Err(error) if absent.iter().any(|code| error.is(*code)) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -36,6 +36,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         admin::projections::endpoints(),
         aggregates::command::endpoints(),
         aggregates::compare::endpoints(),
+        aggregates::erasure::endpoints(),
         aggregates::history::endpoints(),
         aggregates::list::endpoints(),
         aggregates::state::endpoints(),

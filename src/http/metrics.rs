@@ -36,9 +36,9 @@ const INBOX_COMMANDS: &str = "phalanx_inbox_commands_total";
 const READY: &str = "phalanx_ready";
 
 /// The statuses that this layer sends; a counter of each route for each.
-const STATUSES: [u16; 25] = [
-    200, 201, 202, 204, 304, 400, 401, 403, 404, 405, 408, 409, 412, 413, 414, 415, 421, 422, 428,
-    429, 431, 500, 503, 504, 507,
+const STATUSES: [u16; 26] = [
+    200, 201, 202, 204, 304, 400, 401, 403, 404, 405, 408, 409, 410, 412, 413, 414, 415, 421, 422,
+    428, 429, 431, 500, 503, 504, 507,
 ];
 
 /// The handles.

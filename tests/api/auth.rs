@@ -3,6 +3,7 @@
 mod audit;
 mod cli;
 mod cluster;
+mod erasure;
 mod fairness;
 mod filtered;
 mod grants;

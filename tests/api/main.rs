@@ -19,6 +19,7 @@ mod deploy;
 mod description;
 mod docs;
 mod effects;
+mod erasure;
 mod inbox;
 #[cfg(all(feature = "kafka", feature = "nats"))]
 mod outbox;

@@ -1,6 +1,7 @@
 //! The typed client, on one node and on every node of a cluster.
 
 mod cart;
+mod erasure;
 mod transactions;
 
 use std::time::Duration;

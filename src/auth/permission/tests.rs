@@ -15,6 +15,7 @@ fn a_grant_is_shown_as_it_was_written() {
         "read:account/{claim:https://example.com/a?b=c&d}:*",
         "transaction:*",
         "transaction:MoveMoney?from={claim:tenant}!*&to={claim:tenant}!*",
+        "erase:customer/{subject}",
         "events:account",
         "events:*/{claim:custom:tenant}:*",
         "view:accounts?owner={claim:https://example.com/a?b=c&d}",
@@ -30,6 +31,8 @@ fn a_condition_that_would_not_be_checked_is_refused() {
     for (text, error) in [
         ("read:account/*?owner=ada", GrantError::NoConditions),
         ("events:account?owner=ada", GrantError::NoConditions),
+        ("erase:account/*?owner=ada", GrantError::NoConditions),
+        ("erase:account", GrantError::Form("erase:TYPE/ID")),
         ("transaction:T?from", GrantError::Conditions),
         ("transaction:a/T", GrantError::Form("transaction:NAME")),
         ("command:a/*/B?", GrantError::Conditions),
@@ -71,6 +74,26 @@ fn commands_and_transactions_do_not_allow_each_other() {
     assert!(!bound("command:*/*/*", "ada").allows(Need::SomeTransaction("T")));
 }
 
+#[test]
+fn only_its_own_permission_allows_an_erasure() {
+    let own = bound("erase:customer/{subject}", "ada");
+    assert!(own.allows(Need::Erase("customer", "ada")));
+    for need in [
+        Need::Erase("customer", "bob"),
+        Need::Erase("account", "ada"),
+        Need::Read("customer", "ada"),
+        Need::AnyCommand,
+    ] {
+        assert!(!own.allows(need), "{need}");
+    }
+    for other in ["command:*/*/*", "read:*/*", "history:*/*", "operate"] {
+        assert!(
+            !bound(other, "ada").allows(Need::Erase("customer", "ada")),
+            "{other}"
+        );
+    }
+}
+
 /// The rule of 0.2.0: each part is `*`, `{subject}` or a name, and is compared whole.
 fn allowed_in_0_2(kind: &str, parts: &[String], subject: &str, need: Need<'_>) -> bool {
     let (needed, values) = match need {
@@ -85,6 +108,7 @@ fn allowed_in_0_2(kind: &str, parts: &[String], subject: &str, need: Need<'_>) -
         Need::Subscription(a) => ("subscription", vec![Some(a)]),
         Need::Transaction(_)
         | Need::SomeTransaction(_)
+        | Need::Erase(..)
         | Need::Inbox(_)
         | Need::Route(_)
         | Need::Metrics

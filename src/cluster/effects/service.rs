@@ -8,8 +8,9 @@ use bytes::Bytes;
 use futures_util::future::join;
 use jiff::Timestamp;
 use phalanx_actors::format::codec;
-use phalanx_actors::format::effects::Update;
-use phalanx_actors::names::ShardId;
+use phalanx_actors::format::effects::{PendingEffect, Update};
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{BoxFuture, Clock, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
@@ -228,12 +229,41 @@ impl Effects {
             .fetch_effects(range.starting_at(from), limit)
             .await?;
         Ok(Page {
-            effects: page.effects,
+            effects: self.without_erased_data(shard, page.effects).await?,
             next: page
                 .has_more
                 .then(|| page.next.unwrap_or_else(|| from.to_vec())),
             counts: self.journal.fetch_effect_counts(shard).await?,
         })
+    }
+
+    /// The effects of an erased aggregate are still delivered, but a listing shows nothing of their content.
+    async fn without_erased_data(
+        &self,
+        shard: ShardId,
+        mut effects: Vec<PendingEffect>,
+    ) -> Result<Vec<PendingEffect>, JournalError> {
+        // A schedule holds the data of its target.
+        let owner = |effect: &PendingEffect| match effect.id.source.aggregate_type() {
+            SCHEDULE_TYPE => effect.delivery.target.clone(),
+            _ => effect.id.source.clone(),
+        };
+        let owners: Vec<StreamName> = effects.iter().map(owner).collect();
+        let erasures = self.journal.read(move |journal| {
+            let erasures = owners.iter().map(|owner| journal.erasure(shard, owner));
+            erasures.collect::<Result<Vec<_>, JournalError>>()
+        });
+        let erasures = erasures.await?;
+        for (effect, erasure) in effects.iter_mut().zip(erasures) {
+            if erasure.is_some() {
+                effect.delivery.command.body.clear();
+                effect.correlation_id.clear();
+                if let Some(reason) = &mut effect.parked {
+                    "not shown, because the aggregate is erased".clone_into(reason);
+                }
+            }
+        }
+        Ok(effects)
     }
 }
 

@@ -192,13 +192,16 @@ fn authorize(
     let need = match rules.permission {
         Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
         Permission::Command => Need::SomeCommand(&first, &second, &third),
-        Permission::OperateOrOwn if caller.may(Need::Operate) => return Ok(()),
+        Permission::OperateOrOwn if caller.may(Need::Operate) || caller.may_erase_any() => {
+            return Ok(());
+        }
         Permission::PerItem if caller.may_read_any() => return Ok(()),
         Permission::PerCommand | Permission::PerItem | Permission::OperateOrOwn => Need::AnyCommand,
         Permission::Transaction => Need::SomeTransaction(&first),
         Permission::State if asks_for_the_past(parts)? => Need::History(&first, Some(&*second)),
         Permission::Read | Permission::State => Need::Read(&first, &second),
         Permission::History => Need::History(&first, Some(&*second)),
+        Permission::Erase => Need::Erase(&first, &second),
         Permission::AggregateList if caller.may_list(&first) => return Ok(()),
         Permission::AggregateList => Need::History(&first, None),
         Permission::ViewPage | Permission::ViewRow | Permission::ViewChanges => {

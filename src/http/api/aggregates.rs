@@ -1,8 +1,9 @@
-//! Handlers for commands, transactions, states, histories and types of aggregates.
+//! Handlers for commands, transactions, states, histories, erasures and types of aggregates.
 
 pub(crate) mod after_write;
 pub(crate) mod command;
 pub(crate) mod compare;
+pub(crate) mod erasure;
 pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod state;

@@ -8,6 +8,7 @@ use axum::extract::State;
 use bytes::{BufMut as _, BytesMut};
 use http::header::LINK;
 use http::{HeaderValue, StatusCode, request};
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::history::parts;
@@ -114,7 +115,8 @@ impl<'a> Exporter<'a> {
         record: &Record,
     ) -> Result<(), ExportError> {
         let (stream, kind) = (&record.stream, record.stream.aggregate_type());
-        if kind.starts_with('_') || !(self.wanted.is_empty() || self.wanted.contains(&kind)) {
+        let is_wanted = self.wanted.is_empty() || self.wanted.contains(&kind);
+        if kind.starts_with('_') || !is_wanted || erasure::is_erased(record) {
             return Ok(());
         }
         if self.types.get(kind).is_none() {

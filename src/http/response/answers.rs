@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use phalanx_actors::format::erasure::{NOT_FOUND_CODE, REFUSED_CODE};
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
 use phalanx_actors::runtime::types::InvalidTransaction;
@@ -42,6 +43,9 @@ impl From<RequestError> for Problem {
             }
             RequestError::FormatGate | RequestError::Plain(_) => Failure::from(error),
         };
+        if failure.is_erased() {
+            return Self::new(Code::AggregateErased, failure.detail);
+        }
         let problem = Self::new(code_of(failure.kind), failure.detail);
         // Only statuses that tell when to come back carry Retry-After.
         let waits = matches!(
@@ -87,6 +91,17 @@ pub(crate) fn refusal(answer: Answer) -> Problem {
             Code::Internal,
             "the command model returned a response of the wrong type",
         ),
+    }
+}
+
+/// The problem of an erasure that was not accepted. A scheduled one stores "not found" as a rejection.
+pub(crate) fn erasure_refusal(answer: Answer) -> Problem {
+    match answer {
+        Answer::Rejected { code, detail, .. } if code == REFUSED_CODE => {
+            Problem::new(Code::ErasureRefused, detail)
+        }
+        Answer::Rejected { code, .. } if code == NOT_FOUND_CODE => not_found(),
+        other => refusal(other),
     }
 }
 
@@ -199,6 +214,22 @@ mod tests {
             (FailureKind::Hypothesis, 422),
         ] {
             assert_eq!(status(kind), expected, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn an_erased_aggregate_is_410_and_a_domains_rejection_of_that_name_is_not() {
+        let stream = phalanx_actors::names::StreamName::new("customer", "c-1").unwrap();
+        let erased = Problem::from(Failure::erased(&stream));
+        assert_eq!(erased.code(), Code::AggregateErased);
+        assert_eq!(erased.member("pointer"), None);
+        for code in ["aggregate-erased", REFUSED_CODE] {
+            let rejected = refusal(Answer::Rejected {
+                code: code.into(),
+                detail: "no".into(),
+                fields: serde_json::Map::new(),
+            });
+            assert_eq!(rejected.code(), Code::CommandRejected);
         }
     }
 

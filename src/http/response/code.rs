@@ -150,6 +150,11 @@ codes! {
         "The aggregate does not exist"
         "The aggregate has no events or, for a read of a past state, had none at that time."
         "Check the id. An aggregate exists once it has an event.";
+    NotErased "not-erased" NOT_FOUND false NotApplied
+        "The aggregate is not erased"
+        "The aggregate exists and has not been erased, or it never existed. An erasure that is scheduled \
+         counts only once it has run."
+        "Check the id. POST to the aggregate's `/erase` erases it.";
     UnknownView "unknown-view" NOT_FOUND false NotApplied
         "There is no such view"
         "This node has no projection with the name in the path, or has projections turned off."
@@ -162,7 +167,8 @@ codes! {
          view includes the write.";
     ScheduleNotFound "schedule-not-found" NOT_FOUND false NotApplied
         "No command is scheduled under this id"
-        "The id is not the `schedule_id` of a command that was sent with `at` or `delay`."
+        "The id is not the `schedule_id` of a command that was sent with `at` or `delay`, or the schedule was \
+         purged with its erased target."
         "Take the id from the 202 reply, or follow its `Location`.";
     EffectNotFound "effect-not-found" NOT_FOUND false NotApplied
         "There is no such effect"
@@ -261,6 +267,17 @@ codes! {
          never move; an earlier request that got no response may have created it. `backup-off`: the node \
          has no backup.url."
         "Choose another name, or set backup.url on all members and restart them.";
+    ErasureRefused "erasure-refused" CONFLICT false NotApplied
+        "The aggregate cannot be erased"
+        "The aggregate's type allows no erasure, or none in the aggregate's current state. `detail` has \
+         the type's reason."
+        "Bring the aggregate into a state that allows it, for instance by closing it, and erase again. A \
+         type allows erasures by implementing `Aggregate::erase`.";
+    AggregateErased "aggregate-erased" GONE false NotApplied
+        "The aggregate is erased"
+        "The aggregate was erased, so it has no state or history and takes no command. A retry of an \
+         earlier command gets this answer too, whether or not that command was stored."
+        "Delete your copies of its data. The id cannot be used again: create a new aggregate under another.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"
         "The If-Match or If-None-Match condition failed: another command changed the aggregate, or it \

@@ -56,7 +56,7 @@ pub(crate) enum Permission {
     Transaction,
     /// Some `command:` or `read:` permission. The handler must check each item of the list.
     PerItem,
-    /// `operate`, or else some `command:` permission, for which the handler serves only the caller's own.
+    /// `operate`, or else some `command:` or `erase:` permission, for which the handler serves only the caller's own.
     OperateOrOwn,
     /// `read:` for the aggregate in the path.
     Read,
@@ -64,6 +64,8 @@ pub(crate) enum Permission {
     State,
     /// `history:` for the aggregate in the path.
     History,
+    /// `erase:` for the aggregate in the path. Requests that change something are audited.
+    Erase,
     /// `history:` for ids of the type in the path. The handler must list only those.
     AggregateList,
     /// `view:` for the view in the path. A row filter is added to the request.
@@ -107,6 +109,7 @@ impl Permission {
             | Self::Read
             | Self::State
             | Self::History
+            | Self::Erase
             | Self::AggregateList
             | Self::ViewPage
             | Self::ViewRow

@@ -17,7 +17,7 @@ use tower_service::Service as _;
 
 use super::router;
 use crate::cluster::effects::outcome::Settlement;
-use crate::http::api::aggregates::{command, state, transaction};
+use crate::http::api::aggregates::{command, erasure, state, transaction};
 use crate::http::api::app::App;
 use crate::http::api::effects::wait;
 use crate::http::api::query_proxy::{InProcess, MAX_ANSWER};
@@ -181,6 +181,12 @@ impl LocalApi {
         let read = timeout(limit, state::fresh(app, stream, after)).await;
         let (view, _) = read.map_err(|_| timed_out(false, limit))??;
         Ok(view)
+    }
+
+    /// Whether no file holds the data of an erased aggregate any more.
+    pub(crate) async fn is_purged(&self, stream: &StreamName) -> Result<bool, Problem> {
+        let status = erasure::status(&self.app, stream).await?;
+        Ok(status.waiting_for.is_empty())
     }
 
     /// The last position of every shard, according to its leader.

@@ -86,6 +86,13 @@ impl Aggregate for Cart {
         }
     }
 
+    fn erase(state: &State, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        match state.cents {
+            0 => Ok(()),
+            _ => Err("the cart is not empty"),
+        }
+    }
+
     fn justifications() -> Vec<Justification> {
         vec![Justification {
             name: "checkout",

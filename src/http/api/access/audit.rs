@@ -1,6 +1,6 @@
 //! Records operator actions, and answers `GET /v1/audit`.
 //!
-//! What is audited follows from the route: every request that is admitted by `operate` and is not a
+//! What is audited follows from the route: every request that is admitted by `operate` or `erase:` and is not a
 //! read. An action does not wait for a quorum, because operators act when there is none. It is logged
 //! before it runs, and stored afterwards as soon as that is possible.
 
@@ -124,9 +124,11 @@ pub(crate) fn begin(
         permission,
         Permission::Operate | Permission::OperateOnData | Permission::OperateOrOwn
     );
-    let caller = caller(parts).filter(|caller| takes_operate && caller.may(Need::Operate))?;
+    let erases = permission == Permission::Erase;
+    let caller = caller(parts).filter(|it| erases || (takes_operate && it.may(Need::Operate)))?;
     let (time, method) = (Timestamp::now().to_string(), parts.method.as_str());
-    let text = std::str::from_utf8(body).ok();
+    // The trail is never purged, and the body of an erasure could name the person.
+    let text = std::str::from_utf8(body).ok().filter(|_| !erases);
     let text = text.filter(|text| (1..=MAX_BODY_BYTES).contains(&text.len()));
     let (principal, path) = (caller.principal(), parts.uri.path());
     tracing::info!(principal, method, path, "operator action");

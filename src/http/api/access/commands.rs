@@ -4,6 +4,7 @@
 //! read only for a caller who has no grant without conditions.
 
 use http::request;
+use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::StreamName;
 use serde_json::Value;
 
@@ -54,11 +55,15 @@ pub(crate) fn may_send(
     command: &str,
     body: &[u8],
 ) -> bool {
-    let need = Need::Command(target.aggregate_type(), target.id(), command);
+    let (kind, id) = (target.aggregate_type(), target.id());
+    if command == ERASE_COMMAND {
+        return may(app, parts, Need::Erase(kind, id));
+    }
+    let need = Need::Command(kind, id, command);
     matches!(decide(app, parts, need, body), Verdict::Allowed)
 }
 
-/// Checks that the caller may send a command with this body.
+/// Checks that the caller may send a command with this body. No `command:` permission covers an erasure.
 ///
 /// # Errors
 /// 403 `forbidden`; 400 `malformed-body` for a body that could not be checked and is no command anyway.
@@ -70,6 +75,9 @@ pub(crate) fn require_body(
     body: &[u8],
 ) -> Result<(), Box<Problem>> {
     let (kind, id) = (target.aggregate_type(), target.id());
+    if command == ERASE_COMMAND {
+        return require(app, parts, Need::Erase(kind, id));
+    }
     let need = Need::Command(kind, id, command);
     let verdict = decide(app, parts, need, body);
     if matches!(verdict, Verdict::Allowed) {

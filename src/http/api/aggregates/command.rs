@@ -76,7 +76,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Response::new(422, "command-rejected, idempotency-key-reused")
                     .content("application/problem+json", refused),
             )
-            .problems(&[404, 412, 500, 503, 504, 507]),
+            .problems(&[404, 410, 412, 500, 503, 504, 507]),
     ]
 }
 
@@ -155,6 +155,40 @@ pub(crate) struct Command {
 }
 
 impl Command {
+    pub(super) fn new(
+        stream: StreamName,
+        name: String,
+        body: Bytes,
+        headers: CommandHeaders,
+        dry_run: bool,
+    ) -> Self {
+        Self {
+            stream,
+            envelope: CommandEnvelope::new(CommandRequest {
+                command: name,
+                body,
+                idempotency_key: headers.idempotency_key,
+                key_is_new: false,
+                request_id: None,
+                precondition: headers.condition.first,
+                representation: headers.prefer == Some(Return::Representation),
+                dry_run,
+                traceparent: headers.trace.map(|trace| trace.as_str().into()),
+                origin: headers.origin,
+            }),
+            others: headers.condition.others,
+        }
+    }
+
+    /// Stores it for later, and answers 202.
+    pub(super) async fn schedule(self, app: &App, when: When) -> Answered {
+        if !self.others.is_empty() {
+            let detail = "If-Match takes one entity tag on a scheduled command";
+            return Err(Problem::header("If-Match", detail).into());
+        }
+        scheduled::create(app, self.stream, self.envelope.request, when).await
+    }
+
     /// Sends it under each sequence number that its condition allows.
     pub(crate) async fn route(&self, app: &App, within: Duration) -> Result<Answer, RequestError> {
         let Self {
@@ -199,17 +233,17 @@ impl Command {
 }
 
 /// What a command's query says.
-struct Options {
-    dry_run: bool,
+pub(super) struct Options {
+    pub(super) dry_run: bool,
     /// Until when to wait for its effects.
-    wait_until: Option<Instant>,
+    pub(super) wait_until: Option<Instant>,
     /// Until when to read the state for the reply, if that is asked for.
-    state_until: Option<Instant>,
-    when: Option<When>,
+    pub(super) state_until: Option<Instant>,
+    pub(super) when: Option<When>,
 }
 
 impl Options {
-    fn read(app: &App, parts: &request::Parts) -> Result<Self, Problem> {
+    pub(super) fn read(app: &App, parts: &request::Parts) -> Result<Self, Problem> {
         let names = ["dry_run", "wait", "state", "at", "delay"];
         let [dry_run, wait, state, at, delay] = query::parse(parts.uri.query(), names)?;
         let dry_run = dry_run.map_or(Ok(false), |value| query::boolean("dry_run", &value))?;
@@ -273,34 +307,9 @@ pub(crate) async fn answer(
     let body = body::read(app, &parts.headers, body, &mut timer).await?;
     access::require_body(app, parts, &stream, &name, &body)?;
     let prefer = headers.prefer;
-    let command = Command {
-        stream,
-        envelope: CommandEnvelope::new(CommandRequest {
-            command: name,
-            body,
-            idempotency_key: headers.idempotency_key,
-            key_is_new: false,
-            request_id: None,
-            precondition: headers.condition.first,
-            representation: prefer == Some(Return::Representation),
-            dry_run,
-            traceparent: headers.trace.map(|trace| trace.as_str().into()),
-            origin: headers.origin,
-        }),
-        others: headers.condition.others,
-    };
+    let command = Command::new(stream, name, body, headers, dry_run);
     if let Some(when) = when {
-        if !command.others.is_empty() {
-            let detail = "If-Match takes one entity tag on a scheduled command";
-            return Err(Problem::header("If-Match", detail).into());
-        }
-        return Box::pin(scheduled::create(
-            app,
-            command.stream,
-            command.envelope.request,
-            when,
-        ))
-        .await;
+        return Box::pin(command.schedule(app, when)).await;
     }
     let limit = app.limits.request_timeout();
     let answered = {

@@ -63,7 +63,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(read_conditions())
             .response(versioned(200, "Both states and their difference.").content(JSON, diff_schema()))
             .response(versioned(304, "Still at this sequence number."))
-            .problems(&[400, 404, 412, 500, 503]),
+            .problems(&[400, 404, 410, 412, 500, 503]),
         Endpoint::post("/v1/aggregates/{type}/{id}/what-if", what_if)
             .access(Permission::History, NodeRole::Gateway)
             .describe("askWhatIf", Tag::AGGREGATES, "Replay with hypothetical events")
@@ -80,7 +80,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             ])
             .body_schema(question)
             .response(versioned(200, "The actual and the hypothetical state.").content(JSON, states))
-            .problems(&[404, 412, 422, 500, 503]),
+            .problems(&[404, 410, 412, 422, 500, 503]),
     ]
 }
 

@@ -12,6 +12,7 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent, parts};
 use serde_json::json;
 
+use super::erasure::refuse_erased;
 use crate::cluster::listing;
 use crate::http::api::Endpoint;
 use crate::http::api::app::App;
@@ -52,7 +53,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 limit(DEFAULT_LIMIT),
             ])
             .response(page)
-            .problems(&[400, 404, 500, 503]),
+            .problems(&[400, 404, 410, 500, 503]),
     ]
 }
 
@@ -133,8 +134,11 @@ async fn read_back(
     limit: u64,
 ) -> Result<HistoryPage, Problem> {
     let (router, within) = (&app.router, app.limits.answer_within());
-    let last = listing::last_sequence(router, stream, within).await?;
-    let newest = newest.min(last.ok_or_else(not_found)?);
+    let Some(last) = listing::last_sequence(router, stream, within).await? else {
+        refuse_erased(app, stream).await?;
+        return Err(not_found());
+    };
+    let newest = newest.min(last);
     let mut span = limit.min(newest).max(1);
     loop {
         let before = newest.saturating_sub(span);

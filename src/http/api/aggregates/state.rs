@@ -95,7 +95,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(read_conditions())
             .response(versioned(200, "The state.").content(JSON, view))
             .response(versioned(304, "Still at this sequence number."))
-            .problems(&[400, 403, 404, 409, 412, 428, 429, 500, 503]),
+            .problems(&[400, 403, 404, 409, 410, 412, 428, 429, 500, 503]),
     ]
 }
 

@@ -114,7 +114,7 @@ fn with_replies(endpoint: Endpoint, refused: Value) -> Endpoint {
             Response::new(422, "command-rejected, idempotency-key-reused")
                 .content("application/problem+json", refused),
         )
-        .problems(&[404, 412, 500, 503, 504, 507])
+        .problems(&[404, 410, 412, 500, 503, 504, 507])
 }
 
 /// What the query and the headers of a transaction say.

@@ -152,6 +152,8 @@ struct Shown<'a> {
     sequence_number: u64,
     target: String,
     command: &'a str,
+    /// `None` if it holds data of an erased aggregate.
+    #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<&'a RawValue>,
     timer: Option<&'a str>,
     due: Option<Timestamp>,

@@ -15,6 +15,7 @@ use super::client;
 use crate::auth::Need;
 use crate::cluster::effects::steps::{self, Saga, SagaStep, StepState};
 use crate::cluster::listing;
+use crate::http::api::aggregates::erasure::refuse_erased;
 use crate::http::api::app::App;
 use crate::http::api::extract::{AggregatePath, AppState};
 use crate::http::api::streams::scan::{self, Progress, Scan, Scope};
@@ -84,7 +85,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Its status and steps.",
                 object(&["status", "complete", "steps"], saga),
             )
-            .problems(&[400, 404, 503, 504]),
+            .problems(&[400, 404, 410, 503, 504]),
     ]
 }
 
@@ -215,6 +216,7 @@ async fn show(
     let from = from.map_or(Ok(1), |it| {
         query::number("from_sequence", &it, 1..=u64::MAX)
     })?;
+    refuse_erased(&app, &stream).await?;
     let saga = follow(&app, &stream, from).await?;
     let may_read = |stream: &StreamName| {
         let history = Need::History(stream.aggregate_type(), Some(stream.id()));

@@ -10,6 +10,7 @@ use http::header::LOCATION;
 use http::{HeaderValue, StatusCode, request};
 use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
+use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::StreamName;
@@ -27,6 +28,7 @@ use crate::cluster::effects::schedule::{
 };
 use crate::http::api::Endpoint;
 use crate::http::api::access;
+use crate::http::api::aggregates::erasure::{refuse_erased, scheduled_reply};
 use crate::http::api::app::App;
 use crate::http::api::extract::{AppState, Segments};
 use crate::http::api::segments::decode;
@@ -56,7 +58,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Its status, and its reply if it has run.",
                 reference("Schedule"),
             )
-            .problems(&[400, 404, 503]),
+            .problems(&[400, 404, 410, 503]),
         Endpoint::delete("/v1/scheduled/{schedule_id}", cancel)
             .access(Permission::OperateOrOwn, NodeRole::Gateway)
             .describe(
@@ -65,7 +67,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Cancel a pending scheduled command",
             )
             .reply_schema(200, "It is cancelled.", reference("Schedule"))
-            .problems(&[400, 404, 409, 503, 504, 507]),
+            .problems(&[400, 404, 409, 410, 503, 504, 507]),
     ]
 }
 
@@ -102,7 +104,8 @@ pub(crate) async fn create(
 ) -> Answered {
     let types = app.router.types();
     let (kind, name) = (target.aggregate_type(), &request.command);
-    if let Err(failure) = types.check_command(kind, name, &request.body, false) {
+    let is_erasure = name == ERASE_COMMAND;
+    if let Err(failure) = types.check_command(kind, name, &request.body, is_erasure) {
         // It may be the retry of a command that was scheduled under a looser schema.
         let parses = types.check_command(kind, name, &request.body, true).is_ok();
         if !(parses && Box::pin(key::has_schedule(app, &target, &request)).await?) {
@@ -248,7 +251,7 @@ fn not_found() -> Problem {
 }
 
 /// A schedule is seen and cancelled by those who may send its command, and only by its own principal
-/// or an operator, because it holds a stored reply.
+/// or an operator, because it holds a stored reply. Of an erased target's schedules, only erasures are seen.
 async fn permitted(
     app: &App,
     parts: &request::Parts,
@@ -275,19 +278,24 @@ async fn permitted(
         let detail = "the command under this id is somebody else's, or the caller may not send it";
         return Err(access::refuse(app, parts, detail));
     }
+    if command != ERASE_COMMAND {
+        refuse_erased(app, target).await?;
+    }
     Ok((stream, state))
 }
 
 async fn read(app: &App, stream: &StreamName) -> Result<ScheduleState, Problem> {
-    match app
+    let (answer, _) = app
         .router
         .read_fresh(stream, app.limits.answer_within())
-        .await
-        .0?
-    {
-        Answer::State(view) => serde_json::from_str(view.state.get()).map_err(internal),
-        Answer::NotFound => Err(not_found()),
-        other => Err(refusal(other)),
+        .await;
+    match answer.map_err(Problem::from) {
+        Ok(Answer::State(view)) => serde_json::from_str(view.state.get()).map_err(internal),
+        Ok(Answer::NotFound) => Err(not_found()),
+        Ok(other) => Err(refusal(other)),
+        // The purge of its target has erased it.
+        Err(problem) if problem.code() == Code::AggregateErased => Err(not_found()),
+        Err(problem) => Err(problem),
     }
 }
 
@@ -367,13 +375,10 @@ fn render(
     };
     let reply = outcome.map(|outcome| {
         let answer = outcome.into_answer(false);
-        let (_, body) = command_reply(
-            app,
-            parts,
-            &scheduled.target,
-            &scheduled.command,
-            Ok(answer),
-        );
+        let body = match scheduled.command.as_str() {
+            ERASE_COMMAND => scheduled_reply(app, parts, &scheduled.target, answer),
+            command => command_reply(app, parts, &scheduled.target, command, Ok(answer)).1,
+        };
         serde_json::from_slice(&body)
     });
     rendered(&Shown {

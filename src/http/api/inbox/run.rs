@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt as _, stream};
 use http::request::Parts;
 use phalanx_actors::format::effects::JsonCommand;
+use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Origin, Precondition};
@@ -42,7 +43,7 @@ pub(super) struct CommandResult {
     outcome: &'static str,
     /// The code of the rejection.
     rejection: Option<String>,
-    /// Where the outcome is stored, for `after=`; null for a conflict.
+    /// Where the outcome is stored, for `after=`; null for a conflict or an erased aggregate.
     position: Option<String>,
     /// Whether the event was handled before.
     replayed: bool,
@@ -150,8 +151,8 @@ impl<'a> Run<'a> {
             position: None,
             replayed: true,
         };
-        match self.send(&sent.target, envelope).await? {
-            Answer::Accepted(reply) => {
+        match self.send(&sent.target, envelope).await {
+            Ok(Answer::Accepted(reply)) => {
                 let outcome = Outcome::of(&reply).map_err(Problem::from)?;
                 result.replayed = reply.replayed;
                 result.position = Some(outcome.position.to_string());
@@ -162,8 +163,15 @@ impl<'a> Run<'a> {
                 };
             }
             // The key has an outcome, so this is a repeat by `source` and `id`.
-            Answer::KeyReused => {}
-            other => return Err(Box::new(refusal(other))),
+            Ok(Answer::KeyReused) => {}
+            Ok(other) => return Err(Box::new(refusal(other))),
+            // That is final, and an error would only make the sender repeat the event.
+            Err(problem) if problem.code() == Code::AggregateErased => {
+                result.outcome = "rejected";
+                result.rejection = Some(ERASED_CODE.to_owned());
+                result.replayed = false;
+            }
+            Err(problem) => return Err(problem),
         }
         self.report(event, sent, &result);
         Ok(result)

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::FeedCursor;
@@ -70,7 +71,7 @@ pub(crate) fn limit(value: Option<&str>) -> Result<usize, Problem> {
     Ok(usize::try_from(limit).unwrap_or_default())
 }
 
-/// The aggregate type and the times that a search is limited to. Hidden types are never in it.
+/// The aggregate type and the times that a search is limited to. Hidden types and erased aggregates are never in it.
 #[derive(Debug)]
 pub(crate) struct Scope<'a> {
     pub(crate) aggregate_type: Option<&'a str>,
@@ -103,6 +104,7 @@ impl<'a> Scope<'a> {
     pub(crate) fn contains(&self, record: &Record) -> bool {
         let kind = record.stream.aggregate_type();
         !is_hidden(record)
+            && !erasure::is_erased(record)
             && self.aggregate_type.is_none_or(|wanted| wanted == kind)
             && self.time_us.contains(&record.time_us)
     }

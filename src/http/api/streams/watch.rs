@@ -64,12 +64,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "An endless stream. The first message, `state`, has the state. Each `change` names the \
                  events since the previous message and has the state after them. States are replayed \
                  from committed events, so no justification is needed. `id` is the sequence number. A \
-                 keepalive comment is sent every 15 seconds.",
+                 keepalive comment is sent every 15 seconds. An erasure ends the stream with an `error`.",
             )
             .specialized_as("watch")
             .parameters(sse::resume_parameters())
             .response(Response::text("text/event-stream", "Messages with the aggregate's state."))
-            .problems(&[400, 404, 409, 500, 503]),
+            .problems(&[400, 404, 409, 410, 500, 503]),
     ]
 }
 
@@ -351,7 +351,9 @@ impl Watcher {
             }
             Err(problem) => {
                 let code = problem.code().describe().name;
-                tracing::error!(code, detail = problem.detail(), "a watch ended");
+                if problem.code() != Code::AggregateErased {
+                    tracing::error!(code, detail = problem.detail(), "a watch ended");
+                }
                 self.ended = true;
                 let mut out = BytesMut::new();
                 sse::put_error(&mut out, code, problem.detail());

@@ -12,6 +12,7 @@ use phalanx_actors::runtime::envelope::CommandEnvelope;
 use ring::digest::{SHA256, digest};
 
 use super::{read, stream_of};
+use crate::http::api::aggregates::erasure::refuse_erased;
 use crate::http::api::app::App;
 use crate::http::response::answers::refusal;
 use crate::http::response::code::Code;
@@ -20,7 +21,7 @@ use crate::http::response::problem::Problem;
 /// The code of a reservation. It is stored, and never shown.
 const RESERVED: &str = "scheduled";
 
-/// The same key for the same aggregate names the same schedule, for ever.
+/// The same key for the same aggregate names the same schedule, for ever. An erased target gets none.
 pub(super) async fn schedule_id(
     app: &App,
     target: &StreamName,
@@ -37,7 +38,7 @@ pub(super) async fn schedule_id(
         return Err(Failure::format_gate().into());
     }
     if key.is_some() && exists(app, &format_2_id).await? {
-        return Ok(format_2_id);
+        return refuse_erased(app, target).await.map(|()| format_2_id);
     }
     let id = match is_format_3 {
         true => schedule_id::beside(target, &format_2_id),
@@ -45,7 +46,7 @@ pub(super) async fn schedule_id(
     };
     match key {
         Some(_) => reserve(app, target, request, id, is_format_3).await,
-        None => Ok(id),
+        None => refuse_erased(app, target).await.map(|()| id),
     }
 }
 

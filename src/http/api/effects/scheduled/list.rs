@@ -3,6 +3,7 @@
 use axum::extract::State;
 use http::request;
 use jiff::Timestamp;
+use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::{InvalidId, is_valid_id};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -97,7 +98,11 @@ async fn list(State(app): AppState, parts: request::Parts) -> Answered {
     let listed = listing::list(client(&app), &filter, &cursor, limit).await;
     let (schedules, next) = listed.map_err(Problem::from)?;
     let is_visible = |it: &&Scheduled| {
-        let need = Need::SomeCommand(it.target.aggregate_type(), it.target.id(), &it.command);
+        let (kind, id) = (it.target.aggregate_type(), it.target.id());
+        let need = match it.command.as_str() {
+            ERASE_COMMAND => Need::Erase(kind, id),
+            command => Need::SomeCommand(kind, id, command),
+        };
         is_operator || access::may(&app, &parts, need)
     };
     rendered(&Page {

@@ -1,0 +1,328 @@
+//! Erases an aggregate, starts the purge, and shows how far either has come.
+//!
+//! An erasure is a built-in command, so it takes the query and the headers of one.
+
+use axum::body::Body;
+use axum::extract::State;
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode, request};
+use phalanx_actors::format::erasure::ERASE_COMMAND;
+use phalanx_actors::format::variant;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::{Accepted, Answer, Failure, FailureKind};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::command::{self, Command, Options};
+use crate::cluster::effects::outcome::Settlement;
+use crate::erasure::{self, Obstacle, Status};
+use crate::http::api::Endpoint;
+use crate::http::api::app::App;
+use crate::http::api::effects::wait;
+use crate::http::api::extract::{AggregatePath, AppState, NoQuery};
+use crate::http::api::problem_reply::problem_reply_under;
+use crate::http::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY, POSITION};
+use crate::http::response::answers::{erasure_refusal, timed_out};
+use crate::http::response::code::Code;
+use crate::http::response::problem::Problem;
+use crate::http::response::{Answered, Content, Reply, json, rendered};
+use crate::http::routes::operation::{
+    JSON, Response, Tag, any_object, array, integer, object, string,
+};
+use crate::http::routes::{NodeRole, Permission};
+use crate::util::failpoints::crash_point;
+
+/// What an erasure shares with a command.
+const COMMAND_PARAMETERS: [&str; 7] = [
+    "dry_run",
+    "Idempotency-Key",
+    "If-Match",
+    "traceparent",
+    "wait",
+    "at",
+    "delay",
+];
+
+/// None is listed again for each type: that would rename the operation of a command called `Erase`.
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let is_shared = |it: &Value| COMMAND_PARAMETERS.iter().any(|name| it["name"] == *name);
+    let erased = json!({
+        "aggregate_type": string(),
+        "aggregate_id": string(),
+        "position": string(),
+        "settled": {"type": "boolean"},
+        "outcome": any_object(),
+    });
+    let erased = object(&["aggregate_type", "aggregate_id", "position"], erased);
+    let erased = Response::new(200, "The aggregate is erased.")
+        .header("Phalanx-Position", "For `after=` of a later read.")
+        .header("Idempotent-Replay", "`true` if it was erased before.")
+        .content(JSON, erased);
+    let scheduled = Response::new(
+        202,
+        "Scheduled. The body is JSON with `schedule_id` and `due`.",
+    );
+    let mut waiting_for = array(string());
+    waiting_for["description"] = "`purge`, `effects`, `node-N`, `backup` or `timeline-T`.".into();
+    let state = json!({"type": "string", "enum": ["erased", "purged"]});
+    let status = json!({"state": state, "waiting_for": waiting_for});
+    let count = |description: &str| json!({"type": "integer", "description": description});
+    let progress = json!({
+        "erased": count("Erased aggregates that wait for the next purge."),
+        "due": count("Those whose purge is due and has not begun."),
+        "blocked": count("Those whose purge is due and waits for their effects."),
+        "shards": integer(),
+        "shards_purged": count("Shards that have finished every purge that is due."),
+        "waiting_for": waiting_for,
+    });
+    let required = [
+        "erased",
+        "due",
+        "blocked",
+        "shards",
+        "shards_purged",
+        "waiting_for",
+    ];
+    vec![
+        Endpoint::post("/v1/aggregates/{type}/{id}/erase", erase)
+            .access(Permission::Erase, NodeRole::Gateway)
+            .describe("eraseAggregate", Tag::AGGREGATES, "Erase an aggregate")
+            .details(
+                "Hides the aggregate for ever, if its type allows that; the next purge removes its data. \
+                 A repeat gets the same reply. The request has no body.",
+            )
+            .parameters(command::parameters().into_iter().filter(is_shared))
+            .response(erased)
+            .response(scheduled.header("Location", "The schedule."))
+            .problems(&[400, 404, 409, 410, 412, 415, 422, 500, 503, 504, 507]),
+        Endpoint::get("/v1/aggregates/{type}/{id}/erasure", show_status)
+            .access(Permission::Erase, NodeRole::Gateway)
+            .describe("readErasure", Tag::AGGREGATES, "Show whether an erased aggregate is purged")
+            .details("`purged` means that no file of any member or of the backup holds its data.")
+            .reply_schema(200, "It is erased.", object(&["state", "waiting_for"], status))
+            .problems(&[400, 404, 500, 503]),
+        Endpoint::get("/v1/erasures", show_progress)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("readPurge", Tag::OPERATION, "Show the progress of the purge")
+            .details("Every purge that is due has finished once `waiting_for` is empty.")
+            .reply_schema(200, "Counts for the whole cluster.", object(&required, progress))
+            .problems(&[400, 500, 503]),
+        Endpoint::post("/v1/erasures/purge", purge)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("startPurge", Tag::OPERATION, "Purge the erased aggregates now")
+            .details("Their erasure can no longer be undone afterwards.")
+            .reply_schema(
+                202,
+                "The purge is due.",
+                object(
+                    &["aggregates"],
+                    json!({"aggregates": count("Erased aggregates that waited for it.")}),
+                ),
+            )
+            .problems(&[400, 500, 503, 504, 507]),
+    ]
+}
+
+/// `POST /v1/aggregates/{type}/{id}/erase`.
+async fn erase(
+    State(app): AppState,
+    AggregatePath(stream): AggregatePath,
+    mut parts: request::Parts,
+    body: Body,
+) -> Answered {
+    let Options {
+        dry_run,
+        wait_until,
+        state_until,
+        when,
+    } = Options::read(&app, &parts)?;
+    if state_until.is_some() {
+        return Err(Problem::query("state", "an erased aggregate has no state").into());
+    }
+    let detail = "an erasure has no fields; give `dry_run`, `wait`, `at` or `delay` in the query";
+    refuse_fields(body, detail).await?;
+    // Some clients give an empty body the media type of a form.
+    parts.headers.remove(CONTENT_TYPE);
+    let headers = CommandHeaders::read(&parts.headers, app.callers.principal(&parts)?)?;
+    let name = ERASE_COMMAND.to_owned();
+    let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
+    if let Some(when) = when {
+        if !app.router.accepts_format_3().await {
+            return Err(Problem::from(Failure::format_gate()).into());
+        }
+        return Box::pin(command.schedule(&app, when)).await;
+    }
+    command.envelope = CommandEnvelope::erase(command.envelope.request);
+    let limit = app.limits.request_timeout();
+    let routed = Box::pin(command.route(&app, app.limits.answer_within()));
+    let answer = tokio::time::timeout(limit, routed).await;
+    crash_point!("http::before_reply");
+    let answer = answer.map_err(|_| timed_out(!dry_run, limit))?;
+    let accepted = match answer.map_err(Problem::from)? {
+        Answer::Accepted(accepted) => accepted,
+        other => return Err(erasure_refusal(other).into()),
+    };
+    let settled = match wait_until {
+        None => None,
+        Some(_) if dry_run && !accepted.replayed => Some(Settlement::Settled(None)),
+        Some(until) => Some(Box::pin(wait::until(&app, &accepted, until)).await),
+    };
+    let mut reply = at_position(json(render_erased(&accepted)), accepted.position);
+    if accepted.replayed {
+        let replay = HeaderValue::from_static("true");
+        reply.headers_mut().insert(IDEMPOTENT_REPLAY, replay);
+    }
+    Ok(match settled {
+        None => reply,
+        Some(settled) => reply.map(|body| Content(wait::added_to(&body, &settled).into())),
+    })
+}
+
+/// Neither an erasure nor a purge may ignore a body such as `{"dry_run": true}`.
+async fn refuse_fields(body: Body, detail: &'static str) -> Result<(), Problem> {
+    // Admission has read it, within the limits of size and time.
+    let body = axum::body::to_bytes(body, usize::MAX).await;
+    let body = body.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
+    let text = variant::as_utf8(&body);
+    let fields = serde_json::from_slice::<Option<Map<String, Value>>>(&text);
+    if text.trim_ascii().is_empty() || fields.is_ok_and(|it| it.is_none_or(|it| it.is_empty())) {
+        return Ok(());
+    }
+    Err(Problem::new(Code::MalformedBody, detail).with("pointer", ""))
+}
+
+fn render_erased(accepted: &Accepted) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Erased<'a> {
+        aggregate_type: &'a str,
+        aggregate_id: &'a str,
+        position: String,
+    }
+    let erased = Erased {
+        aggregate_type: accepted.stream.aggregate_type(),
+        aggregate_id: accepted.stream.id(),
+        position: accepted.position.to_string(),
+    };
+    // Strings always have a JSON form.
+    serde_json::to_vec(&erased).unwrap_or_default()
+}
+
+fn at_position(mut reply: Reply, position: Position) -> Reply {
+    if let Ok(position) = HeaderValue::try_from(position.to_string()) {
+        reply.headers_mut().insert(POSITION, position);
+    }
+    reply
+}
+
+/// The body that the route would have given for the outcome of a scheduled erasure.
+pub(crate) fn scheduled_reply(
+    app: &App,
+    parts: &request::Parts,
+    stream: &StreamName,
+    answer: Answer,
+) -> Bytes {
+    match answer {
+        Answer::Accepted(accepted) => render_erased(&accepted).into(),
+        other => {
+            let (prefix, path) = (
+                app.public_url.path(),
+                format!("/v1/aggregates/{stream}/erase"),
+            );
+            let reply = problem_reply_under(prefix, erasure_refusal(other), &path, parts);
+            reply.into_body().0
+        }
+    }
+}
+
+/// For the routes that would not notice an erasure otherwise. It loads no actor.
+///
+/// # Errors
+/// 410 `aggregate-erased`; 503 when the shard's leader cannot be asked.
+pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), Problem> {
+    if !app.router.accepts_format_3().await {
+        return Ok(());
+    }
+    // Each record of an erased aggregate says so, whether or not the leader can decode its events.
+    let undecodable = [
+        FailureKind::Quarantined,
+        FailureKind::Internal,
+        FailureKind::UnknownAggregateType,
+    ];
+    let within = app.limits.answer_within();
+    match Box::pin(app.router.history(stream, 1, 1, 1, within)).await {
+        Err(failure) if failure.is_erased() || !undecodable.contains(&failure.kind) => {
+            Err(failure.into())
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// What the purge of an aggregate still waits for.
+///
+/// # Errors
+/// 404 `not-erased`; 503 when the shard's leader cannot be asked.
+pub(crate) async fn status(app: &App, stream: &StreamName) -> Result<Status, Problem> {
+    let limit = app.limits.request_timeout();
+    let asked = Box::pin(erasure::status(
+        &app.router,
+        stream,
+        app.limits.answer_within(),
+    ));
+    let status = tokio::time::timeout(limit, asked).await;
+    let status = status.map_err(|_| timed_out(false, limit))??;
+    status.ok_or_else(|| Problem::new(Code::NotErased, "the aggregate has not been erased"))
+}
+
+/// `GET /v1/aggregates/{type}/{id}/erasure`.
+async fn show_status(
+    State(app): AppState,
+    AggregatePath(stream): AggregatePath,
+    _: NoQuery,
+) -> Answered {
+    let status = status(&app, &stream).await?;
+    let state = match status.waiting_for.is_empty() {
+        true => "purged",
+        false => "erased",
+    };
+    rendered(&json!({"state": state, "waiting_for": names(&status.waiting_for)}))
+}
+
+/// `GET /v1/erasures`.
+async fn show_progress(State(app): AppState, _: NoQuery) -> Answered {
+    let limit = app.limits.request_timeout();
+    let asked = Box::pin(erasure::progress(&app.router, app.limits.answer_within()));
+    let progress = tokio::time::timeout(limit, asked).await;
+    let progress = (progress.map_err(|_| timed_out(false, limit))?).map_err(Problem::from)?;
+    rendered(&json!({
+        "erased": progress.erased,
+        "due": progress.due,
+        "blocked": progress.blocked,
+        "shards": progress.shards,
+        "shards_purged": progress.shards_purged,
+        "waiting_for": names(&progress.waiting_for),
+    }))
+}
+
+/// `POST /v1/erasures/purge`.
+async fn purge(State(app): AppState, _: NoQuery, body: Body) -> Answered {
+    refuse_fields(
+        body,
+        "a purge has no fields: it covers every erased aggregate",
+    )
+    .await?;
+    let limit = app.limits.request_timeout();
+    let asked = Box::pin(erasure::purge_now(&app.router, app.limits.answer_within()));
+    let count = tokio::time::timeout(limit, asked).await;
+    let partly = "the purge may have begun on some shards: ask again";
+    let count = count.map_err(|_| timed_out(true, limit).and(partly))?;
+    let count = count.map_err(|failure| Problem::from(failure).and(partly))?;
+    let mut reply = rendered(&json!({ "aggregates": count }))?;
+    *reply.status_mut() = StatusCode::ACCEPTED;
+    Ok(reply)
+}
+
+fn names(obstacles: &[Obstacle]) -> Vec<String> {
+    obstacles.iter().map(Obstacle::to_string).collect()
+}

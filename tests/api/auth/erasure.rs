@@ -1,0 +1,89 @@
+//! Only `erase:` allows an erasure, and erasures and purges are in the audit trail.
+
+use std::fs;
+
+use harness::http::Request;
+use harness::node::NodeSetup;
+use harness::{temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::{SOON, Secured, block, policy};
+use crate::cases::assert_problem;
+
+/// `eve` may erase her own account, and do nothing else. That account is closed, like `ada`'s.
+fn secured() -> Secured {
+    let directory = temp_dir();
+    let file = directory.path().join("policy.toml");
+    let role = "[roles.eraser]\nallow = [\"erase:account/{subject}\"]\n";
+    fs::write(&file, policy() + role + &block("eve", "eraser")).unwrap();
+    let setup = NodeSetup::new(directory.path()).set("AUTH__POLICY_FILE", file.display());
+    let secured = Secured {
+        node: setup.start(),
+        policy: file,
+        _directory: directory,
+    };
+    for id in ["ada", "eve"] {
+        secured.open(id, id);
+        let close = Request::command("account", id, "CloseAccount", "{}");
+        assert_eq!(secured.send("root", close).status, 200);
+    }
+    secured
+}
+
+fn erase(id: &str, query: &str) -> Request {
+    Request::new("POST", &format!("/v1/aggregates/account/{id}/erase{query}"))
+}
+
+#[test]
+fn erasing_and_purging_need_their_permissions_and_are_audited() {
+    let secured = secured();
+    let status = |id: &str| Request::get(&format!("/v1/aggregates/account/{id}/erasure"));
+    for principal in ["ada", "eve", "ops", "audit"] {
+        for request in [erase("ada", ""), erase("ada", "?delay=1s"), status("ada")] {
+            let refused = secured.send(principal, request);
+            assert_problem(&refused, 403, "forbidden");
+            assert_eq!(refused.json()["permission"], "erase:account/ada");
+        }
+    }
+    let as_command = Request::command("account", "ada", "_erase", "{}");
+    assert_problem(&secured.send("ada", as_command), 404, "unknown-command");
+    assert_problem(&secured.send("root", status("ada")), 404, "not-erased");
+
+    let with_body = Request::post("/v1/aggregates/account/eve/erase", "{}");
+    assert_eq!(secured.send("eve", with_body).status, 200);
+    assert_eq!(secured.send("eve", status("eve")).json()["state"], "erased");
+    let purge = || Request::new("POST", "/v1/erasures/purge");
+    assert_problem(&secured.send("eve", purge()), 403, "forbidden");
+    assert_problem(&secured.get("eve", "/v1/erasures"), 403, "forbidden");
+    assert_eq!(secured.send("ops", purge()).status, 202);
+
+    let mut recorded = wait::until("both entries are stored", SOON, || {
+        let entries = secured.get("ops", "/v1/audit").json()["entries"].take();
+        let summary = |it: &Value| json!([it["principal"], it["path"], it["body"], it["status"]]);
+        let recorded: Vec<Value> = entries.as_array()?.iter().map(summary).collect();
+        (recorded.len() >= 2).then_some(recorded)
+    });
+    recorded.sort_by_key(Value::to_string);
+    let expected = [
+        json!(["eve", "/v1/aggregates/account/eve/erase", null, 200]),
+        json!(["ops", "/v1/erasures/purge", null, 202]),
+    ];
+    assert_eq!(recorded, expected);
+}
+
+#[test]
+fn a_scheduled_erasure_is_seen_and_cancelled_with_the_permission_to_erase() {
+    let secured = secured();
+    let created = secured.send("eve", erase("eve", "?delay=30d"));
+    assert_eq!(created.status, 202, "{}", created.text());
+    let path = created.header("Location").unwrap();
+    for principal in ["ada", "ops"] {
+        let cancel = Request::new("DELETE", path);
+        assert_problem(&secured.send(principal, cancel), 403, "forbidden");
+    }
+    let listed = secured.get("eve", "/v1/scheduled").json();
+    assert_eq!(listed["schedules"][0]["aggregate_id"], "eve");
+    assert_eq!(secured.get("eve", path).json()["status"], "pending");
+    let cancelled = secured.send("eve", Request::new("DELETE", path));
+    assert_eq!(cancelled.json()["status"], "cancelled");
+}

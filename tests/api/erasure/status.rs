@@ -1,0 +1,60 @@
+//! The status of an erasure, and the progress of the purge.
+
+use harness::http::Request;
+use harness::wait;
+use serde_json::json;
+
+use super::{MARKER, SOON, erase, erased_account, ok, purge, read, register};
+use crate::cases::{Fixture, assert_problem};
+
+#[test]
+fn the_status_waits_for_the_purge_and_the_progress_counts_it() {
+    let fixture = Fixture::new();
+    let mut http = fixture.node.client();
+    erased_account(&mut http, "a");
+    erased_account(&mut http, "b");
+    let partial = Request::post("/v1/erasures/purge", r#"{"aggregate_id":"a"}"#);
+    assert_problem(&http.send(&partial), 400, "malformed-body");
+    let status = ok(&http.send(&read("account/a/erasure")));
+    assert_eq!(status, json!({"state": "erased", "waiting_for": ["purge"]}));
+    assert_eq!(ok(&http.get("/v1/erasures"))["erased"], 2);
+
+    let started = http.send(&Request::new("POST", "/v1/erasures/purge"));
+    assert_eq!(
+        (started.status, started.json()),
+        (202, json!({"aggregates": 2}))
+    );
+    let done = json!({"erased": 0, "due": 0, "blocked": 0, "shards": 4, "shards_purged": 4, "waiting_for": []});
+    wait::until("the purge is done", SOON, || {
+        (http.get("/v1/erasures").json() == done).then_some(())
+    });
+    assert_eq!(
+        ok(&http.send(&read("account/b/erasure")))["state"],
+        "purged"
+    );
+    assert!(!fixture.node.log().contains(MARKER));
+}
+
+#[test]
+fn the_status_names_effects_that_have_not_settled() {
+    let fixture = Fixture::new();
+    let mut http = fixture.node.client();
+    assert_eq!(register(&mut http, "c"), "registered");
+    ok(&http.send(&Request::new("POST", "/v1/effects/pause")));
+    ok(&http.send_until_answered(&erase("customer/c", "")));
+    assert_eq!(
+        http.send(&Request::new("POST", "/v1/erasures/purge"))
+            .status,
+        202
+    );
+    wait::until("the status names the effects", SOON, || {
+        let status = ok(&http.send(&read("customer/c/erasure")));
+        assert_eq!(status["state"], "erased");
+        status["waiting_for"]
+            .as_array()?
+            .contains(&json!("effects"))
+            .then_some(())
+    });
+    ok(&http.send(&Request::new("POST", "/v1/effects/resume")));
+    purge(&mut http, "customer/c");
+}
