@@ -11,6 +11,7 @@
 mod calls;
 mod context;
 mod delivery;
+mod erasures;
 mod error;
 mod message;
 mod metrics;
@@ -38,7 +39,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::calls::{SERVICE, ShardStatus};
-pub(crate) use self::context::Context;
+pub(crate) use self::context::{Context, prepare_purge};
+pub(crate) use self::erasures::Erasures;
 pub(crate) use self::error::{OutboxError, Refusal};
 pub(crate) use self::model::Parked;
 pub(crate) use self::operations::{AckToken, Operations, Pull, Pulled, StartAt, max_waiting_pulls};

@@ -4,7 +4,7 @@
 //! that would break this is rejected. Transfers between accounts are a separate aggregate.
 //!
 //! Design choices:
-//! - A closed account cannot be reopened, so an id always names the same account.
+//! - A closed account cannot be reopened, so an id always names the same account. It can be erased.
 //! - Interest that rounds to 0 cents is still recorded, because a what-if history with an earlier payment
 //!   derives a different amount from the same rate.
 //! - Owner and currency are not validated.
@@ -13,6 +13,7 @@
 //! - In a what-if history the balance may be negative, which shows what would be owed. Interest on it uses
 //!   the same formula.
 
+use phalanx_actors::effects::Effects;
 use phalanx_actors::evolution::{Upcasters, first};
 use phalanx_actors::{Aggregate, Context, Justification};
 use schemars::JsonSchema;
@@ -265,6 +266,13 @@ impl Aggregate for Account {
                     .unwrap_or(*amount_cents),
             },
             other => other.clone(),
+        }
+    }
+
+    fn erase(state: &AccountState, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        match state.status {
+            AccountStatus::Open => Err("the account is open"),
+            AccountStatus::Closed => Ok(()),
         }
     }
 

@@ -1,7 +1,7 @@
 //! A customer whose e-mail address no other customer has, whatever its letter case.
 //!
 //! An address is valid only once its claim succeeds. A change claims the new address before it releases the
-//! old one, and only one claim is pending at a time.
+//! old one, and only one claim is pending at a time. Erasing a customer frees the address.
 
 use phalanx_actors::effects::Effects;
 use phalanx_actors::{Aggregate, Context, Justification};
@@ -202,6 +202,17 @@ impl Aggregate for Customer {
             }
             _ => {}
         }
+    }
+
+    fn erase(state: &CustomerState, effects: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        // The reply to a pending claim would find no customer, and the address would stay taken.
+        if state.status == CustomerStatus::Pending || state.requested_email.is_some() {
+            return Err("an e-mail address is being claimed");
+        }
+        if state.status == CustomerStatus::Registered {
+            effects.release(NAMESPACE, &folded(&state.email));
+        }
+        Ok(())
     }
 
     fn justifications() -> Vec<Justification> {

@@ -11,9 +11,10 @@
 //!
 //! Design choices:
 //! - A dispensed prescription cannot be cancelled. Completing it ends it, and unused refills lapse.
-//! - Completed and cancelled are final.
+//! - Completed and cancelled are final. Only then can a prescription be erased.
 //! - Before the draft, a rejected transition reports the status `none`; no stored state has that name.
 
+use phalanx_actors::effects::Effects;
 use phalanx_actors::{Aggregate, Context, Justification};
 
 mod types;
@@ -97,6 +98,13 @@ impl Aggregate for Prescription {
                 state.cancel_reason = Some(reason.clone());
                 state.status = PrescriptionStatus::Cancelled;
             }
+        }
+    }
+
+    fn erase(state: &PrescriptionState, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        match state.status {
+            PrescriptionStatus::Completed | PrescriptionStatus::Cancelled => Ok(()),
+            _ => Err("the prescription is neither completed nor cancelled"),
         }
     }
 

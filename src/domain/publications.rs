@@ -1,12 +1,13 @@
-//! The sample publications: `payments` and `shipping`.
+//! The sample publications: `payments`, `shipping` and `erasures`.
 //!
 //! Public events have types of their own, so the aggregates can change without their receivers.
 
+use phalanx_actors::projection::EventMeta;
 use phalanx_actors::publication::{Mappings, Publication};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Account, AccountEvent, Order, OrderEvent};
+use super::{Account, AccountEvent, Customer, Order, OrderEvent, Prescription};
 
 /// Deposits into accounts.
 #[derive(Debug)]
@@ -104,5 +105,45 @@ impl Publication for Shipping {
                 total_cents: state.total_cents,
             })
         })
+    }
+}
+
+/// Erased aggregates, for systems that hold copies of their data.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Erasures;
+
+/// The public events of [`Erasures`].
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum ErasureEvent {
+    /// An aggregate was erased. Delete your copies of its data.
+    #[serde(rename = "aggregate.erased")]
+    Erased {
+        /// The aggregate's type.
+        aggregate_type: String,
+        /// The aggregate's id.
+        aggregate_id: String,
+    },
+}
+
+impl Publication for Erasures {
+    const NAME: &'static str = "erasures";
+    const VERSION: u16 = 1;
+    const DESCRIPTION: &'static str = "Every account, customer and prescription that is erased.";
+
+    type Event = ErasureEvent;
+
+    fn mappings() -> Mappings<ErasureEvent> {
+        let erased: fn(&EventMeta<'_>) -> Option<ErasureEvent> = |meta| {
+            Some(ErasureEvent::Erased {
+                aggregate_type: meta.aggregate_type.to_owned(),
+                aggregate_id: meta.aggregate_id.to_owned(),
+            })
+        };
+        Mappings::default()
+            .on_erased::<Account>(erased)
+            .on_erased::<Customer>(erased)
+            .on_erased::<Prescription>(erased)
     }
 }

@@ -25,7 +25,7 @@ use crate::auth::Catalog;
 use crate::cluster::effects::calls;
 use crate::domain::inboxes::PaymentInbox;
 use crate::domain::move_money::MoveMoney;
-use crate::domain::publications::{Payments, Shipping};
+use crate::domain::publications::{Erasures, Payments, Shipping};
 use crate::domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
     Transfers,
@@ -176,6 +176,7 @@ impl NodeBuilder {
             .transaction::<MoveMoney>()
             .publication::<Payments>()
             .publication::<Shipping>()
+            .publication::<Erasures>()
             .inbox::<PaymentInbox>()
             .projection::<Accounts>()
             .projection::<AccountTotals>()

@@ -6,7 +6,7 @@ use phalanx_actors::runtime::publications::PublicationRegistry;
 
 use super::core::Core;
 use crate::journal::Journal;
-use crate::outbox::{Context, Outbox, Sinks};
+use crate::outbox::{Context, Erasures, Outbox, Sinks};
 use crate::settings::{PublicUrl, Settings};
 
 /// Starts it, and adds its tasks to the core's.
@@ -23,6 +23,7 @@ pub(super) fn start(
         model: core.model.clone(),
         journal: Arc::new(journal.clone()),
         feed: Arc::new(journal.clone()),
+        erasures: Erasures(journal.clone()),
         publications,
         sinks,
         base_url: public_url.as_str().to_owned(),

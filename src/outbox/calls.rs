@@ -70,6 +70,8 @@ pub(super) enum Request {
     },
     /// Stores every checkpoint that has moved. A leader of release 0.2.0 fails to decode this.
     Save,
+    /// Removes what the shard's subscriptions hold about erased aggregates. Protocol 8.
+    PreparePurge,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

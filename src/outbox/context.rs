@@ -6,10 +6,12 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, Journal};
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use serde::de::DeserializeOwned;
 
 use super::calls::{Change, Request, SERVICE};
+use super::erasures::Erasures;
 use super::error::{OutboxError, Refusal};
 use super::model::REGISTRY_SHARD;
 use super::sink::Sinks;
@@ -25,6 +27,7 @@ pub(crate) struct Context {
     /// The local replicas, which only the leader of a shard reads.
     pub(crate) journal: Arc<dyn Journal>,
     pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) erasures: Erasures,
     pub(crate) publications: PublicationRegistry,
     pub(crate) sinks: Sinks,
     /// What the path of a `dataschema` is appended to.
@@ -38,14 +41,7 @@ impl Context {
         request: &Request,
         within: Duration,
     ) -> Result<T, OutboxError> {
-        let request = serde_json::to_vec(request).map_err(OutboxError::internal)?;
-        let call = self
-            .router
-            .call_leader(shard, SERVICE, request.into(), within);
-        let response = Box::pin(call).await?;
-        let response: Result<T, Refusal> =
-            serde_json::from_slice(&response).map_err(OutboxError::internal)?;
-        Ok(response?)
+        call(&self.router, shard, request, within).await
     }
 
     /// Changes a definition. Returns whether this created it.
@@ -54,4 +50,31 @@ impl Context {
         let request = Request::Change { name, change };
         self.call(REGISTRY_SHARD, &request, CALL_TIMEOUT).await
     }
+}
+
+async fn call<T: DeserializeOwned>(
+    router: &Router,
+    shard: ShardId,
+    request: &Request,
+    within: Duration,
+) -> Result<T, OutboxError> {
+    let request = serde_json::to_vec(request).map_err(OutboxError::internal)?;
+    let response = Box::pin(router.call_leader(shard, SERVICE, request.into(), within)).await?;
+    let response: Result<T, Refusal> =
+        serde_json::from_slice(&response).map_err(OutboxError::internal)?;
+    Ok(response?)
+}
+
+/// The shard's leader calls this before it writes a purge record. After `Ok`, no later record of the outbox
+/// quotes a message of an aggregate that is erased by now.
+pub(crate) async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
+    // An outbox that starts later reads its store redacted.
+    if !router.serves_leader_calls(SERVICE) {
+        return Ok(());
+    }
+    let prepared = call::<()>(router, shard, &Request::PreparePurge, CALL_TIMEOUT).await;
+    prepared.map_err(|error| match error {
+        OutboxError::Failed(failure) => failure,
+        OutboxError::Refused(refusal) => Failure::new(FailureKind::Internal, refusal.to_string()),
+    })
 }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use phalanx_actors::CommandModel;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::StepId;
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::{FLAG_LASTING_KEY, Record, RecordView};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::LoadError;
-use phalanx_actors::replay::history::RecordedEvent;
 use phalanx_actors::replay::ports::{Journal, JournalError};
 use phalanx_actors::runtime::publications::{
     PublicEvent, PublicationDefinition, Publisher, UnmappedEvent,
@@ -82,6 +82,18 @@ struct CloudEvent<'a> {
     data: &'a RawValue,
 }
 
+/// The attributes that the events of a record share. A tombstone has only its time, so that its message
+/// is the same before and after the purge.
+#[derive(Default)]
+struct Attributes {
+    time: jiff::Timestamp,
+    occurred_at: Option<jiff::Timestamp>,
+    causation_id: String,
+    correlation_id: String,
+    traceparent: String,
+    principal: String,
+}
+
 /// Makes the messages of one publication in one shard.
 #[derive(Debug)]
 pub(super) struct Mapper {
@@ -91,6 +103,8 @@ pub(super) struct Mapper {
     shard: ShardId,
     /// Where clients reach the nodes.
     base_url: String,
+    /// Events that it would have mapped, had their aggregate not been erased.
+    erased: u64,
 }
 
 impl Mapper {
@@ -107,7 +121,17 @@ impl Mapper {
             model,
             shard,
             base_url,
+            erased: 0,
         }
+    }
+
+    /// How many events of erased aggregates it has passed over since the last call.
+    pub(super) fn take_erased(&mut self) -> u64 {
+        std::mem::take(&mut self.erased)
+    }
+
+    pub(super) fn clear_states(&mut self) {
+        self.publisher.clear();
     }
 
     /// The messages of a record, from the place `from` on.
@@ -117,9 +141,17 @@ impl Mapper {
         record: &Record,
         from: Place,
     ) -> Result<Vec<Message>, JournalError> {
+        if erasure::is_stub(record) && !erasure::is_tombstone(record) {
+            self.count_erased(record, from);
+        }
         let unmappable = |reason| Ok(vec![unmappable(record, from.0, reason)]);
         let mut events = match self.publisher.publish_each(journal, record).await {
             Ok(events) => events,
+            // The record was read just before the erasure, and its earlier events just after.
+            Err(error) if error.is_erased() => {
+                self.count_erased(record, from);
+                return Ok(Vec::new());
+            }
             Err(LoadError::Journal(error)) => return Err(error),
             Err(LoadError::Fold { reason, .. }) => return unmappable(reason),
         };
@@ -130,30 +162,51 @@ impl Mapper {
         if events.is_empty() {
             return Ok(Vec::new());
         }
-        // The events of a record share their metadata.
-        let internal = match self.model.types().events(self.shard, record) {
-            Ok(internal) => internal,
-            Err(reason) => return unmappable(reason),
-        };
-        let Some(metadata) = internal.first() else {
-            return unmappable("the record has no events".to_owned());
+        let metadata = if erasure::is_tombstone(record) {
+            Attributes {
+                time: jiff::Timestamp::from_microsecond(record.time_us).unwrap_or_default(),
+                ..Attributes::default()
+            }
+        } else {
+            let internal = match self.model.types().events(self.shard, record) {
+                Ok(internal) => internal,
+                Err(reason) => return unmappable(reason),
+            };
+            let Some(first) = internal.into_iter().next() else {
+                return unmappable("the record has no events".to_owned());
+            };
+            Attributes {
+                time: first.time,
+                occurred_at: first.occurred_at,
+                causation_id: first.causation_id,
+                correlation_id: first.correlation_id,
+                traceparent: first.traceparent,
+                principal: first.principal,
+            }
         };
         let step = match step_of(record) {
             Ok(step) => step,
             Err(error) => return unmappable(error.to_string()),
         };
         let message = |event: Result<PublicEvent, UnmappedEvent>| match event {
-            Ok(event) => self.message(record, step, metadata, &event),
+            Ok(event) => self.message(record, step, &metadata, &event),
             Err(event) => unmapped(record, event),
         };
         Ok(events.into_iter().map(message).collect())
+    }
+
+    fn count_erased(&mut self, record: &Record, from: Place) {
+        if (self.publication).maps_events_of(record.stream.aggregate_type()) {
+            let end = record.first_sequence + u64::from(record.event_count);
+            self.erased += end.saturating_sub(from.0.max(record.first_sequence));
+        }
     }
 
     fn message(
         &self,
         record: &Record,
         step: Option<StepId>,
-        metadata: &RecordedEvent,
+        metadata: &Attributes,
         event: &PublicEvent,
     ) -> Message {
         let (stream, publication) = (&record.stream, self.publication.name);

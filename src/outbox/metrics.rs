@@ -6,6 +6,7 @@ use super::calls::{BreakerState, ShardStatus};
 
 const DELIVERED: &str = "phalanx_subscription_delivered_total";
 const FAILED: &str = "phalanx_subscription_failures_total";
+const ERASED: &str = "phalanx_subscription_erased_total";
 const LAG_EVENTS: &str = "phalanx_subscription_lag_events";
 const LAG_SECONDS: &str = "phalanx_subscription_lag_seconds";
 const PARKED: &str = "phalanx_subscription_parked";
@@ -16,12 +17,14 @@ const PAUSED: &str = "phalanx_subscription_paused";
 pub(super) struct DeliveryMetrics {
     pub(super) delivered: Counter,
     pub(super) failed: Counter,
+    pub(super) erased: Counter,
 }
 
 impl DeliveryMetrics {
     pub(super) fn new(subscription: &str) -> Self {
         describe_counter!(DELIVERED, "Messages that were acknowledged");
         describe_counter!(FAILED, "Attempts to deliver a message that failed");
+        describe_counter!(ERASED, "Events of erased aggregates that were dropped");
         describe_gauge!(LAG_EVENTS, "Events that are not acknowledged or not read");
         describe_gauge!(LAG_SECONDS, "Age of the oldest unacknowledged message");
         describe_gauge!(PARKED, "Aggregates that are parked");
@@ -30,6 +33,7 @@ impl DeliveryMetrics {
         Self {
             delivered: counter!(DELIVERED, "subscription" => subscription.to_owned()),
             failed: counter!(FAILED, "subscription" => subscription.to_owned()),
+            erased: counter!(ERASED, "subscription" => subscription.to_owned()),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) const ASSIGNMENT: &str = "assignment/";
 pub(super) const ASSIGNED_REVISION: &str = "assigned-revision";
 /// `checkpoint/<name>` is a position number. Without it, delivery begins at the assignment's start.
 pub(super) const CHECKPOINT: &str = "checkpoint/";
-/// `parked/<name>` is a list of [`Parked`].
+/// `parked/<name>` is a list of [`Parked`]. The purge cuts reasons in it (`phalanx_actors::format::erasure`).
 pub(super) const PARKED: &str = "parked/";
 /// `ahead/<name>/<type>/<id>` is an [`Ahead`].
 pub(super) const AHEAD: &str = "ahead/";
@@ -181,6 +181,10 @@ pub(crate) struct Parked {
 }
 
 impl Parked {
+    pub(super) fn stream(&self) -> Option<StreamName> {
+        StreamName::new(&self.aggregate_type, &self.aggregate_id).ok()
+    }
+
     /// The same letter, for a message that has moved.
     pub(super) fn moved_to(&self, shard: ShardId, position: u64) -> Self {
         let part = self.id.rsplit('-').next().unwrap_or_default();

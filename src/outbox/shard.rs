@@ -22,7 +22,7 @@ use super::delivery::breaker::Breaker;
 use super::delivery::task::{self, Control, Progress, Responder, WorkerDeps};
 use super::error::{OutboxError, Refusal};
 use super::model::{
-    AHEAD, ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DELIVERED, PARKED,
+    AHEAD, ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DELIVERED, PARKED, Parked,
     REGISTRY_SHARD, key,
 };
 use super::registry::Registry;
@@ -253,6 +253,7 @@ impl LedShard {
                 self.ask_workers(Control::Save).await;
                 respond(Ok(()))
             }
+            Request::PreparePurge => respond(self.prepare_purge().await),
             Request::Head => respond(Ok(self.head())),
             Request::Status => {
                 self.wait_for_readers().await;
@@ -285,6 +286,31 @@ impl LedShard {
                     .await,
             ),
         }
+    }
+
+    /// Takes the failure texts of erased aggregates out of the store. The purge cuts them only in earlier
+    /// records, and each generation copies the content.
+    async fn prepare_purge(&self) -> Result<(), OutboxError> {
+        self.ask_workers(Control::PreparePurge).await;
+        // A worker that cannot run has left its dead letters, and drops them when it starts.
+        let mut store = self.store.lock().await;
+        let parked = store.content.all::<Vec<Parked>>(PARKED);
+        let mut changes = Changes::new();
+        for (name, mut letters) in parked.map_err(OutboxError::internal)? {
+            let streams = letters.iter().filter_map(Parked::stream).collect();
+            let erased = self.context.erasures.among(self.shard, streams).await;
+            for erased in erased.map_err(OutboxError::internal)? {
+                let is_dropped = |letter: &Parked| {
+                    letter.position < erased.position
+                        && letter.stream().as_ref() == Some(&erased.stream)
+                };
+                if let Some(letter) = letters.iter_mut().find(|it| is_dropped(it)) {
+                    letter.reason.clear();
+                    changes.insert(key(PARKED, &name), encode(&letters));
+                }
+            }
+        }
+        Ok(store.write(changes).await?)
     }
 
     /// A reply is released at the commit, a moment before the feed shows its events.

@@ -286,7 +286,84 @@ where
 
 #[cfg(test)]
 mod tests {
+    use phalanx_actors::evolution::schema_of;
+    use phalanx_actors::format::erasure;
+    use phalanx_actors::format::record::{Draft, RecordHead, RecordTrailer};
+
     use super::*;
+    use crate::outbox::model::{CHECKPOINT, PARKED, Parked, key};
+
+    fn letter(id: &str, reason: &str) -> Parked {
+        Parked {
+            id: "0-7-0".to_owned(),
+            aggregate_type: "account".to_owned(),
+            aggregate_id: id.to_owned(),
+            sequence_number: 2,
+            event_type: None,
+            attempts: 3,
+            reason: reason.to_owned(),
+            parked_at: jiff::Timestamp::UNIX_EPOCH,
+            is_retrying: false,
+            is_provisional: false,
+            position: 7,
+            resume_at: (2, 0),
+            skip_to: (2, 1),
+        }
+    }
+
+    fn record_of(letters: &[Parked]) -> Record {
+        let stream = stream_of(1, 0, 1);
+        let head = RecordHead {
+            stream: stream.as_str(),
+            first_sequence: 1,
+            event_count: 1,
+            time_us: 0,
+            command: "Write",
+            key: "key",
+            fingerprint: [7; 16],
+            flags: 0,
+            traceparent: "",
+        };
+        let changes = Changes::from([
+            (key(CHECKPOINT, "s"), encode(&9_u64)),
+            (key(PARKED, "other"), None),
+            (key(PARKED, "s"), encode(&letters)),
+        ]);
+        let replaces = true;
+        let events = [LogEvent::Written { replaces, changes }];
+        let (schema, trailer) = (schema_of::<OutboxLog>(), RecordTrailer::default());
+        let draft = Draft::of::<OutboxLog>(&head, schema, &events, trailer).unwrap();
+        Record::from_stored(draft.finish(10)).unwrap()
+    }
+
+    #[test]
+    fn redaction_cuts_only_the_reasons_of_erased_aggregates() {
+        let kept = letter("b", "no \"Grace\"");
+        let record = record_of(&[letter("a", "no \"Lovelace\""), kept.clone()]);
+        let is_erased = |stream: &StreamName| stream.id() == "a";
+        let redacted = erasure::redact(&record, &is_erased).unwrap().unwrap();
+
+        let quotes = |record: &Record| String::from_utf8_lossy(&record.bytes).contains("Lovelace");
+        assert!(quotes(&record) && !quotes(&redacted));
+        assert_eq!(redacted.bytes.len(), record.bytes.len());
+        assert_eq!(
+            erasure::original_checksum(&redacted),
+            erasure::original_checksum(&record)
+        );
+        assert!(!erasure::is_erased(&redacted));
+        let mut content = Content::default();
+        content.fold(&redacted).unwrap();
+        assert_eq!(content.get::<u64>("checkpoint/s").unwrap(), Some(9));
+        let letters = content.get::<Vec<Parked>>("parked/s").unwrap();
+        assert_eq!(letters, Some(vec![letter("a", ""), kept]));
+
+        assert_eq!(erasure::redact(&redacted, &is_erased).unwrap(), None);
+        assert_eq!(erasure::redact(&record, &|_| false).unwrap(), None);
+        assert_eq!(
+            erasure::redact(&redacted, &|_| true).unwrap(),
+            erasure::redact(&record, &|_| true).unwrap()
+        );
+    }
 
     #[tokio::test]
     async fn the_newest_generation_is_found() {

@@ -2,6 +2,7 @@
 
 mod acknowledged;
 mod brokers;
+mod erasure;
 mod express;
 mod failover;
 mod healing;

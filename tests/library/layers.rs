@@ -17,7 +17,7 @@ const LAYERS: &[(&str, &str)] = &[
         "util timeline settings telemetry journal net replication cluster projection outbox auth backup http client domain node verify testkit cli bin",
     ),
     ("actors/src", "api+format+replay runtime testkit"),
-    ("src/journal", "format disk write read open"),
+    ("src/journal", "format disk write read purge open"),
     (
         "src/net",
         "http_client webhook_signature otlp metrics status leader_cache tls handshake rpc",
@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "src/outbox",
-        "error model store restore message sink calls context metrics delivery registry shard operations",
+        "error model store restore message sink calls erasures context metrics delivery registry shard operations",
     ),
     ("src/projection", "state store pipeline query control"),
     (

@@ -85,16 +85,19 @@ pub trait Publication: Debug + Send + Sync + 'static {
 type StatelessFn<A, E> = fn(&<A as Aggregate>::Event, &EventMeta<'_>) -> Option<E>;
 type StatefulFn<A, E> =
     fn(&<A as Aggregate>::Event, &<A as Aggregate>::State, &EventMeta<'_>) -> Option<E>;
+pub(crate) type ErasedFn<E> = fn(&EventMeta<'_>) -> Option<E>;
 
 /// One function per aggregate type, from an internal event to a public one or to `None`.
 pub struct Mappings<E> {
     pub(crate) by_type: Vec<(&'static str, Arc<dyn Mapping<E>>)>,
+    pub(crate) erased: Vec<(&'static str, ErasedFn<E>)>,
 }
 
 impl<E> Default for Mappings<E> {
     fn default() -> Self {
         Self {
             by_type: Vec::new(),
+            erased: Vec::new(),
         }
     }
 }
@@ -123,6 +126,41 @@ impl<E: 'static> Mappings<E> {
         self.by_type.push((A::TYPE, Arc::new(mapping)));
         self
     }
+
+    /// Maps the erasure of an aggregate of this type. It is the aggregate's last message; earlier ones that
+    /// are not delivered by then are dropped.
+    ///
+    /// `map` gets only what outlasts a purge, so `principal` and `occurred_at` are `None`.
+    #[must_use]
+    pub fn on_erased<A: Aggregate>(mut self, map: ErasedFn<E>) -> Self {
+        self.erased.push((A::TYPE, map));
+        self
+    }
+}
+
+/// The public event of a tombstone, if it has one.
+pub(crate) fn map_tombstone<E>(
+    map: ErasedFn<E>,
+    aggregate_type: &'static str,
+    shard: ShardId,
+    tombstone: &Record,
+) -> Option<Mapped<E>> {
+    let (sequence_number, number) = (tombstone.first_sequence, tombstone.first_position);
+    let meta = EventMeta {
+        aggregate_type,
+        aggregate_id: tombstone.stream.id(),
+        sequence_number,
+        position: Position { shard, number },
+        time: Timestamp::from_microsecond(tombstone.time_us).unwrap_or_default(),
+        principal: None,
+        occurred_at: None,
+    };
+    let event = guarded(|| Ok(map(&meta))).transpose()?;
+    Some(Mapped {
+        sequence_number,
+        part: 0,
+        event,
+    })
 }
 
 /// A [`Folded`] of the mapping's aggregate type.

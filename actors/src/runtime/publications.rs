@@ -1,6 +1,6 @@
 //! The registry of publications, and the publisher that runs one of them over a shard's records.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use serde_json::value::RawValue;
 
 use super::types::{TypeRegistry, VariantDescription, variants};
 use crate::api::names::{ShardId, StreamName};
-use crate::api::publication::{AnyState, Mapping, Publication};
+use crate::api::publication::{AnyState, Mapped, Mapping, Publication, map_tombstone};
 use crate::format::record::Record;
-use crate::format::variant;
+use crate::format::{erasure, variant};
 use crate::replay::fold::{LoadError, guarded};
 use crate::replay::ports::{BoxFuture, Journal};
 
@@ -91,20 +91,25 @@ impl<E: Serialize + 'static> JsonMapping for Arc<dyn Mapping<E>> {
         Box::pin(async move {
             let cached = state.take();
             *state = self.state_before(journal, shard, record, cached).await?;
-            let mut events = Vec::new();
-            for mapped in self.map(shard, record, state)? {
-                let (sequence_number, part) = (mapped.sequence_number, mapped.part);
-                events.push(match mapped.event {
-                    Ok(event) => to_json(&event, sequence_number, part),
-                    Err(reason) => Err(UnmappedEvent {
-                        sequence_number,
-                        part,
-                        reason,
-                    }),
-                });
-            }
-            Ok(events)
+            let mapped = self.map(shard, record, state)?;
+            Ok(mapped.into_iter().map(render).collect())
         })
+    }
+}
+
+/// The mapping of a type's tombstones, whose output is JSON.
+type TombstoneMapping =
+    dyn Fn(ShardId, &Record) -> Option<Result<PublicEvent, UnmappedEvent>> + Send + Sync;
+
+fn render<E: Serialize>(mapped: Mapped<E>) -> Result<PublicEvent, UnmappedEvent> {
+    let (sequence_number, part) = (mapped.sequence_number, mapped.part);
+    match mapped.event {
+        Ok(event) => to_json(&event, sequence_number, part),
+        Err(reason) => Err(UnmappedEvent {
+            sequence_number,
+            part,
+            reason,
+        }),
     }
 }
 
@@ -141,6 +146,7 @@ pub struct PublicationDefinition {
     /// Its events with their JSON Schemas.
     pub events: Vec<VariantDescription>,
     mappings: BTreeMap<&'static str, Box<dyn JsonMapping>>,
+    tombstones: BTreeMap<&'static str, Box<TombstoneMapping>>,
 }
 
 impl Debug for PublicationDefinition {
@@ -163,14 +169,25 @@ impl PublicationDefinition {
                 return Err(PublicationError::EventName(name, event.name.clone()));
             }
         }
+        let declared = P::mappings();
         let mut mappings = BTreeMap::new();
-        for (aggregate_type, mapping) in P::mappings().by_type {
+        for (aggregate_type, mapping) in declared.by_type {
             let mapping: Box<dyn JsonMapping> = Box::new(mapping);
             if mappings.insert(aggregate_type, mapping).is_some() {
                 return Err(PublicationError::Twice(name, aggregate_type));
             }
         }
-        if mappings.is_empty() || P::VERSION == 0 {
+        let mut tombstones = BTreeMap::new();
+        for (aggregate_type, map) in declared.erased {
+            let mapping: Box<TombstoneMapping> =
+                Box::new(move |shard: ShardId, record: &Record| {
+                    map_tombstone(map, aggregate_type, shard, record).map(render)
+                });
+            if tombstones.insert(aggregate_type, mapping).is_some() {
+                return Err(PublicationError::Twice(name, aggregate_type));
+            }
+        }
+        if (mappings.is_empty() && tombstones.is_empty()) || P::VERSION == 0 {
             return Err(PublicationError::Empty(name));
         }
         Ok(Self {
@@ -179,12 +196,21 @@ impl PublicationDefinition {
             description: P::DESCRIPTION,
             events,
             mappings,
+            tombstones,
         })
     }
 
-    /// The aggregate types whose events it maps.
+    /// The aggregate types whose events or erasures it maps.
     pub fn aggregate_types(&self) -> impl Iterator<Item = &'static str> {
-        self.mappings.keys().copied()
+        let types = self.mappings.keys().chain(self.tombstones.keys());
+        types.copied().collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Whether it maps the events of this type, and not just its erasures.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn maps_events_of(&self, aggregate_type: &str) -> bool {
+        self.mappings.contains_key(aggregate_type)
     }
 }
 
@@ -255,7 +281,14 @@ impl Publisher {
         }
     }
 
-    /// The public events of a committed record, in order.
+    /// Drops the cached states.
+    #[doc(hidden)]
+    pub fn clear(&mut self) {
+        self.recent.clear();
+        self.older.clear();
+    }
+
+    /// The public events of a committed record, in order. An erased aggregate has only that of its erasure.
     ///
     /// # Errors
     /// [`LoadError::Fold`] when the record cannot be decoded or the domain's code panics;
@@ -284,6 +317,14 @@ impl Publisher {
         record: &Record,
     ) -> Result<Vec<Result<PublicEvent, UnmappedEvent>>, LoadError> {
         let stream = &record.stream;
+        if erasure::is_erased(record) {
+            self.recent.remove(stream);
+            self.older.remove(stream);
+            let mapping = self.definition.tombstones.get(stream.aggregate_type());
+            let mapping = mapping.filter(|_| erasure::is_tombstone(record));
+            let event = mapping.and_then(|map| map(self.shard, record));
+            return Ok(event.into_iter().collect());
+        }
         let Some(mapping) = self.definition.mappings.get(stream.aggregate_type()) else {
             return Ok(Vec::new());
         };

@@ -10,7 +10,8 @@ use jiff::Timestamp;
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::schema_of;
 use crate::api::names::StreamName;
-use crate::api::publication::{AnyState, Mappings, Publication};
+use crate::api::publication::{AnyState, Mapped, Mappings, Publication, map_tombstone};
+use crate::format::erasure;
 use crate::format::record::{CommandMetadata, Draft, Record, RecordHead, RecordTrailer};
 use crate::runtime::publications::{PublicationDefinition, to_json};
 
@@ -112,10 +113,36 @@ impl<P: Publication> Publishing<P> {
         let mut mappings = self.mappings.by_type.iter();
         if let Some((_, mapping)) = mappings.find(|(name, _)| *name == A::TYPE) {
             for mapped in passed(mapping.map(0, &record, state)) {
-                let event = passed(mapped.event);
-                passed(to_json(&event, mapped.sequence_number, mapped.part));
-                self.published.push(event);
+                self.published.push(checked(mapped));
             }
+        }
+        self
+    }
+
+    /// Erases an aggregate, without asking its `erase` hook.
+    ///
+    /// # Panics
+    /// When the mapping panics, or its result cannot be written as JSON.
+    #[must_use]
+    #[track_caller]
+    pub fn when_erased<A: Aggregate>(mut self, id: &str) -> Self {
+        let stream = passed(StreamName::new(A::TYPE, id));
+        let (sequence, _) = self.streams.remove(&stream).unwrap_or_default();
+        self.position += 1;
+        let time_us = self.now.as_microsecond();
+        let draft = passed(erasure::tombstone(
+            &stream,
+            sequence + 1,
+            time_us,
+            Vec::new(),
+        ));
+        let record = passed(Record::from_stored(draft.finish(self.position)));
+        self.published.clear();
+        let mut mappings = self.mappings.erased.iter();
+        if let Some((_, map)) = mappings.find(|(name, _)| *name == A::TYPE)
+            && let Some(mapped) = map_tombstone(*map, A::TYPE, 0, &record)
+        {
+            self.published.push(checked(mapped));
         }
         self
     }
@@ -132,6 +159,14 @@ impl<P: Publication> Publishing<P> {
         assert_eq!(self.published, expected);
         self
     }
+}
+
+/// The public event, once it is known to have a JSON form.
+#[track_caller]
+fn checked<E: serde::Serialize>(mapped: Mapped<E>) -> E {
+    let event = passed(mapped.event);
+    passed(to_json(&event, mapped.sequence_number, mapped.part));
+    event
 }
 
 #[track_caller]

@@ -76,6 +76,11 @@ impl Router {
         self.0.leader_services.write().insert(name, service);
     }
 
+    /// Whether this node has started the service `name`.
+    pub(crate) fn serves_leader_calls(&self, name: &str) -> bool {
+        self.0.leader_services.read().contains_key(name)
+    }
+
     /// See [`LeaderService::prepare_transfer`].
     pub(crate) async fn prepare_transfer(&self, shard: ShardId) {
         let preparations: Vec<_> = {

@@ -487,3 +487,16 @@ fn a_hypothetical_balance_may_be_below_zero_and_owes_interest() {
     // -200.00; -180.00 owes 1.80, -161.80 owes 1.62, -143.42 owes 1.43.
     assert_eq!(found.hypothetical.balance_cents, -14_485);
 }
+
+#[test]
+fn only_a_closed_account_is_erased() {
+    given::<Account>([opened()])
+        .when_erased()
+        .then_refused("the account is open")
+        .when(CloseAccount {})
+        .then([AccountClosed {}])
+        .when_erased()
+        .then_erased()
+        .then_sends_nothing()
+        .then([]);
+}

@@ -101,3 +101,31 @@ fn a_change_of_letter_case_keeps_the_claim() {
     assert_eq!(after(world, "a", change("A@X")).1, "A@X");
     assert_eq!(after(world, "b", register("a@x")).0, Rejected);
 }
+
+#[test]
+fn erasing_frees_only_an_address_that_the_customer_holds() {
+    let world = &mut customers();
+    assert_eq!(after(world, "b", register("A@X")).0, Rejected);
+    assert_eq!(world.erase::<Customer>("b"), Ok(()));
+    assert_eq!(after(world, "c", register("a@x")).0, Rejected);
+    assert_eq!(after(world, "a", change("A@X")).1, "A@X");
+    assert_eq!(world.erase::<Customer>("a"), Ok(()));
+    assert_eq!(after(world, "c", register("a@x")).0, Registered);
+}
+
+#[test]
+fn a_customer_is_not_erased_while_a_claim_is_pending() {
+    let (name, email) = ("Ada".to_owned(), "a@x".to_owned());
+    let history = [
+        CustomerEvent::RegistrationRequested { name, email },
+        CustomerEvent::CustomerRegistered {},
+        CustomerEvent::EmailChangeRequested {
+            email: "new@x".to_owned(),
+        },
+    ];
+    for length in [1, 3] {
+        given::<Customer>(history[..length].to_vec())
+            .when_erased()
+            .then_refused("an e-mail address is being claimed");
+    }
+}

@@ -311,3 +311,15 @@ fn clients_are_told_why_and_where_they_may_read() {
         .collect();
     assert_eq!(names, ["dispensing-check", "operator"]);
 }
+
+#[test]
+fn only_a_prescription_that_has_ended_is_erased() {
+    for status in ["draft", "signed", "transmitted", "dispensed"] {
+        in_status(status)
+            .when_erased()
+            .then_refused("the prescription is neither completed nor cancelled");
+    }
+    for status in ["completed", "cancelled"] {
+        in_status(status).when_erased().then_erased().then([]);
+    }
+}

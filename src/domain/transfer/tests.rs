@@ -160,3 +160,16 @@ fn a_start_is_checked() {
         .when(start("ada", "grace", 1))
         .then_rejected(TransferRejection::TransferAlreadyStarted);
 }
+
+#[test]
+fn a_transfer_to_an_erased_account_is_refunded() {
+    let mut world = bank();
+    assert_eq!(world.erase::<Account>("closed"), Ok(()));
+    let reason = "aggregate-erased".to_owned();
+    let steps = vec![
+        TransferDebited {},
+        RefundStarted { reason },
+        TransferRefunded {},
+    ];
+    assert_eq!(run(world, "ada", "closed", 30), (steps, [100, 0]));
+}

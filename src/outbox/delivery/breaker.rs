@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use phalanx_actors::names::StreamName;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -33,16 +34,6 @@ impl Breaker {
         let result = step(&mut policy, now);
         if was_open && !policy.is_open() {
             self.closed.send_replace(());
-        } else if !was_open
-            && policy.is_open()
-            && let (BreakerState::Open, reason) = policy.status(now)
-        {
-            let subscription = &self.subscription;
-            tracing::warn!(
-                subscription,
-                reason,
-                "the sink is failing; the breaker is open"
-            );
         }
         result
     }
@@ -68,7 +59,27 @@ impl Breaker {
         sent: Counts,
         failure: (Failure, &str),
     ) -> Verdict {
-        self.step(|policy, now| policy.failed(attempts, sent, failure, now, jitter()))
+        let (verdict, has_opened) = self.step(|policy, now| {
+            let was_open = policy.is_open();
+            let verdict = policy.failed(attempts, sent, failure, now, jitter());
+            let has_opened =
+                !was_open && policy.is_open() && policy.status(now).0 == BreakerState::Open;
+            (verdict, has_opened)
+        });
+        if has_opened {
+            // A receiver's answer may quote the message, and no erasure reaches the log.
+            let reason = match failure {
+                (Failure::Unreached, reason) => reason,
+                _ => "see the subscription's `last_error`",
+            };
+            let subscription = &self.subscription;
+            tracing::warn!(
+                subscription,
+                reason,
+                "the sink is failing; the breaker is open"
+            );
+        }
+        verdict
     }
 
     /// An operator has resumed the subscription.
@@ -81,6 +92,11 @@ impl Breaker {
     /// An operator has retried or skipped a dead letter.
     pub(super) fn forget_failing(&self) {
         self.policy.lock().forget_failing();
+    }
+
+    /// An aggregate was erased, so the answer to its message is no longer shown.
+    pub(super) fn forget_error_of(&self, stream: &StreamName) {
+        self.policy.lock().forget_error(&format!("{stream}: "));
     }
 
     /// The time until a provisional dead letter of an earlier leader is retried.

@@ -63,7 +63,7 @@ impl DeadLetters {
         let letter = |mut parked: Parked| {
             // This leader may have the build that an earlier one lacked.
             parked.is_retrying |= parked.event_type.is_none() && needs_newer_build(&parked.reason);
-            let stream = StreamName::new(&parked.aggregate_type, &parked.aggregate_id).ok()?;
+            let stream = parked.stream()?;
             let mut letter = Letter::new(parked);
             if letter.parked.is_provisional {
                 letter.probe_at = Some(probe_at);
@@ -81,6 +81,17 @@ impl DeadLetters {
 
     pub(super) fn list(&self) -> Vec<Parked> {
         self.letters.values().map(|it| it.parked.clone()).collect()
+    }
+
+    pub(super) fn streams(&self) -> impl Iterator<Item = &StreamName> {
+        self.letters.keys()
+    }
+
+    /// Drops an aggregate's letter if its message lies before this position. Returns whether it did.
+    pub(super) fn erase(&mut self, stream: &StreamName, position: u64) -> bool {
+        let letter = self.letters.get(stream);
+        letter.is_some_and(|it| it.parked.position < position)
+            && self.letters.remove(stream).is_some()
     }
 
     /// Whether the feed's records of this aggregate are passed over.

@@ -242,6 +242,11 @@ impl Policy {
         self.failing = 0;
     }
 
+    /// Drops the last failure if it begins with `prefix`.
+    pub(super) fn forget_error(&mut self, prefix: &str) {
+        self.last_error.take_if(|error| error.starts_with(prefix));
+    }
+
     fn close(&mut self, now: Instant) {
         (self.failures_in_a_row, self.probes) = (0, 0);
         (self.next_probe, self.next_first_attempt) = (None, None);

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{FeedCursor, JournalError};
@@ -61,18 +63,37 @@ impl Reader {
         window.has_starved() || window.has_room() && !self.fetched.is_empty()
     }
 
-    /// Returns how many records it has read.
+    /// Fetches records from the feed, if it has none and the window has room.
+    pub(super) async fn fetch(&mut self, window: &Window) -> Result<(), JournalError> {
+        if self.fetched.is_empty() && window.has_room() {
+            let feed = &self.context.feed;
+            let records = feed.fetch_committed(&mut self.cursor, FEED_READ_BYTES);
+            self.fetched = records.await?.into();
+        }
+        Ok(())
+    }
+
+    /// The aggregates of the records that are fetched and not read yet.
+    pub(super) fn streams(&self) -> impl Iterator<Item = &StreamName> {
+        self.fetched.iter().map(|record| &record.stream)
+    }
+
+    /// Replaces an aggregate's fetched records with stubs, as the feed would by now.
+    pub(super) fn erase(&mut self, stream: &StreamName) -> Result<(), CodecError> {
+        for record in self.fetched.iter_mut().filter(|it| it.stream == *stream) {
+            *record = erasure::stub(record)?;
+        }
+        Ok(())
+    }
+
+    /// Reads fetched records. Returns how many.
     pub(super) async fn read_feed(
         &mut self,
         window: &mut Window,
         letters: &DeadLetters,
         acknowledged: &Acknowledged,
     ) -> Result<usize, JournalError> {
-        let Context { feed, journal, .. } = &*self.context;
-        if self.fetched.is_empty() && window.has_room() {
-            let records = feed.fetch_committed(&mut self.cursor, FEED_READ_BYTES);
-            self.fetched = records.await?.into();
-        }
+        let journal = &self.context.journal;
         let mut count = 0;
         while count < RECORDS_PER_TURN
             && window.has_room()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -36,6 +37,8 @@ pub(in crate::outbox) enum Control {
     Retry(String, bool, Responder<Parked>),
     /// Store the progress now, if it has moved.
     Save(Responder<()>),
+    /// Drop the cached states too, and store what erasures have changed.
+    PreparePurge(Responder<()>),
     /// Store the checkpoint, and send nothing more: for this time, or at all.
     Stop(Option<Duration>, Responder<()>),
 }
@@ -81,6 +84,8 @@ pub(super) enum WorkerError {
     Journal(#[from] JournalError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error("failed to hide a record of an erased aggregate: {0}")]
+    Stub(#[from] CodecError),
     #[error("a delivery panicked")]
     Panicked(#[from] JoinError),
 }

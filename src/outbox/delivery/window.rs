@@ -86,6 +86,8 @@ struct Lane {
     replayed: usize,
     /// How many messages at the front go in batches of their own.
     alone: usize,
+    /// How many messages at the front were erased while the lane was taken.
+    erased: usize,
     /// Of the message at the front.
     attempts: Attempts,
     backlog: Option<Backlog>,
@@ -121,6 +123,8 @@ pub(super) struct Window {
     unacknowledged: BTreeMap<(u64, usize), i64>,
     size: Size,
     backlog_events: u64,
+    /// Messages of erased aggregates that it has dropped.
+    erased: u64,
 }
 
 impl Window {
@@ -286,6 +290,7 @@ impl Window {
         }
         lane.replayed = lane.replayed.saturating_sub(count);
         lane.alone = lane.alone.saturating_sub(count);
+        lane.erased = lane.erased.saturating_sub(count);
         let attempts = std::mem::take(&mut lane.attempts);
         if lane.alone > 0 {
             lane.attempts = attempts.inherited();
@@ -314,6 +319,12 @@ impl Window {
             return;
         };
         match lane.queue.front() {
+            Some(_) if lane.erased > 0 => {
+                let count = lane.erased;
+                self.acknowledge(&stream, count);
+                self.erased += count as u64;
+                self.enqueue(stream, since_us);
+            }
             Some(front) if front.defect.is_some() => self.defective.push(Arc::clone(front)),
             Some(_) => {
                 let queue = match lane.attempts.count {
@@ -376,17 +387,55 @@ impl Window {
 
     /// Drops a lane that waits for its turn. Returns `false` if it is on its way.
     pub(super) fn withdraw(&mut self, stream: &StreamName) -> bool {
-        let waiting = |it: &Self| it.delayed.len() + it.ready[0].len() + it.ready[1].len();
-        let before = waiting(self);
-        self.delayed.retain(|Reverse((_, it))| it != stream);
-        for ready in &mut self.ready {
-            ready.retain(|it| it.stream != *stream);
-        }
-        let has_waited = waiting(self) < before;
+        let has_waited = self.take_waiting(stream);
         if has_waited {
             self.discard(stream);
         }
         has_waited
+    }
+
+    /// Takes a lane that is ready, delayed or defective. Returns `false` if it is none of these.
+    fn take_waiting(&mut self, stream: &StreamName) -> bool {
+        let waiting = |it: &Self| {
+            it.delayed.len() + it.defective.len() + it.ready[0].len() + it.ready[1].len()
+        };
+        let before = waiting(self);
+        self.defective.retain(|it| it.stream != *stream);
+        self.delayed.retain(|Reverse((_, it))| it != stream);
+        for ready in &mut self.ready {
+            ready.retain(|it| it.stream != *stream);
+        }
+        waiting(self) < before
+    }
+
+    pub(super) fn streams(&self) -> impl Iterator<Item = &StreamName> {
+        self.lanes.keys()
+    }
+
+    /// Drops an aggregate's messages before this position. A taken lane keeps them until it is released,
+    /// so that the message of the erasure cannot overtake them. A backlog stays: it is read as stubs.
+    pub(super) fn erase(&mut self, stream: &StreamName, position: u64) {
+        let Some(lane) = self.lanes.get_mut(stream) else {
+            return;
+        };
+        lane.erased = lane.queue.partition_point(|it| it.position < position);
+        if lane.erased > 0 && self.take_waiting(stream) {
+            self.release(stream.clone());
+        }
+    }
+
+    /// Releases a taken lane if its front is erased. Such a message is neither retried nor parked.
+    pub(super) fn release_if_erased(&mut self, stream: &StreamName) -> bool {
+        let is_erased = self.lanes.get(stream).is_some_and(|lane| lane.erased > 0);
+        if is_erased {
+            self.release(stream.clone());
+        }
+        is_erased
+    }
+
+    /// How many messages of erased aggregates it has dropped since the last call.
+    pub(super) fn take_erased(&mut self) -> u64 {
+        std::mem::take(&mut self.erased)
     }
 
     pub(super) fn next_due(&self) -> Option<Instant> {

@@ -2,7 +2,9 @@
 //!
 //! It hands the window's messages to the sink or to pull consumers, does with failures what the policy
 //! says, and stores its checkpoint together with its dead letters. Invariant: the checkpoint never passes
-//! an event that is neither acknowledged nor parked in the same write.
+//! an event that is neither acknowledged, erased, nor parked in the same write.
+
+mod erasure;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +40,8 @@ const CHECKPOINT_RECORDS: usize = 10_000;
 const PAUSE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// How long a leader that stops or transfers the shard waits for answers that are on their way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a worker whose window is full, and which the feed therefore does not wake, looks for erasures.
+const ERASURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The end of something that ran beside the worker.
 enum Finished {
@@ -67,6 +71,8 @@ pub(super) struct Worker<'a> {
     save_at: Option<Instant>,
     saved_at: Option<Instant>,
     records_since_save: usize,
+    /// The shard's newest erasure when it last dropped erased aggregates.
+    seen_erasure: Option<u64>,
     metrics: DeliveryMetrics,
 }
 
@@ -119,6 +125,7 @@ impl<'a> Worker<'a> {
             save_at: None,
             saved_at: None,
             records_since_save: 0,
+            seen_erasure: None,
             metrics: DeliveryMetrics::new(&deps.name),
             deps,
         })
@@ -143,6 +150,7 @@ impl<'a> Worker<'a> {
                 tracing::warn!(subscription, shard, %error, "failed to store a checkpoint");
             }
             self.acknowledged.prune(self.checkpoint());
+            self.count_erased();
             self.report();
             let has_room = self.window.has_room();
             let has_work = has_replayed || self.reader.has_work(&self.window);
@@ -153,6 +161,7 @@ impl<'a> Worker<'a> {
                 self.window.next_due(),
                 self.leases.next_expiry(),
                 self.letters.next_probe().filter(|_| self.is_active()),
+                (!has_room).then(|| Instant::now() + ERASURE_POLL_INTERVAL),
             ];
             let wake_at = timers.into_iter().flatten().min();
             let fetched_to = self.reader.fetched_to();
@@ -174,8 +183,11 @@ impl<'a> Worker<'a> {
 
     /// Returns whether the retry of a dead letter has advanced.
     async fn fill_window(&mut self) -> Result<bool, WorkerError> {
+        self.reader.read_backlogs(&mut self.window).await?;
+        self.reader.fetch(&self.window).await?;
+        // Between fetching and reading, so that no dead letter holds back a tombstone.
+        self.drop_erased().await?;
         let (reader, window) = (&mut self.reader, &mut self.window);
-        reader.read_backlogs(window).await?;
         let read = reader.read_feed(window, &self.letters, &self.acknowledged);
         self.records_since_save += read.await?;
         let journal = &*self.deps.context.journal;
@@ -330,7 +342,9 @@ impl<'a> Worker<'a> {
     fn fail(&mut self, message: &Message, count: usize, sent: Counts, failure: (Failure, &str)) {
         self.metrics.failed.increment(1);
         let (stream, reason, now) = (&message.stream, failure.1, Instant::now());
-        if self.letters.drop_if_skipped(message, &mut self.window) {
+        if self.window.release_if_erased(stream)
+            || self.letters.drop_if_skipped(message, &mut self.window)
+        {
             self.failing.take_if(|(failing, _)| failing == stream);
             return;
         }
@@ -363,7 +377,8 @@ impl<'a> Worker<'a> {
         let attempts = self.window.attempts(stream).copied().unwrap_or_default();
         if self.letters.park(message, attempts, reason, probe_at) {
             let provisional = probe_at.is_some();
-            tracing::warn!(subscription, %stream, reason, provisional, "parked an aggregate");
+            // Without the reason, which may quote the message: no erasure reaches the log.
+            tracing::warn!(subscription, %stream, provisional, "parked an aggregate");
             self.window.discard(stream);
             self.failing.take_if(|(failing, _)| failing == stream);
             let soon = Instant::now() + CHECKPOINT_DELAY;
@@ -455,6 +470,7 @@ impl<'a> Worker<'a> {
     }
 
     async fn control(&mut self, control: Control) -> Result<(), WorkerError> {
+        self.drop_erased().await?;
         self.advance_time();
         match control {
             Control::Lease(_, _, responder) if responder.is_closed() => {}
@@ -492,6 +508,10 @@ impl<'a> Worker<'a> {
                 self.respond(responder, result);
             }
             Control::Save(responder) => self.save_if_moved(responder).await,
+            Control::PreparePurge(responder) => {
+                self.reader.mapper.clear_states();
+                self.save_if_moved(responder).await;
+            }
             Control::Stop(time, responder) => {
                 self.stop(time).await?;
                 self.save_if_moved(responder).await;
@@ -562,7 +582,9 @@ impl<'a> Worker<'a> {
                 if let Some(attempts) = self.window.attempts(&message.stream) {
                     attempts.count = attempts.count.saturating_add(1);
                 }
-                if !self.letters.drop_if_skipped(message, &mut self.window) {
+                if !self.window.release_if_erased(&message.stream)
+                    && !self.letters.drop_if_skipped(message, &mut self.window)
+                {
                     self.park(message, "the consumer refused it", None);
                 }
             }

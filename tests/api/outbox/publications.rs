@@ -89,7 +89,7 @@ fn shipping_is_described_and_carries_the_order() {
     let node = TestNode::start(Node::builder().samples());
     let described = node.get("/v1/publications").send().json();
     assert_eq!(
-        described["publications"][1]["events"][0]["type"],
+        described["publications"][2]["events"][0]["type"],
         "order.shipped"
     );
     let document = node.get("/asyncapi.json").send().json();

@@ -21,7 +21,7 @@ pub(super) struct Received {
     pub(super) is_accepted: bool,
 }
 
-/// From an event to a status, with any header lines after it. An empty answer closes the connection.
+/// From an event to a status, with any header lines and a body after it. An empty answer closes the connection.
 type Policy = Box<dyn FnMut(&Value) -> &'static str + Send>;
 
 struct State {
@@ -132,7 +132,9 @@ fn serve(mut socket: &TcpStream, state: &Weak<Mutex<State>>) -> Option<()> {
         if answer.is_empty() {
             return None;
         }
-        let response = format!("HTTP/1.1 {answer}\r\ncontent-length: 0\r\n\r\n");
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
+        let length = body.len();
+        let response = format!("HTTP/1.1 {head}\r\ncontent-length: {length}\r\n\r\n{body}");
         socket.write_all(response.as_bytes()).ok()?;
     }
 }

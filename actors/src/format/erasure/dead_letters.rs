@@ -1,0 +1,82 @@
+//! Redacts the dead letters of subscriptions, whose reason may quote a message.
+//!
+//! They lie in the outbox's store of their aggregate's shard. Its records cannot become stubs, because a restore
+//! to an earlier point needs their checkpoints. The node's `outbox::store` tests that these forms match its own.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::{REDACTED_BOOKKEEPING, rewrite};
+use crate::api::names::StreamName;
+use crate::format::codec::{self, CodecError};
+use crate::format::record::{EncodedEvents, Record, RecordView};
+
+pub(super) const OUTBOX_TYPE: &str = "_outbox";
+/// The keys whose values are JSON arrays of dead letters begin with this.
+const PARKED: &str = "parked/";
+
+#[derive(Serialize, Deserialize)]
+enum OutboxEvent {
+    Written {
+        replaces: bool,
+        changes: BTreeMap<String, Option<String>>,
+    },
+}
+
+/// Raw values in a sorted map, so that unknown fields stay and every build writes the same bytes.
+type Letter = BTreeMap<String, Box<RawValue>>;
+
+/// A record of [`OUTBOX_TYPE`] without the reasons of erased aggregates; `None` if it has none.
+pub(super) fn redact(
+    record: &Record,
+    is_erased: &dyn Fn(&StreamName) -> bool,
+) -> Result<Option<Record>, CodecError> {
+    let view = RecordView::open(&record.bytes)?;
+    let (mut events, mut is_changed) = (Vec::new(), false);
+    for stored in view.events() {
+        let mut event: OutboxEvent = codec::from_bytes(stored?.bytes)?;
+        let OutboxEvent::Written { changes, .. } = &mut event;
+        for (key, value) in changes {
+            if let Some(letters) = value.as_mut().filter(|_| key.starts_with(PARKED)) {
+                is_changed |= cut_reasons(letters, is_erased).map_err(CodecError::decoding)?;
+            }
+        }
+        events.push(event);
+    }
+    if !is_changed {
+        return Ok(None);
+    }
+    let events = EncodedEvents::unchecked(REDACTED_BOOKKEEPING, &events)?;
+    let section = codec::to_bytes(&view.effects()?)?;
+    rewrite(record, &view, &events, &section).map(Some)
+}
+
+/// Returns whether it has changed `json`.
+fn cut_reasons(
+    json: &mut String,
+    is_erased: &dyn Fn(&StreamName) -> bool,
+) -> serde_json::Result<bool> {
+    let mut letters: Vec<Letter> = serde_json::from_str(json)?;
+    let mut is_changed = false;
+    for letter in &mut letters {
+        let stream = StreamName::new(
+            &text(letter, "aggregate_type")?,
+            &text(letter, "aggregate_id")?,
+        );
+        if stream.is_ok_and(|stream| is_erased(&stream)) && !text(letter, "reason")?.is_empty() {
+            letter.insert("reason".to_owned(), to_raw_value("")?);
+            is_changed = true;
+        }
+    }
+    if is_changed {
+        *json = serde_json::to_string(&letters)?;
+    }
+    Ok(is_changed)
+}
+
+fn text(letter: &Letter, field: &str) -> serde_json::Result<String> {
+    let value = letter.get(field);
+    value.map_or(Ok(String::new()), |value| serde_json::from_str(value.get()))
+}

@@ -1,0 +1,47 @@
+//! Drops what a worker holds of erased aggregates: fetched records, messages, dead letters and failure texts.
+//! Only the message of the erasure itself is still delivered.
+
+use std::collections::BTreeSet;
+
+use super::Worker;
+use crate::outbox::delivery::task::WorkerError;
+use crate::outbox::erasures::Erased;
+
+impl Worker<'_> {
+    /// Does nothing unless the shard has a new erasure, or the worker has just started.
+    pub(super) async fn drop_erased(&mut self) -> Result<(), WorkerError> {
+        let (erasures, shard) = (&self.deps.context.erasures, self.deps.shard);
+        let newest = Some(erasures.newest(shard));
+        if self.seen_erasure == newest {
+            return Ok(());
+        }
+        let held = self.window.streams().chain(self.letters.streams());
+        let held: BTreeSet<_> = held.chain(self.reader.streams()).cloned().collect();
+        let erased = Box::pin(erasures.among(shard, held)).await?;
+        for Erased { stream, position } in erased {
+            self.reader.erase(&stream)?;
+            self.window.erase(&stream, position);
+            self.deps.breaker.forget_error_of(&stream);
+            if self.failing.take_if(|(it, _)| *it == stream).is_some() {
+                self.deps.breaker.forget_failing();
+            }
+            if self.letters.erase(&stream, position) {
+                let subscription = &self.deps.name;
+                tracing::info!(subscription, %stream, "dropped the dead letter of an erased aggregate");
+                self.metrics.erased.increment(1);
+                self.save_soon();
+            }
+        }
+        self.seen_erasure = newest;
+        Ok(())
+    }
+
+    /// Counts the events that were dropped since the last call, and lets the checkpoint pass them.
+    pub(super) fn count_erased(&mut self) {
+        let dropped = self.window.take_erased() + self.reader.mapper.take_erased();
+        if dropped > 0 {
+            self.metrics.erased.increment(dropped);
+            self.save_soon();
+        }
+    }
+}
