@@ -4,6 +4,7 @@ pub mod calls;
 pub mod catalog;
 pub mod codec;
 pub mod effects;
+pub mod erasure;
 #[doc(hidden)]
 pub mod finite;
 pub mod group;

@@ -2,6 +2,7 @@
 
 pub mod builds;
 pub(crate) mod compare;
+pub mod erasure;
 pub mod fold;
 pub mod history;
 pub mod import;

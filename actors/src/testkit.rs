@@ -6,10 +6,11 @@
 //! events gives the live state, and `reconsider` returns an event unchanged in its original state.
 //!
 //! The examples about effects use a `Booking`. `Book` reserves a `Seat`, claims the guest's name and
-//! sets the timer `expiry`; `Pay` cancels the timer, and `Expire` releases the name.
+//! sets the timer `expiry`; `Pay` cancels the timer, and `Expire` releases the name, as an erasure does.
 
 mod command;
 mod effects;
+mod erasure;
 mod inbox;
 mod projection;
 mod publication;
@@ -30,6 +31,7 @@ use crate::format::effects::Action;
 use crate::format::payload::{self, Encoding};
 
 pub use self::command::command;
+pub use self::erasure::Erasure;
 pub use self::inbox::{Received, Receiving, receiving};
 pub use self::projection::{Projecting, projecting};
 pub use self::publication::{Publishing, publishing};
@@ -141,7 +143,16 @@ impl<A: Aggregate> Given<A> {
         }
     }
 
-    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
+    fn context(&self) -> Context<'_> {
+        Context {
+            aggregate_id: &self.aggregate_id,
+            sequence_number: self.sequence_number,
+            now: self.now,
+            principal: self.principal.as_deref(),
+            occurred_at: self.occurred_at,
+        }
+    }
+
     #[track_caller]
     fn decide(&mut self, command: A::Command, reactors: &[Reactor<A>]) -> Decided<A> {
         let (aggregate_id, principal) = (self.aggregate_id.clone(), self.principal.clone());
@@ -163,11 +174,18 @@ impl<A: Aggregate> Given<A> {
             self.fold(event);
             effects.collect(reactors, &self.state, event);
         }
+        Ok((events, self.actions(effects)))
+    }
+
+    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
+    #[track_caller]
+    fn actions(&self, effects: Effects<'_, A>) -> Vec<Action> {
         match effects.finish() {
-            Ok(list) => Ok((events, list.into_iter().map(|e| e.action).collect())),
+            Ok(list) => list.into_iter().map(|e| e.action).collect(),
             Err((_, error)) => panic!(
-                "an effect of {}/{aggregate_id} is invalid: {error}",
-                A::TYPE
+                "an effect of {}/{} is invalid: {error}",
+                A::TYPE,
+                self.aggregate_id
             ),
         }
     }

@@ -85,6 +85,19 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
         Ok(())
     }
 
+    /// Decides whether the aggregate may be erased in this state, and declares what that sets off: release its
+    /// claims, and [erase](Effects::erase) the aggregates that belong to it. The default refuses.
+    ///
+    /// It is pure like `decide`, and is not called for an aggregate without events. An erased aggregate takes no
+    /// more commands, so it gets no replies, its timers are cancelled, and setting one here fails the erasure.
+    /// Commands that it has already sent are still delivered.
+    ///
+    /// # Errors
+    /// Why it must stay. A client gets that as the `detail` of the problem `erasure-refused`.
+    fn erase(_state: &Self::State, _effects: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        Err("aggregates of this type cannot be erased")
+    }
+
     /// The upcasters that convert stored events to their current form: one chain for each event type whose
     /// fields have changed. An event type without a chain is at version 1.
     fn upcasters() -> Upcasters<Self::Event> {

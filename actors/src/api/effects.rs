@@ -1,4 +1,4 @@
-//! Effects: commands for other aggregates, timers, unique claims, and calls to the outside.
+//! Effects: commands for other aggregates, timers, unique claims, calls to the outside, and erasures.
 //!
 //! [`Aggregate::effects`] declares an event's effects. They are stored in the same record as the event and
 //! delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry runs and what-if never
@@ -8,6 +8,7 @@
 pub mod calls;
 #[doc(hidden)]
 pub mod claims;
+mod erasure;
 pub(crate) mod guard;
 
 use std::fmt;
@@ -59,6 +60,8 @@ pub(crate) enum EffectError {
     Id { target_type: &'static str },
     #[error("the name of a timer has 1 to {MAX_TIMER_NAME_BYTES} bytes")]
     TimerName,
+    #[error("`erase` sets a timer, which could never fire")]
+    TimerAfterErasure,
     #[error("a command for `{target_type}` does not read back from JSON: {reason}")]
     Command {
         target_type: &'static str,
@@ -111,8 +114,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         A::Command: Serialize,
     {
         let delivery = self.timer_name(name).and_then(|name| {
-            // Rounded up: a timer never fires early.
-            let due_us = at.as_microsecond() + i64::from(at.subsec_nanosecond() % 1000 > 0);
+            let due_us = due_us(at);
             Ok(Delivery {
                 timer: Some(Timer { name, due_us }),
                 ..delivery::<A>(self.aggregate_id, &command)?
@@ -301,9 +303,19 @@ pub(crate) fn delivery<T: Aggregate>(
 where
     T::Command: Serialize,
 {
-    let target_type = T::TYPE;
-    let target = StreamName::new(target_type, id).map_err(|_| EffectError::Id { target_type })?;
-    Ok(Delivery::new(target, json_command::<T>(command)?))
+    Ok(Delivery::new(
+        target(T::TYPE, id)?,
+        json_command::<T>(command)?,
+    ))
+}
+
+fn target(target_type: &'static str, id: &str) -> Result<StreamName, EffectError> {
+    StreamName::new(target_type, id).map_err(|_| EffectError::Id { target_type })
+}
+
+/// Rounded up: a timer never fires early.
+fn due_us(at: Timestamp) -> i64 {
+    at.as_microsecond() + i64::from(at.subsec_nanosecond() % 1000 > 0)
 }
 
 /// The command as it is stored, which must parse again.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::format::schedule_id;
+use crate::format::{calls, schedule_id};
 
 /// A shard's number, from 0.
 pub type ShardId = u32;
@@ -98,7 +98,7 @@ impl StreamName {
     }
 
     /// The shard that owns the stream: `xxh3_64(type, 0x00, id) % shards`, or `xxh3_64(partition) % shards` if
-    /// it has a partition. A scheduled command belongs to the shard of its target.
+    /// it has a partition. A scheduled command belongs to the shard of its target, and a call to that of its source.
     #[must_use]
     pub fn shard(&self, shards: u32) -> ShardId {
         shard_of(self.0.as_bytes(), shards)
@@ -122,7 +122,9 @@ pub fn shard_of(name: &[u8], shards: u32) -> ShardId {
 fn shard_hash(name: &[u8]) -> u64 {
     match partition_range(name).and_then(|range| name.get(range)) {
         Some(partition) => hash_name(partition),
-        None => schedule_id::target_hash(name).unwrap_or_else(|| hash_name(name)),
+        None => schedule_id::target_hash(name)
+            .or_else(|| calls::source_hash(name))
+            .unwrap_or_else(|| hash_name(name)),
     }
 }
 

@@ -15,6 +15,9 @@ use serde_json::value::RawValue;
 use super::names::{Position, StreamName};
 use crate::runtime::admission::Charge;
 
+/// With [`FailureKind::Internal`], marks [`Failure::erased`].
+const ERASED_POINTER: &str = "/erased";
+
 /// A command for an aggregate. Clones share the body.
 #[derive(Debug, Clone)]
 pub struct CommandRequest {
@@ -242,5 +245,22 @@ impl Failure {
     #[must_use]
     pub fn is_format_gate(&self) -> bool {
         self.kind == FailureKind::NotReady && self.pointer.is_some()
+    }
+
+    /// The failure of any request for an erased aggregate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn erased(stream: &StreamName) -> Self {
+        Self {
+            pointer: Some(ERASED_POINTER.to_owned()),
+            ..Self::new(FailureKind::Internal, format!("{stream} is erased"))
+        }
+    }
+
+    /// Whether the aggregate is erased: 410 `aggregate-erased`. That is final, and no error of the server,
+    /// although the kind is [`FailureKind::Internal`].
+    #[must_use]
+    pub fn is_erased(&self) -> bool {
+        self.kind == FailureKind::Internal && self.pointer.as_deref() == Some(ERASED_POINTER)
     }
 }

@@ -1,7 +1,8 @@
 //! The stored form of a call: a [`Delivery`] to a hidden aggregate that keeps its outcome. Format 3.
 //!
 //! The delivery's command has the call's name, and its input as the body. In the reply to a call that is done,
-//! [`Fill::Outcome`] stands for the output.
+//! [`Fill::Outcome`] stands for the output. The hidden aggregate lies in the shard of the call's source, so that
+//! one purge removes the outputs with it.
 
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
@@ -9,16 +10,40 @@ use sha2::{Digest as _, Sha256};
 use super::effects::{
     self, Action, Delivery, Fill, JsonCommand, PendingEffect, Reply, StoredEffect,
 };
+use super::lasting::Cause;
 use super::record::Record;
 use crate::api::names::{InvalidId, StreamName, hash_name};
 
 /// The hidden type that stores the outcomes of calls.
 pub const CALL_TYPE: &str = "_call";
 
-/// The target of all calls of one name by one source, given as `type/id`. So they share a lane.
-pub(crate) fn target(name: &str, source: &str) -> Result<StreamName, InvalidId> {
-    let hash = hash_name(source.as_bytes());
-    StreamName::new(CALL_TYPE, &format!("{name}.{hash:016x}"))
+/// The target of all calls of one name by one source. So they share a lane.
+///
+/// Its id is `name.<the hash that places the source>-<the hash of the source's name>`.
+///
+/// # Errors
+/// When the name cannot be part of an id.
+pub fn target(name: &str, source: &StreamName) -> Result<StreamName, InvalidId> {
+    let (place, hash) = (source.shard_hash(), hash_name(source.as_str().as_bytes()));
+    StreamName::new(CALL_TYPE, &format!("{name}.{place:016x}-{hash:016x}"))
+}
+
+/// The hash that places a call's [`target`], given as `type NUL id`; `None` for any other stream.
+pub(crate) fn source_hash(name: &[u8]) -> Option<u64> {
+    let id = name.strip_prefix(CALL_TYPE.as_bytes())?;
+    let id = str::from_utf8(id.strip_prefix(b"\0")?).ok()?;
+    let (digits, _) = id.rsplit_once('.')?.1.split_once('-')?;
+    u64::from_str_radix(digits, 16).ok()
+}
+
+/// The aggregate that made a call, given the cause of its outcome; `None` unless `target` is that of a call.
+pub(super) fn source(target: &StreamName, cause: &Cause) -> Option<StreamName> {
+    if target.aggregate_type() != CALL_TYPE {
+        return None;
+    }
+    let (stream, _sequence) = cause.event_id.rsplit_once('/')?;
+    let (aggregate_type, id) = stream.split_once('/')?;
+    StreamName::new(aggregate_type, id).ok()
 }
 
 /// The key that a call's handler gets, in the form of a UUID. Providers store it: never change it.
@@ -89,7 +114,7 @@ mod tests {
 
     fn charge() -> PendingEffect {
         let (name, body) = ("charge".to_owned(), r#"{"cents":5}"#.to_owned());
-        let target = target(&name, "cart/c-1").unwrap();
+        let target = target(&name, &StreamName::new("cart", "c-1").unwrap()).unwrap();
         PendingEffect {
             id: "cart:c-1:2:0".parse().unwrap(),
             position: 7,
@@ -101,6 +126,19 @@ mod tests {
             depth: 1,
             parked: None,
         }
+    }
+
+    #[test]
+    fn a_call_is_in_its_sources_shard_at_every_count() {
+        let sources =
+            ["c-1", "acme!c-1", "acme!c-2"].map(|id| StreamName::new("cart", id).unwrap());
+        let targets = sources
+            .each_ref()
+            .map(|it| target("send-mail", it).unwrap());
+        for (source, target) in sources.iter().zip(&targets) {
+            assert!((1..100).all(|shards| target.shard(shards) == source.shard(shards)));
+        }
+        assert_ne!(targets[1], targets[2]);
     }
 
     #[test]

@@ -207,13 +207,19 @@ pub fn draft(
     out.extend_from_slice(&schema_version.to_le_bytes());
     out.extend_from_slice(&[0; 8]);
     write(&mut out)?;
-    let length = u32::try_from(out.len() - HEADER_LEN).map_err(|_| {
+    write_length(&mut out)?;
+    Ok(out)
+}
+
+/// Writes the length of a draft's payload into its envelope.
+pub(super) fn write_length(draft: &mut [u8]) -> Result<(), CodecError> {
+    let length = u32::try_from(draft.len() - HEADER_LEN).map_err(|_| {
         CodecError::Encode(bincode::error::EncodeError::Other("a value of over 4 GiB"))
     })?;
-    if let Some(slot) = out.get_mut(5..9) {
+    if let Some(slot) = draft.get_mut(5..9) {
         slot.copy_from_slice(&length.to_le_bytes());
     }
-    Ok(out)
+    Ok(())
 }
 
 /// Writes the checksum of a draft: it is sealed now.
@@ -323,6 +329,18 @@ pub fn open(expected: ValueType, bytes: &[u8]) -> Result<(u16, &[u8]), CodecErro
         return Err(CodecError::Type { expected, found });
     }
     Ok((u16::from_le_bytes([v0, v1]), payload))
+}
+
+/// The schema version in an envelope, which is not checked.
+pub(super) fn stated_version(bytes: &[u8]) -> Option<u16> {
+    let &[_, _, _, v0, v1] = bytes.first_chunk::<5>()?;
+    Some(u16::from_le_bytes([v0, v1]))
+}
+
+/// The checksum in an envelope, which is not checked.
+pub(super) fn stated_checksum(bytes: &[u8]) -> Option<u32> {
+    let &[.., c0, c1, c2, c3] = bytes.first_chunk::<HEADER_LEN>()?;
+    Some(u32::from_le_bytes([c0, c1, c2, c3]))
 }
 
 /// Whether an envelope is as long as its header says.

@@ -395,17 +395,7 @@ pub fn update_record(
     updates: Vec<Update>,
     outcomes: Vec<Position>,
 ) -> Result<Draft, CodecError> {
-    let head = RecordHead {
-        stream: stream.as_str(),
-        first_sequence: sequence,
-        event_count: 1,
-        time_us,
-        command: "Record",
-        key: "",
-        fingerprint: [0; 16],
-        flags: UPDATE_FLAGS,
-        traceparent: "",
-    };
+    let head = update_head(stream, sequence, time_us);
     let section = Section {
         updates,
         outcomes,
@@ -419,6 +409,21 @@ pub fn update_record(
         None,
         Some((&section, None)),
     )
+}
+
+/// The head of a record that has an effects section and no request.
+pub(super) fn update_head(stream: &StreamName, sequence: u64, time_us: i64) -> RecordHead<'_> {
+    RecordHead {
+        stream: stream.as_str(),
+        first_sequence: sequence,
+        event_count: 1,
+        time_us,
+        command: "Record",
+        key: "",
+        fingerprint: [0; 16],
+        flags: UPDATE_FLAGS,
+        traceparent: "",
+    }
 }
 
 /// The flags of an [`update_record`].

@@ -16,6 +16,12 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
+    /// For a record that never has to tell a retry from a reused key.
+    pub(crate) const NONE: Self = Self {
+        exact: [0; 16],
+        canonical: None,
+    };
+
     /// For a command that can only be retried with the same bytes.
     pub(crate) fn of_bytes(command: &str, body: &[u8]) -> Self {
         Self {

@@ -132,7 +132,7 @@ impl Refusal {
         Some(refusal.into_answer(0))
     }
 
-    fn into_answer(self, sequence_number: u64) -> Answer {
+    pub(crate) fn into_answer(self, sequence_number: u64) -> Answer {
         match self {
             Self::Rejected {
                 code,

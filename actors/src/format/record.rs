@@ -19,7 +19,8 @@
 //! `0xFF, variant index (bincode), fields (MessagePack)`. The command metadata may be followed,
 //! within its length, by the fingerprint of the command's canonical body (a bincode
 //! `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`, which in the header of a
-//! [group](super::group) is followed by its content.
+//! [group](super::group) is followed by its content. The schema versions just below [`MIXED`] mark the records of
+//! [erasure](super::erasure); a redacted one ends in zeros.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError, HEADER_LEN, ValueType};
 use super::effects::{Section, StepId};
+use super::erasure::{FIRST_RESERVED_VERSION, PURGE, REDACTED_BOOKKEEPING};
 use super::idempotency::Fingerprint;
 use super::state_hash::StateHash;
 use crate::api::aggregate::Aggregate;
@@ -207,6 +209,9 @@ impl EncodedEvents {
     ) -> Result<Self, (usize, CodecError)> {
         let mut versions = events.iter().map(|event| schema.version_of(event));
         let first = versions.next().unwrap_or(1);
+        if first >= FIRST_RESERVED_VERSION {
+            return Err((0, CodecError::encoding("its version is reserved")));
+        }
         let is_mixed = versions.any(|version| version != first);
         let mut bytes = Vec::with_capacity(64 * events.len());
         for (index, event) in events.iter_mut().enumerate() {
@@ -228,6 +233,12 @@ impl EncodedEvents {
             codec::append_sized_behind(&mut bytes, &[], event)?;
         }
         Ok(Self { version, bytes })
+    }
+
+    /// Events of length zero.
+    pub(super) fn empty(version: u16, count: u32) -> Self {
+        let bytes = vec![0; size_of::<u32>() * count as usize];
+        Self { version, bytes }
     }
 }
 
@@ -338,6 +349,16 @@ impl Draft {
         })
     }
 
+    /// Appends zeros up to this length. The record must have no state hash, which is read from its end.
+    pub(super) fn padded_to(mut self, length: usize) -> Result<Self, CodecError> {
+        if self.bytes.len() > length {
+            return Err(CodecError::encoding("a redacted record has grown"));
+        }
+        self.bytes.resize(length, 0);
+        codec::write_length(&mut self.bytes)?;
+        Ok(self)
+    }
+
     /// Fills in the position and seals.
     #[must_use]
     pub fn finish(mut self, first_position: u64) -> Bytes {
@@ -376,7 +397,12 @@ impl<'a> RecordView<'a> {
     /// # Errors
     /// When the bytes are damaged or of an unknown shape.
     pub fn open(bytes: &'a [u8]) -> Result<Self, CodecError> {
-        let (event_schema_version, payload) = codec::open(ValueType::Record, bytes)?;
+        let (version, payload) = codec::open(ValueType::Record, bytes)?;
+        let event_schema_version = match version {
+            // These hold the event of any bookkeeping record.
+            REDACTED_BOOKKEEPING | PURGE => 1,
+            version => version,
+        };
         let Some((position, rest)) = payload.split_first_chunk::<8>() else {
             return Err(CodecError::Short { len: payload.len() });
         };

@@ -2,7 +2,7 @@
 
 use super::effects::{self, Action, Section, StoredEffect};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
-use super::{calls, group, schedule_id};
+use super::{calls, erasure, group, schedule_id};
 use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.
@@ -23,6 +23,7 @@ pub fn required(record: &Record) -> u32 {
     if kind == SHAPES_TYPE
         || is_new_sample
         || has_step_id
+        || erasure::is_in(record)
         || calls::is_in(record)
         || schedule_id::group(&record.stream).is_some()
         || group::members(record) > 0

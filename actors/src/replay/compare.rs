@@ -291,6 +291,7 @@ type Place<A> = (u64, Upcast<<A as Aggregate>::Event>);
 /// The events of a record that are not folded yet, with their sequence numbers. The fold may stand
 /// within the record.
 fn rest_of<A: Aggregate>(record: &Record, folded: &Folded<A>) -> Result<Vec<Place<A>>, LoadError> {
+    fold::check_not_erased(record)?;
     let broken = |reason: String| LoadError::Fold {
         sequence: record.first_sequence,
         reason,

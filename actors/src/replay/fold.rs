@@ -16,11 +16,15 @@ use crate::api::evolution::{self, Upcast};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError, ValueType};
+use crate::format::erasure;
 use crate::format::payload::{self, Encoding};
 use crate::format::record::{Record, RecordView};
 
 /// Records per read; between reads other tasks get their turn.
 pub(crate) const CHUNK: usize = 256;
+
+/// The reason of a [`LoadError::Fold`] at a stub or a tombstone.
+const ERASED: &str = "the aggregate is erased";
 
 /// Why a stream could not be folded.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +43,12 @@ pub enum LoadError {
 }
 
 impl LoadError {
+    /// Whether the stream is erased, which is no fault.
+    #[must_use]
+    pub fn is_erased(&self) -> bool {
+        matches!(self, Self::Fold { reason, .. } if reason == ERASED)
+    }
+
     /// What the client hears.
     #[must_use]
     pub fn into_failure(self, stream: &StreamName) -> Failure {
@@ -52,9 +62,21 @@ impl LoadError {
                 };
                 Failure::new(kind, error.to_string())
             }
+            Self::Fold { .. } if self.is_erased() => Failure::erased(stream),
             Self::Fold { .. } => Failure::new(FailureKind::Quarantined, self.to_string()),
         }
     }
+}
+
+/// Fails at a stub or a tombstone.
+pub(crate) fn check_not_erased(record: &Record) -> Result<(), LoadError> {
+    if !erasure::is_erased(record) {
+        return Ok(());
+    }
+    Err(LoadError::Fold {
+        sequence: record.first_sequence,
+        reason: ERASED.to_owned(),
+    })
 }
 
 /// A state and how far it was folded.
@@ -142,9 +164,10 @@ impl<A: Aggregate> Folded<A> {
     /// Folds a record that begins where the last one ended, up to `until` events in all.
     ///
     /// # Errors
-    /// A gap or an overlap, an event of an unknown shape, or a panic in the domain's code. The state is
-    /// unusable then.
+    /// A gap or an overlap, an event of an unknown shape, a panic in the domain's code, or an
+    /// [erased](LoadError::is_erased) stream. The state is unusable then.
     pub fn fold(&mut self, record: &Record, until: u64) -> Result<(), LoadError> {
+        check_not_erased(record)?;
         let broken = |reason: String| LoadError::Fold {
             sequence: record.first_sequence,
             reason,
@@ -214,7 +237,7 @@ pub async fn load<A: Aggregate>(
             Ok(Some(folded)) => return Ok((folded, at)),
             Ok(None) => {}
             // Perhaps the snapshot does not fit the code any more; the events decide.
-            Err(error @ LoadError::Fold { .. }) => {
+            Err(error @ LoadError::Fold { .. }) if !error.is_erased() => {
                 tracing::warn!(%stream, %error, "failed to fold events onto a snapshot; replaying from the start");
             }
             Err(error) => return Err(error),
@@ -238,6 +261,7 @@ async fn resume<A: Aggregate>(
 ) -> Result<Option<Folded<A>>, LoadError> {
     let at = start.sequence;
     let covering = journal.fetch_stream(shard, stream, at, 1).await?;
+    covering.iter().try_for_each(check_not_erased)?;
     let fits = |record| snapshots::ends_in(&start, record);
     if !covering.first().is_some_and(fits) {
         tracing::warn!(%stream, "a snapshot does not match its stream; replaying from the start");
@@ -259,6 +283,8 @@ async fn fold_from_journal<A: Aggregate>(
         let records = journal
             .fetch_stream(shard, stream, folded.sequence + 1, CHUNK)
             .await?;
+        // Also where the bound lies before the first event.
+        records.first().map_or(Ok(()), check_not_erased)?;
         let before = folded.sequence;
         let mut is_done = ports::reached_end(&records, CHUNK);
         for record in &records {
@@ -279,13 +305,16 @@ async fn fold_from_journal<A: Aggregate>(
     }
 }
 
-/// What a record's events are today: one entry for each that is stored, in order.
+/// What a record's events are today: one entry for each that is stored, in order. A stub or a tombstone has none.
 ///
 /// # Errors
 /// When one is of a newer schema version or of an unknown shape.
 pub fn decode_events<A: Aggregate>(
     view: &RecordView<'_>,
 ) -> Result<Vec<Upcast<A::Event>>, CodecError> {
+    if erasure::is_erased_version(view.event_schema_version) {
+        return Ok(Vec::new());
+    }
     evolution::schema_of::<A>().decode_all(view)
 }
 

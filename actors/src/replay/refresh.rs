@@ -6,7 +6,7 @@
 
 use std::fmt::Debug;
 
-use super::fold::{CHUNK, Folded, LoadError, guarded};
+use super::fold::{CHUNK, Folded, LoadError, check_not_erased, guarded};
 use super::metrics::REFRESHED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
 use super::snapshots::{ends_in, is_trusted};
@@ -104,16 +104,10 @@ pub(crate) struct Refresh<A: Aggregate> {
 
 impl<A: Aggregate> SnapshotRefresh for Refresh<A> {
     fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
-        if let Some(until) = self.search.take() {
-            self.search_past(journal, until)?;
+        match self.advance(journal) {
+            Err(RefreshError::Load(error)) if error.is_erased() => Ok(false),
+            advanced => advanced,
         }
-        if self.search.is_some() || self.fold_chunk(journal)? {
-            return Ok(true);
-        }
-        if self.folded.sequence > self.newest {
-            self.save_newest(journal, self.encode(journal)?);
-        }
-        Ok(false)
     }
 }
 
@@ -127,6 +121,19 @@ impl<A: Aggregate> Refresh<A> {
             compares_hashes: true,
             target,
         }
+    }
+
+    fn advance(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
+        if let Some(until) = self.search.take() {
+            self.search_past(journal, until)?;
+        }
+        if self.search.is_some() || self.fold_chunk(journal)? {
+            return Ok(true);
+        }
+        if self.folded.sequence > self.newest {
+            self.save_newest(journal, self.encode(journal)?);
+        }
+        Ok(false)
     }
 
     /// Looks at one past snapshot. One that this build cannot use is removed, and the search goes on
@@ -170,12 +177,13 @@ impl<A: Aggregate> Refresh<A> {
         &self,
         journal: &dyn Journal,
         snapshot: &[u8],
-    ) -> Result<Option<Folded<A>>, JournalError> {
+    ) -> Result<Option<Folded<A>>, LoadError> {
         let Some(folded) = Folded::<A>::from_snapshot(snapshot) else {
             return Ok(None);
         };
         let Target { shard, stream, .. } = &self.target;
         let covering = journal.peek_stream(*shard, stream, folded.sequence, 1)?;
+        covering.iter().try_for_each(check_not_erased)?;
         let maker = journal.builds().maker_of(snapshot);
         let fits = |last| ends_in(&folded, last) && is_trusted(&folded, maker, last);
         let fits = covering.first().is_some_and(fits);

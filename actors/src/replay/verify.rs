@@ -105,7 +105,7 @@ pub struct StreamCheck {
     pub failure: Option<String>,
 }
 
-/// Checks one stream. A stream that cannot be folded is a result, too.
+/// Checks one stream. A stream that cannot be folded is a result, too. An erased one has no events.
 ///
 /// # Errors
 /// When the journal cannot be read.
@@ -122,6 +122,7 @@ pub(crate) fn check<A: Aggregate>(
         for record in &records {
             match checker.take(record) {
                 Ok(()) => {}
+                Err(error) if error.is_erased() => return Ok(StreamCheck::default()),
                 Err(LoadError::Journal(error)) => return Err(error),
                 Err(error @ LoadError::Fold { .. }) => {
                     checker.found.failure = Some(error.to_string());

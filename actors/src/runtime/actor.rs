@@ -9,6 +9,7 @@
 //! their retries still get their replies.
 
 mod decision;
+mod erased;
 mod keys;
 mod lending;
 mod live;
@@ -26,12 +27,13 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 
+use self::erased::{Erased, Tombstone};
 use self::keys::Keys;
 pub(crate) use self::keys::stored_views;
 pub(crate) use self::lending::{Lend, TransactionRequest};
 pub(crate) use self::live::Live;
 use self::lookup::{Lookup, Stored};
-pub(crate) use self::message::{AggregateMessage, CommandMessage, Key};
+pub(crate) use self::message::{AggregateMessage, CommandMessage, Instruction, Key};
 use super::admission::Occupancy;
 use super::metrics::CommandMetrics;
 use super::shard_term::ShardTerm;
@@ -99,6 +101,8 @@ pub(crate) enum Phase<A: Aggregate> {
     /// Its code or its stream failed; the text says how. What was answered before stays true. The last is the
     /// ticket of the newest record that the state had which it failed over.
     Quarantined(String, Keys, u64),
+    /// Its tombstone is appended.
+    Erased(Box<Erased>),
 }
 
 impl<A: Aggregate> Actor for AggregateActor<A> {
@@ -137,11 +141,9 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
             let clock = &state.shard_term.services().clock;
             state.occupancy.count_uses(clock.monotonic_ns());
         }
-        if let Phase::Live(live) = &state.phase
-            && live.is_stale
-        {
+        if let Some(ticket) = state.reloads_after(&message) {
             // Loading reads only what is committed. This is rare, so polling will do.
-            let (ticket, sequencer) = (live.ticket, state.shard_term.sequencer());
+            let sequencer = state.shard_term.sequencer();
             while !sequencer.has_committed(ticket) && !sequencer.is_closed() {
                 Box::pin(tokio::time::sleep(Duration::from_millis(1))).await;
             }
@@ -174,12 +176,30 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
 }
 
 impl<A: Aggregate> AggregateState<A> {
+    /// If the aggregate must be loaded again for this message, the ticket that must be committed first.
+    fn reloads_after(&self, message: &AggregateMessage<A>) -> Option<u64> {
+        match &self.phase {
+            Phase::Live(live) if live.is_stale => Some(live.ticket),
+            // The hook needs a state, and the stored events may well fold.
+            Phase::Quarantined(_, _, ticket) if message.is_erasure() => {
+                let clock = &self.shard_term.services().clock;
+                self.occupancy.count_uses(clock.monotonic_ns());
+                Some(*ticket)
+            }
+            _ => None,
+        }
+    }
+
     async fn activate(&mut self) -> Result<(), Failure> {
         if A::TYPE != self.stream.aggregate_type() {
             return self.stand_in().await;
         }
         match Live::activate(&self.stream, &self.shard_term, self.cached.take()).await {
             Ok(live) => self.phase = Phase::Live(Box::new(live)),
+            Err(failure) if failure.is_erased() => {
+                let erased = Box::pin(Erased::load(&self.stream, &self.shard_term)).await?;
+                self.phase = Phase::Erased(Box::new(erased));
+            }
             Err(failure) if failure.kind == FailureKind::Quarantined => {
                 self.quarantine(failure.detail);
             }
@@ -205,7 +225,8 @@ impl<A: Aggregate> AggregateState<A> {
         let keys = match &mut self.phase {
             Phase::Live(live) => &mut live.keys,
             Phase::Quarantined(_, keys, _) => keys,
-            Phase::Cold => return None,
+            Phase::Erased(erased) if key.is_of_effect() => &mut erased.keys,
+            Phase::Erased(_) | Phase::Cold => return None,
         };
         Lookup::of(key, keys.hashes_to_look_up(&self.shard_term, key))
     }
@@ -227,6 +248,10 @@ impl<A: Aggregate> AggregateState<A> {
                 }
                 return;
             }
+            Phase::Erased(erased) => {
+                let (stream, term) = (&self.stream, &self.shard_term);
+                return erased.handle(stream, term, &self.metrics, message, &stored.records);
+            }
             Phase::Cold => {
                 return message.fail(Failure::new(FailureKind::Internal, "not activated"));
             }
@@ -243,14 +268,28 @@ impl<A: Aggregate> AggregateState<A> {
                 )
             }
             AggregateMessage::Read(reply) => {
-                live.read(&self.stream, &self.shard_term, &self.occupancy, reply)
+                let read = live.read(&self.stream, &self.shard_term, &self.occupancy, reply);
+                read.map(|()| None)
             }
             AggregateMessage::Lend(_)
             | AggregateMessage::Passivate
-            | AggregateMessage::Assign(_) => Ok(()),
+            | AggregateMessage::Assign(_) => Ok(None),
         };
-        if let Err(reason) = result {
-            self.quarantine(reason);
+        match result {
+            Ok(None) => {}
+            Ok(Some(tombstone)) => self.drop_state(tombstone),
+            Err(reason) => self.quarantine(reason),
+        }
+    }
+
+    /// Keeps only the recent keys of an aggregate whose tombstone has been appended.
+    fn drop_state(&mut self, tombstone: Tombstone) {
+        if let Phase::Live(live) = std::mem::replace(&mut self.phase, Phase::Cold) {
+            self.phase = Phase::Erased(Box::new(Erased {
+                tombstone,
+                ticket: live.ticket,
+                keys: live.keys,
+            }));
         }
     }
 
@@ -263,7 +302,7 @@ impl<A: Aggregate> AggregateState<A> {
         let keys = match &self.phase {
             Phase::Live(live) => Some(&live.keys),
             Phase::Quarantined(_, keys, _) => Some(keys),
-            Phase::Cold => None,
+            Phase::Erased(_) | Phase::Cold => None,
         };
         if let (Some(keys), Some(request)) = (keys, lend.own_request()) {
             let earlier = keys
@@ -293,6 +332,10 @@ impl<A: Aggregate> AggregateState<A> {
                 lend.decline(ticket, Failure::new(FailureKind::Quarantined, detail));
                 self.phase = Phase::Quarantined(reason, keys, ticket);
             }
+            Phase::Erased(erased) => {
+                lend.decline(erased.ticket, Failure::erased(&self.stream));
+                self.phase = Phase::Erased(erased);
+            }
             Phase::Cold => lend.decline(0, Failure::new(FailureKind::Internal, "not activated")),
         }
         Ok(())
@@ -306,7 +349,7 @@ impl<A: Aggregate> AggregateState<A> {
         self.occupancy.ignore_uses();
         let (keys, ticket) = match std::mem::replace(&mut self.phase, Phase::Cold) {
             Phase::Live(live) => (live.keys, live.ticket),
-            Phase::Cold | Phase::Quarantined(..) => (Keys::default(), 0),
+            Phase::Cold | Phase::Quarantined(..) | Phase::Erased(_) => (Keys::default(), 0),
         };
         self.phase = Phase::Quarantined(reason, keys, ticket);
     }
@@ -329,7 +372,7 @@ impl<A: Aggregate> AggregateState<A> {
             Phase::Live(live) => live.passivate(&self.stream, &self.shard_term),
             // Its only requests may have been refused before they reached the mailbox.
             Phase::Cold => self.cached.take(),
-            Phase::Quarantined(..) => None,
+            Phase::Quarantined(..) | Phase::Erased(_) => None,
         };
         (self.shard_term).cache_state(&self.stream, &self.occupancy, state);
         self.report_size();
@@ -338,7 +381,7 @@ impl<A: Aggregate> AggregateState<A> {
     fn report_size(&self) {
         let bytes = match &self.phase {
             Phase::Live(live) => live.large_bytes(),
-            Phase::Cold | Phase::Quarantined(..) => 0,
+            Phase::Cold | Phase::Quarantined(..) | Phase::Erased(_) => 0,
         };
         self.shard_term.services().resize(&self.occupancy, bytes);
     }

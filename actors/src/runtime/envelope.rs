@@ -6,8 +6,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::api::request::CommandRequest;
 use crate::format::effects::EffectId;
+use crate::format::erasure::ERASE_COMMAND;
 use crate::format::lasting::{Cause, LastingKey};
 
 /// A request, and what it has no field for.
@@ -42,6 +45,20 @@ impl CommandEnvelope {
             lasting: None,
             is_internal: false,
             request_digest: None,
+        }
+    }
+
+    /// The built-in command that erases the aggregate, with all of the request but its name and body.
+    #[must_use]
+    pub fn erase(request: CommandRequest) -> Self {
+        let request = CommandRequest {
+            command: ERASE_COMMAND.to_owned(),
+            body: Bytes::from_static(b"{}"),
+            ..request
+        };
+        Self {
+            is_internal: true,
+            ..Self::new(request)
         }
     }
 

@@ -1,12 +1,12 @@
 //! What background work on a shard's leader needs: the term, its end, a read barrier, and a way to
-//! record what became of effects.
+//! record purges and what became of effects.
 
 use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::actor::room::check_room;
+use super::actor::room::{check_format_3_gate, check_room};
 use super::admission::Gauge;
 use super::sequencer::{NewRecord, Reply, closed};
 use super::shard_term::{ShardTerm, overloaded};
@@ -14,8 +14,10 @@ use super::types::AnswerReceiver;
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Accepted, Answer, Failure, FailureKind};
+use crate::format::codec::CodecError;
 use crate::format::effects::{self, BOOKKEEPING_TYPE, BookkeepingEvent, UPDATE_FLAGS, Update};
-use crate::format::record::hash_key;
+use crate::format::erasure;
+use crate::format::record::{Draft, hash_key};
 
 /// One term in which this node serves a shard. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -79,8 +81,38 @@ impl Leadership {
         updates: Vec<Update>,
         outcomes: Vec<Position>,
     ) -> Result<(), Failure> {
+        let bytes = 128 * updates.len();
+        self.record(bytes, |stream, sequence, time_us| {
+            effects::update_record(stream, sequence, time_us, updates, outcomes)
+        })
+        .await
+    }
+
+    /// Stores a [purge record](erasure::purge_record), and waits until the index shows it.
+    ///
+    /// # Errors
+    /// As for [`Self::update_effects`]; also while a member may be unable to read it, and for more than
+    /// [`MAX_PURGE_STREAMS`](erasure::MAX_PURGE_STREAMS).
+    pub async fn purge(
+        &self,
+        streams: Vec<StreamName>,
+        outcomes: Vec<Position>,
+    ) -> Result<(), Failure> {
+        check_format_3_gate(&self.term, "a purge")?;
+        self.record(128 * streams.len(), |stream, sequence, time_us| {
+            erasure::purge_record(stream, sequence, time_us, &streams, outcomes)
+        })
+        .await
+    }
+
+    /// Appends the bookkeeping record that `draft` makes of its stream, sequence number and time.
+    async fn record(
+        &self,
+        bytes: usize,
+        draft: impl FnOnce(&StreamName, u64, i64) -> Result<Draft, CodecError>,
+    ) -> Result<(), Failure> {
         let services = self.term.services();
-        let (reply, receiver) = self.reply(128 * updates.len())?;
+        let (reply, receiver) = self.reply(bytes)?;
         let time_us = services.clock.now().as_microsecond();
         let internal = |error: String| Failure::new(FailureKind::Internal, error);
         {
@@ -97,7 +129,7 @@ impl Leadership {
                 }
             };
             check_room(&self.term, &stream, true)?;
-            let draft = effects::update_record(&stream, sequence, time_us, updates, outcomes);
+            let draft = draft(&stream, sequence, time_us);
             let record = NewRecord {
                 draft: draft.map_err(|error| internal(error.to_string()))?,
                 stream: stream.clone(),

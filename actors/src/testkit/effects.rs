@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::Outcome;
-use crate::api::aggregate::{Aggregate, Context};
+use crate::api::aggregate::Aggregate;
 use crate::api::effects::claims::Claim;
 use crate::api::effects::{Call, Effects};
 use crate::format::effects::{Action, JsonCommand};
@@ -150,17 +150,32 @@ impl<A: Aggregate> Outcome<A> {
         self.then_has(&wanted, |effects| effects.release(namespace, value))
     }
 
+    /// Asserts that the aggregate of type `T` with this id is to be erased.
+    ///
+    /// # Panics
+    /// When it is not.
+    #[track_caller]
+    pub fn then_erases<T: Aggregate>(self, id: &str) -> Self {
+        self.then_has(&format!("erase {}/{id}", T::TYPE), |effects| {
+            effects.erase::<T>(id);
+        })
+    }
+
+    /// Asserts that this aggregate is to be erased at this time.
+    ///
+    /// # Panics
+    /// When it is not.
+    #[track_caller]
+    pub fn then_erases_at(self, at: Timestamp) -> Self {
+        let wanted = format!("erase the aggregate at {at}");
+        self.then_has(&wanted, |effects| effects.erase_at(at))
+    }
+
     /// Asserts that the effect which `make` adds is among those of the command.
     #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     #[track_caller]
     fn then_has(self, wanted: &str, make: impl FnOnce(&mut Effects<'_, A>)) -> Self {
-        let mut expected = Effects::new(&Context {
-            aggregate_id: &self.after.aggregate_id,
-            sequence_number: self.after.sequence_number,
-            now: self.after.now,
-            principal: None,
-            occurred_at: None,
-        });
+        let mut expected = Effects::new(&self.after.context());
         make(&mut expected);
         let expected = match expected.finish() {
             Ok(expected) => expected,

@@ -1,14 +1,15 @@
-//! Runs several aggregates in memory, with their commands, transactions, timers, claims and calls.
+//! Runs several aggregates in memory, with their commands, transactions, timers, claims, calls and erasures.
 //!
 //! Effects are delivered one at a time in the order in which they were decided, through the same JSON
 //! form as on a node. That is one of the orders that a cluster may choose.
 
 #![expect(clippy::panic, reason = "a test kit reports by panicking")]
 
+mod erasure;
 mod transaction;
 
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::api::effects::guard::{Guard, GuardError, States, Stop};
 use crate::api::effects::{self, Effects, Reactor};
 use crate::api::names::StreamName;
 use crate::format::effects::{Action, Delivery, JsonCommand, starts_chain};
+use crate::format::erasure::{ERASE_COMMAND, ERASED_CODE};
 use crate::format::variant;
 
 /// The default of `effects.max_depth`.
@@ -57,6 +59,7 @@ pub fn world() -> World {
         timers: BTreeMap::new(),
         timer_slots: BTreeMap::new(),
         timers_set: 0,
+        erased: BTreeSet::new(),
         has_one_shard: false,
     };
     world.aggregate::<Claim>()
@@ -72,6 +75,7 @@ pub struct World {
     /// By aggregate and name. A slot may be empty: its timer has fired.
     timer_slots: BTreeMap<(StreamName, String), TimerSlot>,
     timers_set: u64,
+    erased: BTreeSet<StreamName>,
     has_one_shard: bool,
 }
 
@@ -196,17 +200,16 @@ impl World {
     /// The command's own rejection. An effect's rejection goes to the aggregate that sent it.
     ///
     /// # Panics
-    /// When the id or an effect is invalid, a type was not added, or the effects run in a loop.
+    /// When the id or an effect is invalid, a type was not added, the aggregate is erased, or the effects run
+    /// in a loop.
     #[track_caller]
     pub fn send<A: Aggregate>(
         &mut self,
         id: &str,
         command: A::Command,
     ) -> Result<Vec<A::Event>, A::Rejection> {
-        let stream = match StreamName::new(A::TYPE, id) {
-            Ok(stream) => stream,
-            Err(error) => panic!("{id:?} is no id: {error}"),
-        };
+        let stream = stream_of(A::TYPE, id);
+        self.assert_not_erased(&stream);
         let now = self.now;
         let decided = self.instances_mut::<A>().decide(id, command, now);
         let result = decided.map(|(events, actions)| {
@@ -397,6 +400,12 @@ impl World {
         command: &JsonCommand,
         cause: &Pending,
     ) -> Option<String> {
+        if command.name == ERASE_COMMAND {
+            return self.deliver_erasure(to, cause);
+        }
+        if self.erased.contains(to) {
+            return Some(ERASED_CODE.to_owned());
+        }
         let Some(instances) = self.types.get_mut(to.aggregate_type()) else {
             not_added(to.aggregate_type())
         };
@@ -448,6 +457,14 @@ impl World {
 }
 
 #[track_caller]
+fn stream_of(aggregate_type: &str, id: &str) -> StreamName {
+    match StreamName::new(aggregate_type, id) {
+        Ok(stream) => stream,
+        Err(error) => panic!("{id:?} is no id: {error}"),
+    }
+}
+
+#[track_caller]
 fn not_added(aggregate_type: &str) -> ! {
     panic!("the world has no aggregate type `{aggregate_type}`: add it with `.aggregate::<..>()`")
 }
@@ -486,6 +503,9 @@ enum Delivered {
 trait AnyInstances: Any {
     fn deliver(&mut self, id: &str, command: &JsonCommand, now: Timestamp) -> Delivered;
 
+    /// Removes an aggregate and returns the effects of that, unless it refuses. `None` if it has no events.
+    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>>;
+
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 
     fn state_json(&self, id: &str) -> Option<Box<RawValue>>;
@@ -494,6 +514,16 @@ trait AnyInstances: Any {
 }
 
 impl<A: Aggregate> AnyInstances for Instances<A> {
+    fn erase(&mut self, id: &str, now: Timestamp) -> Option<Result<Vec<Action>, &'static str>> {
+        let instance = self.by_id.get_mut(id).filter(|it| !it.events.is_empty())?;
+        instance.given.now = now;
+        let erased = instance.given.erase();
+        if erased.is_ok() {
+            self.by_id.remove(id);
+        }
+        Some(erased)
+    }
+
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
         A::guard(guard)
     }

@@ -133,6 +133,11 @@ impl Aggregate for Booking {
             BookingEvent::Failed { .. } => {}
         }
     }
+
+    fn erase(state: &BookingState, effects: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        effects.release("guest", &state.guest);
+        Ok(())
+    }
 }
 
 pub(crate) fn book(seat: &str, guest: &str) -> BookingCommand {

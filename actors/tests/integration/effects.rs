@@ -266,7 +266,7 @@ async fn an_effect_for_a_partition_needs_format_3() {
 #[tokio::test]
 async fn a_rejection_under_a_lasting_key_stands_when_the_state_has_changed() {
     let world = World::new(Default::default()).await;
-    // The journal of these tests knows no receipts; until they are indexed, the actor must.
+    // Until a receipt is indexed, the actor must know it.
     accepted(world.ask("a", add(1)).await);
     let hold_index = &world.journal.hold_index;
     hold_index.store(true, std::sync::atomic::Ordering::Release);

@@ -11,6 +11,7 @@ mod builds;
 mod compare;
 mod damage;
 mod effects;
+mod erasure;
 mod evolution;
 mod idempotency;
 mod model;

@@ -9,8 +9,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::{EffectError, Effects, Replies, json_command};
+use super::{EffectError, Effects, Replies, json_command, target};
 use crate::api::aggregate::Aggregate;
+use crate::api::names::StreamName;
 use crate::format::effects::{Delivery, Fill, JsonCommand, Reply};
 use crate::format::{calls, finite};
 
@@ -184,7 +185,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     /// The handler runs at least once, always under the same [key](Attempt::key), until it returns an output or a
     /// rejection. One aggregate's calls of one name run in order.
     pub fn call<C: Call>(&mut self, call: C) -> CallReplies<'_, 'a, A, C> {
-        let delivery = delivery(&self.owner(), &call);
+        let source = target(A::TYPE, self.aggregate_id);
+        let delivery = source.and_then(|source| delivery(&source, &call));
         CallReplies {
             replies: self.deliver(delivery),
             _call: PhantomData,
@@ -192,7 +194,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     }
 }
 
-fn delivery<C: Call>(source: &str, call: &C) -> Result<Delivery, EffectError> {
+fn delivery<C: Call>(source: &StreamName, call: &C) -> Result<Delivery, EffectError> {
     let target = calls::target(C::NAME, source).ok();
     let target = target.filter(|_| is_call_name(C::NAME));
     let target = target.ok_or_else(|| invalid::<C>("that is no valid name"))?;

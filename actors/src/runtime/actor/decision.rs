@@ -258,10 +258,7 @@ impl Members for Decision<'_> {
             name,
             key: &self.member_key,
             // Only the header tells a retry from a reused key.
-            fingerprint: Fingerprint {
-                exact: [0; 16],
-                canonical: None,
-            },
+            fingerprint: Fingerprint::NONE,
             representation: self.request.representation,
             // Later items must see the events. A dry run is undone as a whole.
             dry_run: false,

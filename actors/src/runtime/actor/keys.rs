@@ -12,14 +12,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub(super) use self::transaction::Earlier;
+use super::erased::tombstone_event;
 use super::message::{CommandMessage, Key};
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind, Origin};
 use crate::format::idempotency::Fingerprint;
-use crate::format::lasting;
 use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView, hash_key};
+use crate::format::{erasure, lasting};
 use crate::replay::fold;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
@@ -238,9 +239,12 @@ fn replay_answer<A: Aggregate>(
         })));
     }
     let representation = view.head.flags & FLAG_REPRESENTATION != 0;
-    let events = match A::TYPE == stream.aggregate_type() {
-        true => stored_views::<A>(&view, representation)?,
-        false => nameless_views(record),
+    let events = if erasure::is_tombstone(record) {
+        vec![tombstone_event(record.first_sequence)]
+    } else if erasure::is_stub(record) || A::TYPE != stream.aggregate_type() {
+        nameless_views(record)
+    } else {
+        stored_views::<A>(&view, representation)?
     };
     Ok(Some(Answer::Accepted(Accepted {
         stream: stream.clone(),
@@ -252,7 +256,7 @@ fn replay_answer<A: Aggregate>(
     })))
 }
 
-/// The events of a record whose type this node does not have.
+/// The events of a stub, or of a record whose type this node does not have.
 fn nameless_views(record: &Record) -> Vec<EventView> {
     let view = |index| EventView {
         event_type: "unknown".into(),

@@ -109,7 +109,7 @@ impl Lend {
         self.arrive(Arrival::Lent(loan));
     }
 
-    /// Fails the transaction once `ticket` is committed, unless its key has a reply.
+    /// Fails the transaction once `ticket` is committed, unless its key has a reply and no participant is erased.
     pub(super) fn decline(mut self, ticket: u64, failure: Failure) {
         self.arrive(Arrival::Declined(ticket, failure));
     }
@@ -151,10 +151,13 @@ impl Barrier {
         } = waiting;
         let mut loans = Vec::with_capacity(arrivals.len());
         let mut earlier: Option<Earlier> = None;
-        let mut declined = None;
+        let (mut erased, mut declined) = (None, None);
         for arrival in arrivals.into_iter().flatten() {
             match arrival {
                 Arrival::Lent(loan) => loans.push(loan),
+                Arrival::Declined(ticket, failure) if failure.is_erased() => {
+                    erased = erased.or(Some((ticket, failure)));
+                }
                 Arrival::Declined(ticket, failure) => {
                     declined = declined.or(Some((ticket, failure)));
                 }
@@ -164,10 +167,11 @@ impl Barrier {
                 }
             }
         }
-        // A stored reply comes first: it stays true whatever became of the participants.
-        if let Some(earlier) = earlier {
+        // A stored reply comes first: it stays true whatever became of the participants. But it would show the
+        // events of an erased one.
+        if let Some(earlier) = earlier.filter(|_| erased.is_none()) {
             self.answer_again(earlier, reply);
-        } else if let Some((ticket, failure)) = declined {
+        } else if let Some((ticket, failure)) = erased.or(declined) {
             let answer = TransactionAnswer::Failed(failure);
             reply.refuse(self.term.sequencer(), ticket, answer);
         } else {

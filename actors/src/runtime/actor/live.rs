@@ -3,6 +3,7 @@
 //! Everything except loading is synchronous. An `Err` from a method quarantines the aggregate,
 //! because its state is no longer reliable.
 
+mod erasure;
 mod loan;
 mod residency;
 
@@ -11,9 +12,10 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 pub(super) use self::loan::Loan;
+use super::erased::Tombstone;
 use super::keys::{Keys, PendingKey, principal_hash};
 use super::lookup::Stored;
-use super::message::CommandMessage;
+use super::message::{CommandMessage, Instruction};
 use super::quarantined;
 use super::request::{Content, Request, circumstances, receipt_record};
 use super::room::{check_effect_gate, check_format_gate, check_room};
@@ -125,7 +127,8 @@ impl<A: Aggregate> Live<A> {
         Ok(())
     }
 
-    /// Decides a command, stores what happened, and leaves the reply with the sequencer.
+    /// Decides a command, stores what happened, and leaves the reply with the sequencer. Returns the tombstone
+    /// if it has erased the aggregate, whose state must be dropped then.
     pub(super) fn command(
         &mut self,
         stream: &StreamName,
@@ -133,12 +136,12 @@ impl<A: Aggregate> Live<A> {
         metrics: &CommandMetrics,
         message: Box<CommandMessage<A>>,
         stored: &Stored,
-    ) -> Result<(), String> {
+    ) -> Result<Option<Tombstone>, String> {
         let again = self
             .keys
             .answer_again(stream, shard_term, metrics, message, &stored.records);
         let Some(message) = again else {
-            return Ok(());
+            return Ok(None);
         };
         let timer = message.key.timer();
         let answer = match timer.map(|timer| self.timers.is_current(timer, stored.timer)) {
@@ -155,7 +158,7 @@ impl<A: Aggregate> Live<A> {
         };
         let sequencer = shard_term.sequencer();
         sequencer.answer_after(self.ticket, answer, message.reply);
-        Ok(())
+        Ok(None)
     }
 
     fn decide_and_store(
@@ -164,7 +167,7 @@ impl<A: Aggregate> Live<A> {
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
         message: CommandMessage<A>,
-    ) -> Result<(), String> {
+    ) -> Result<Option<Tombstone>, String> {
         let CommandMessage {
             command,
             name,
@@ -187,18 +190,37 @@ impl<A: Aggregate> Live<A> {
             circumstances: origin.as_deref().map(circumstances).unwrap_or_default(),
             group_time_us: None,
         };
+        let is_erasure = matches!(command, Instruction::Erase);
         let plan = match command {
-            Err(answer) => Ok(Plan::Answer(*answer)),
-            Ok(command) if holds(precondition, self.folded.sequence) => {
+            Instruction::Answer(answer) => Ok(Plan::Answer(*answer)),
+            Instruction::Erase if self.folded.sequence == 0 => {
+                Ok(Plan::Answer(erasure::not_found(&key)))
+            }
+            _ if !holds(precondition, self.folded.sequence) => {
+                Ok(Plan::Answer(Answer::SequenceMismatch {
+                    current_sequence_number: self.folded.sequence,
+                }))
+            }
+            Instruction::Decide(command) => {
                 fold::guarded(|| self.plan(stream, shard_term, command, &request))
                     .inspect(|plan| plan.count(metrics))
             }
-            Ok(_) => Ok(Plan::Answer(Answer::SequenceMismatch {
-                current_sequence_number: self.folded.sequence,
-            })),
+            Instruction::Erase => {
+                fold::guarded(|| Ok(self.plan_erasure(stream, shard_term, &request)))
+                    .inspect(|plan| plan.count(metrics))
+            }
         };
         match plan {
             Ok(Plan::Answer(answer)) => self.answer(stream, shard_term, answer, &request, reply),
+            Ok(Plan::Store(record, accepted, _)) if is_erasure => {
+                let sequence = record.first_sequence;
+                let position = self.append(shard_term, record, accepted, &request, reply);
+                return Ok(position.map(|position| Tombstone {
+                    sequence,
+                    position,
+                    request_id: key.request_id,
+                }));
+            }
             Ok(Plan::Store(record, accepted, effects)) => {
                 let first_sequence = record.first_sequence;
                 if let Some(position) = self.append(shard_term, record, accepted, &request, reply) {
@@ -213,7 +235,27 @@ impl<A: Aggregate> Live<A> {
                 return Err(reason);
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    fn context<'a>(
+        &self,
+        stream: &'a StreamName,
+        term: &ShardTerm,
+        request: &Request<'a>,
+    ) -> Context<'a> {
+        let circumstances = request.circumstances;
+        let now_us = request.group_time_us.unwrap_or_else(|| {
+            let clock_us = term.services().clock.now().as_microsecond();
+            clock_us.max(self.folded.last_time_us)
+        });
+        Context {
+            aggregate_id: stream.id(),
+            sequence_number: self.folded.sequence,
+            now: Timestamp::from_microsecond(now_us).unwrap_or_default(),
+            principal: Some(circumstances.principal).filter(|name| !name.is_empty()),
+            occurred_at: circumstances.occurred_at(),
+        }
     }
 
     /// Runs all of the domain's code that a command needs. Events that will be stored are in the
@@ -226,19 +268,9 @@ impl<A: Aggregate> Live<A> {
         request: &Request<'_>,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
-        let circumstances = request.circumstances;
         let is_alone = request.group_time_us.is_none();
-        let now_us = request.group_time_us.unwrap_or_else(|| {
-            let clock_us = services.clock.now().as_microsecond();
-            clock_us.max(self.folded.last_time_us)
-        });
-        let context = Context {
-            aggregate_id: stream.id(),
-            sequence_number: self.folded.sequence,
-            now: Timestamp::from_microsecond(now_us).unwrap_or_default(),
-            principal: Some(circumstances.principal).filter(|name| !name.is_empty()),
-            occurred_at: circumstances.occurred_at(),
-        };
+        let context = self.context(stream, shard_term, request);
+        let now_us = context.now.as_microsecond();
         let mut events = match A::decide(&self.folded.state, command, &context) {
             Ok(events) => events,
             Err(rejection) => {
@@ -329,23 +361,7 @@ impl<A: Aggregate> Live<A> {
             A::evolve(&mut self.folded.state, event);
             effects.collect(reactors, &self.folded.state, event);
         }
-        let effects = match effects.finish() {
-            // The node that took a scheduled command had its target's type. This one may not have it yet.
-            Ok(list) if A::TYPE != SCHEDULE_TYPE => deliverable(term, list),
-            effects => effects,
-        };
-        let effects = effects.map_err(|(index, error)| {
-            let detail = format!("nothing was stored: an effect is invalid: {error}");
-            Failure {
-                pointer: Some(format!("/events/{index}")),
-                ..Failure::new(FailureKind::Internal, detail)
-            }
-        })?;
-        if !effects.is_empty() {
-            check_format_gate(term)?;
-        }
-        check_effect_gate(term, &effects)?;
-        Ok(effects)
+        checked_effects(term, effects)
     }
 
     /// Replies to a command without events. Under a lasting key, its outcome is stored first.
@@ -415,6 +431,30 @@ impl<A: Aggregate> Live<A> {
             number: self.folded.position,
         }
     }
+}
+
+/// The effects that a hook has declared, if they can be stored.
+fn checked_effects<A: Aggregate>(
+    term: &ShardTerm,
+    effects: Effects<'_, A>,
+) -> Result<Vec<StoredEffect>, Failure> {
+    let effects = match effects.finish() {
+        // The node that took a scheduled command had its target's type. This one may not have it yet.
+        Ok(list) if A::TYPE != SCHEDULE_TYPE => deliverable(term, list),
+        effects => effects,
+    };
+    let effects = effects.map_err(|(index, error)| {
+        let detail = format!("nothing was stored: an effect is invalid: {error}");
+        Failure {
+            pointer: Some(format!("/events/{index}")),
+            ..Failure::new(FailureKind::Internal, detail)
+        }
+    })?;
+    if !effects.is_empty() {
+        check_format_gate(term)?;
+    }
+    check_effect_gate(term, &effects)?;
+    Ok(effects)
 }
 
 /// The effects, if they are few enough and their targets exist; else the index of an event and its mistake.

@@ -27,10 +27,19 @@ pub(crate) enum AggregateMessage<A: Aggregate> {
     Assign(Box<AggregateArguments>),
 }
 
+/// What a command asks for. A stored reply comes before it.
+pub(crate) enum Instruction<A: Aggregate> {
+    /// One of the aggregate's own commands.
+    Decide(A::Command),
+    /// The built-in erasure.
+    Erase,
+    /// Nothing is to be decided: this is the answer.
+    Answer(Box<Answer>),
+}
+
 /// A parsed command with everything that its decision depends on.
 pub(crate) struct CommandMessage<A: Aggregate> {
-    /// `Err` is the answer to a command that is not to be decided. A stored reply comes before it.
-    pub(crate) command: Result<A::Command, Box<Answer>>,
+    pub(crate) command: Instruction<A>,
     pub(crate) name: String,
     pub(crate) key: Key,
     pub(crate) fingerprint: Fingerprint,
@@ -132,6 +141,11 @@ impl<A: Aggregate> AggregateMessage<A> {
             Self::Lend(lend) => lend.own_request().map(|request| &request.key),
             Self::Read(_) | Self::Passivate | Self::Assign(_) => None,
         }
+    }
+
+    /// Whether it asks for the aggregate's erasure.
+    pub(crate) fn is_erasure(&self) -> bool {
+        matches!(self, Self::Command(message) if matches!(message.command, Instruction::Erase))
     }
 
     /// The way back to whoever waits for this message.

@@ -4,13 +4,14 @@
 //! an outcome: whichever comes second gets that of the first.
 
 use super::keys::{Keys, PendingKey, principal_hash};
-use super::message::CommandMessage;
+use super::message::{CommandMessage, Instruction};
 use super::quarantined;
 use super::request::{Request, circumstances, receipt_record};
 use crate::api::aggregate::Aggregate;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::Answer;
 use crate::format::lasting::Receipt;
+use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
 
 /// Answers a command whose key has no outcome, for an aggregate that is quarantined for this reason. `ticket`
@@ -22,9 +23,13 @@ pub(super) fn store_or_fail<A: Aggregate>(
     message: CommandMessage<A>,
 ) {
     let sequencer = term.sequencer();
-    let answer = message.command.as_ref().err();
-    let answer = answer.filter(|_| message.key.lasting.is_some() && !message.dry_run);
-    let Some(receipt) = answer.and_then(|answer| Receipt::of(stream, 0, answer)) else {
+    let receipt = match &message.command {
+        Instruction::Answer(answer) if message.key.lasting.is_some() && !message.dry_run => {
+            Receipt::of(stream, 0, answer)
+        }
+        _ => None,
+    };
+    let Some(receipt) = receipt else {
         // Whoever leads by now may have stored the command, or have no trouble with the state.
         return sequencer.answer_after(*ticket, quarantined(reason), message.reply);
     };
@@ -39,17 +44,27 @@ pub(super) fn store_or_fail<A: Aggregate>(
         circumstances: origin.map(circumstances).unwrap_or_default(),
         group_time_us: None,
     };
+    store_receipt(term, (keys, ticket), &request, receipt, message.reply);
+}
+
+/// Appends a receipt, remembers its key, and moves `ticket` to it.
+pub(super) fn store_receipt(
+    term: &ShardTerm,
+    (keys, ticket): (&mut Keys, &mut u64),
+    request: &Request<'_>,
+    receipt: Receipt,
+    reply: Reply,
+) {
+    let sequencer = term.sequencer();
     let accepted = receipt.reply(Position {
         shard: term.shard(),
         number: 0,
     });
-    let record = match receipt_record(term, &request, receipt) {
+    let record = match receipt_record(term, request, receipt) {
         Ok(record) => record,
-        Err(failure) => {
-            return sequencer.answer_after(*ticket, Answer::Failed(failure), message.reply);
-        }
+        Err(failure) => return sequencer.answer_after(*ticket, Answer::Failed(failure), reply),
     };
-    if let Some((appended, accepted)) = sequencer.append(record, accepted, message.reply) {
+    if let Some((appended, accepted)) = sequencer.append(record, accepted, reply) {
         *ticket = appended.number;
         keys.push(PendingKey {
             hash: request.key.hash,

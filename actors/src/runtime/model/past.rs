@@ -8,9 +8,10 @@ use std::sync::Arc;
 use super::CommandModel;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind, StateView};
+use crate::format::erasure::is_erased;
 use crate::replay::fold::LoadError;
 use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
-use crate::replay::ports;
+use crate::replay::ports::{self, JournalError};
 use crate::runtime::admission::{Charge, Permit};
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
@@ -28,7 +29,8 @@ impl CommandModel {
     /// stay together, if need be beyond the limit.
     ///
     /// # Errors
-    /// When the node is overloaded, the shard is not served here or its storage fails.
+    /// When the aggregate is [erased](Failure::is_erased), the node is overloaded, the shard is not served here
+    /// or its storage fails.
     pub async fn history(
         &self,
         stream: &StreamName,
@@ -41,16 +43,24 @@ impl CommandModel {
         let (shard_term, _permit) = self.settled(stream, expected_bytes, Past::Told).await?;
         let shard = shard_term.shard();
         let journal = &self.0.services.journal;
+        let unreadable = |error: JournalError| LoadError::from(error).into_failure(stream);
         let mut page = HistoryPage::default();
         let mut next = from_sequence.max(1);
         let mut bytes = 0;
         let mut chunk = FIRST_CHUNK;
         loop {
-            let records = journal
-                .fetch_stream(shard, stream, next, chunk)
-                .await
-                .map_err(|error| LoadError::from(error).into_failure(stream))?;
+            let records =
+                (journal.fetch_stream(shard, stream, next, chunk).await).map_err(unreadable)?;
+            let mut has_stub = records.iter().any(is_erased);
+            if records.is_empty() && bytes == 0 && next > 1 {
+                // A page beyond the end shows nothing of its stream.
+                let first = journal.fetch_stream(shard, stream, 1, 1).await;
+                has_stub = first.map_err(unreadable)?.iter().any(is_erased);
+            }
             still_serves(&shard_term)?;
+            if has_stub {
+                return Err(Failure::erased(stream));
+            }
             for record in &records {
                 let full = page.events.len() >= limit || bytes >= max_bytes;
                 if full && !page.events.is_empty() {

@@ -13,6 +13,7 @@ use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, EventView, Failure, FailureKind, StateView};
 use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::correlation_id;
+use crate::format::erasure::ERASE_COMMAND;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
 use crate::format::variant::{self, Mismatch};
@@ -24,7 +25,8 @@ use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::verify::{self, StreamCheck};
-use crate::runtime::actor::{AggregateMessage, CommandMessage, Key, stored_views};
+use crate::runtime::actor::room::check_format_3_gate;
+use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{Lender, ShardTerm};
@@ -179,11 +181,15 @@ impl<A: Aggregate> Typed<A> {
         shard_term: &ShardTerm,
         request: &CommandRequest,
         key: &Key,
-    ) -> Result<Result<A::Command, Box<Answer>>, Failure> {
+    ) -> Result<Instruction<A>, Failure> {
         let (name, body) = (&*request.command, &*request.body);
         let is_trusted = key.is_of_effect() || key.is_internal;
         if let Some(rejection) = key.refusal(request) {
-            return Ok(Err(Box::new(rejection)));
+            return Ok(Instruction::Answer(Box::new(rejection)));
+        }
+        if is_trusted && name == ERASE_COMMAND {
+            check_format_3_gate(shard_term, "an erasure")?;
+            return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
         if (A::TYPE, name) == NEW_SAMPLE_COMMAND
@@ -196,10 +202,10 @@ impl<A: Aggregate> Typed<A> {
             return Err(Failure::new(FailureKind::NotReady, detail));
         }
         match self.validate(name, body, is_trusted) {
-            Ok(()) => Ok(Ok(command)),
+            Ok(()) => Ok(Instruction::Decide(command)),
             Err(failure) if key.is_new => Err(failure),
             // It may be the retry of a command that was stored under a looser schema.
-            Err(failure) => Ok(Err(Box::new(Answer::Failed(failure)))),
+            Err(failure) => Ok(Instruction::Answer(Box::new(Answer::Failed(failure)))),
         }
     }
 }
@@ -247,6 +253,9 @@ impl<A: Aggregate> ErasedType for Typed<A> {
     }
 
     fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
+        if is_effect && name == ERASE_COMMAND {
+            return Ok(());
+        }
         self.parse(name, body, is_effect)?;
         self.validate(name, body, is_effect)
     }

@@ -86,6 +86,7 @@ impl World {
             actions: Vec::new(),
         };
         for stream in &streams {
+            self.assert_not_erased(stream);
             let Some(instances) = self.types.get(stream.aggregate_type()) else {
                 not_added(stream.aggregate_type())
             };

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use phalanx_actors::format::{effects, group};
+use phalanx_actors::format::{effects, erasure};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::{
     Batch, BoxFuture, Clock, Journal, JournalError, Proposed, ProposedCallback, Replicator,
 };
-use phalanx_actors::record::{FLAG_GENERATED_KEY, Record};
+use phalanx_actors::record::{FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record};
 use phalanx_actors::replay::builds::Builds;
 use tokio::sync::watch;
 
@@ -80,6 +80,19 @@ fn last_position(record: &Record) -> u64 {
     record.first_position + u64::from(record.event_count) - 1
 }
 
+fn is_erased(log: &[Record], stream: &StreamName) -> bool {
+    let last = log.iter().rfind(|r| r.stream == *stream);
+    last.is_some_and(erasure::is_tombstone)
+}
+
+/// Shows a record as the real journal does: as a stub once its stream is erased.
+fn hide(log: &[Record], record: &Record) -> Record {
+    match is_erased(log, &record.stream) {
+        true => erasure::stub(record).unwrap(),
+        false => record.clone(),
+    }
+}
+
 impl MemoryJournal {
     /// Commits records. Positions must follow each other, as they must in the real journal.
     pub fn commit(&self, records: &[Record]) {
@@ -122,6 +135,16 @@ impl MemoryJournal {
     /// Every committed record.
     pub fn log(&self) -> Vec<Record> {
         self.rows.lock().log.clone()
+    }
+
+    /// Redacts the log for every erased stream.
+    pub fn purge(&self) {
+        let log = self.log();
+        for record in &mut self.rows.lock().log {
+            if let Some(redacted) = erasure::redact(record, &|it| is_erased(&log, it)).unwrap() {
+                *record = redacted;
+            }
+        }
     }
 
     /// Takes a record away, as damage would.
@@ -205,7 +228,7 @@ impl Journal for MemoryJournal {
                 .filter(|r| r.first_sequence + u64::from(r.event_count) > from_sequence)
                 .take(limit)
                 .inspect(|_| _ = self.records_read.fetch_add(1, Ordering::Relaxed))
-                .cloned()
+                .map(|r| hide(log, r))
                 .collect()
         }))
     }
@@ -219,16 +242,14 @@ impl Journal for MemoryJournal {
     ) -> Result<Option<Record>, JournalError> {
         self.is_whole(shard)?;
         let alive = now.as_microsecond() - KEY_LIFETIME_US;
-        let is_home = |r: &Record| match group::members(r) {
-            0 => r.stream == *stream,
-            _ => effects::home_stream(r).unwrap() == *stream,
-        };
+        let is_known = |r: &Record| r.time_us > alive || r.flags & FLAG_LASTING_KEY != 0;
+        let is_home = |r: &Record| effects::home_stream(r).unwrap() == *stream;
         Ok(self.visible(|log| {
             log.iter()
                 .rev()
                 .filter(|r| r.flags & FLAG_GENERATED_KEY == 0)
-                .find(|r| r.key_hash == key_hash && r.time_us > alive && is_home(r))
-                .cloned()
+                .find(|r| r.key_hash == key_hash && is_known(r) && is_home(r))
+                .map(|r| hide(log, r))
         }))
     }
 

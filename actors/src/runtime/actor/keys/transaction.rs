@@ -9,7 +9,7 @@ use crate::format::codec::CodecError;
 use crate::format::group;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView};
-use crate::replay::fold::LoadError;
+use crate::replay::fold::{LoadError, check_not_erased};
 use crate::runtime::actor::lending::TransactionRequest;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{summary, without_events};
@@ -151,6 +151,7 @@ async fn fetch_member(
 }
 
 fn render_events(term: &ShardTerm, record: &Record, result: &mut Accepted) -> Result<(), Failure> {
+    check_not_erased(record).map_err(|error| error.into_failure(&record.stream))?;
     let view = RecordView::open(&record.bytes).map_err(unreadable)?;
     let types = term.services().types();
     let events = match types.and_then(|types| types.erased(record.stream.aggregate_type())) {

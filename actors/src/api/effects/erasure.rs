@@ -1,0 +1,60 @@
+//! The effects that erase an aggregate, and those that its erasure sets off.
+
+use jiff::Timestamp;
+
+use super::{EffectError, Effects, Replies, due_us, target};
+use crate::api::aggregate::{Aggregate, Context};
+use crate::format::effects::{Action, Delivery, JsonCommand, StoredEffect, Timer};
+use crate::format::erasure::{ERASE_COMMAND, ERASE_TIMER};
+
+impl<'a, A: Aggregate> Effects<'a, A> {
+    /// Erases the aggregate of type `T` with this id, if its [`erase`](Aggregate::erase) allows that.
+    ///
+    /// It is done if the aggregate is erased afterwards, also by an earlier request. Otherwise it is rejected as
+    /// `erasure-refused` or `aggregate-not-found`, and not tried again.
+    pub fn erase<T: Aggregate>(&mut self, id: &str) -> Replies<'_, 'a, A> {
+        self.deliver(erasure(T::TYPE, id))
+    }
+
+    /// Erases this aggregate at `at`, in place of any time that was set before.
+    ///
+    /// If [`erase`](Aggregate::erase) refuses at that time, the aggregate stays and the node logs a warning.
+    pub fn erase_at(&mut self, at: Timestamp) {
+        let timer = Some(Timer {
+            name: ERASE_TIMER.to_owned(),
+            due_us: due_us(at),
+        });
+        let delivery = erasure(A::TYPE, self.aggregate_id);
+        self.deliver(delivery.map(|delivery| Delivery { timer, ..delivery }));
+    }
+
+    /// Cancels an [`erase_at`](Self::erase_at), if one is pending.
+    pub fn cancel_erasure(&mut self) {
+        self.push(Ok(Action::Cancel(ERASE_TIMER.to_owned())));
+    }
+
+    /// Runs [`Aggregate::erase`], whose refusal is the error.
+    pub(crate) fn of_erasure(
+        state: &A::State,
+        context: &Context<'a>,
+    ) -> Result<Self, &'static str> {
+        let mut effects = Self::new(context);
+        A::erase(state, &mut effects)?;
+        if effects.list.iter().any(is_timer) {
+            effects.fail(EffectError::TimerAfterErasure);
+        }
+        Ok(effects)
+    }
+}
+
+fn erasure(target_type: &'static str, id: &str) -> Result<Delivery, EffectError> {
+    let command = JsonCommand {
+        name: ERASE_COMMAND.to_owned(),
+        body: "{}".to_owned(),
+    };
+    Ok(Delivery::new(target(target_type, id)?, command))
+}
+
+fn is_timer(effect: &StoredEffect) -> bool {
+    matches!(&effect.action, Action::Deliver(delivery) if delivery.timer.is_some())
+}

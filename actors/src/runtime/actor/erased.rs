@@ -1,0 +1,155 @@
+//! Answers for an erased aggregate, which has no state.
+//!
+//! Invariant: an effect that had its outcome before the tombstone keeps it. Otherwise a repeated delivery would
+//! be rejected, and its saga would compensate for a step that has happened.
+
+use std::sync::Arc;
+
+use super::keys::Keys;
+use super::message::{AggregateMessage, CommandMessage, Instruction};
+use super::refusal::store_receipt;
+use super::request::Request;
+use crate::api::aggregate::Aggregate;
+use crate::api::names::{Position, StreamName};
+use crate::api::request::{Accepted, Answer, EventView, Failure};
+use crate::format::erasure::{ERASED_CODE, ERASED_EVENT};
+use crate::format::idempotency::Fingerprint;
+use crate::format::lasting::{Receipt, Refusal};
+use crate::format::record::{CommandMetadata, Record, RecordView};
+use crate::replay::erasure::last_record;
+use crate::replay::fold::LoadError;
+use crate::runtime::metrics::CommandMetrics;
+use crate::runtime::shard_term::ShardTerm;
+
+/// Where an aggregate was erased.
+#[derive(Clone, Copy)]
+pub(crate) struct Tombstone {
+    pub(super) sequence: u64,
+    pub(super) position: u64,
+    /// The request that stored it.
+    pub(super) request_id: Option<u64>,
+}
+
+/// What an actor keeps of an erased aggregate.
+pub(crate) struct Erased {
+    pub(super) tombstone: Tombstone,
+    pub(super) keys: Keys,
+    /// That of the tombstone, or of a later receipt; 0 if the tombstone was read from the journal.
+    pub(super) ticket: u64,
+}
+
+impl Erased {
+    /// For a stream that the journal shows as erased.
+    pub(super) async fn load(stream: &StreamName, term: &ShardTerm) -> Result<Self, Failure> {
+        let last = last_record(&*term.services().journal, term.shard(), stream).await;
+        let last = last.map_err(|error| LoadError::from(error).into_failure(stream))?;
+        let last = last.ok_or_else(|| Failure::erased(stream))?;
+        let view = RecordView::open(&last.bytes);
+        Ok(Self {
+            tombstone: Tombstone {
+                sequence: last.first_sequence + u64::from(last.event_count) - 1,
+                position: last.last_position(),
+                request_id: view.and_then(|view| view.request_id()).ok().flatten(),
+            },
+            keys: Keys::default(),
+            ticket: 0,
+        })
+    }
+
+    /// Answers a command or a read. `stored` is what the journal has under the key of an effect.
+    pub(super) fn handle<A: Aggregate>(
+        &mut self,
+        stream: &StreamName,
+        term: &ShardTerm,
+        metrics: &CommandMetrics,
+        message: AggregateMessage<A>,
+        stored: &[Record],
+    ) {
+        match message {
+            AggregateMessage::Command(command) if command.key.is_of_effect() => {
+                let new = self
+                    .keys
+                    .answer_again(stream, term, metrics, command, stored);
+                if let Some(command) = new {
+                    self.answer_effect(stream, term, *command);
+                }
+            }
+            AggregateMessage::Command(command) if matches!(command.command, Instruction::Erase) => {
+                metrics.replayed.increment(1);
+                let answer = Answer::Accepted(Accepted {
+                    replayed: command.key.replays(self.tombstone.request_id),
+                    events: vec![tombstone_event(self.tombstone.sequence)].into(),
+                    ..self.accepted(stream, term)
+                });
+                (term.sequencer()).answer_after(self.ticket, answer, command.reply);
+            }
+            other => {
+                if let Some(reply) = other.into_reply() {
+                    let answer = Answer::Failed(Failure::erased(stream));
+                    term.sequencer().answer_after(self.ticket, answer, reply);
+                }
+            }
+        }
+    }
+
+    /// Gives an effect its outcome: an erasure is done, and anything else is rejected.
+    fn answer_effect<A: Aggregate>(
+        &mut self,
+        stream: &StreamName,
+        term: &ShardTerm,
+        message: CommandMessage<A>,
+    ) {
+        // The tombstone has cancelled every timer, so one that is on its way is dropped.
+        let is_timer = message.key.timer().is_some();
+        let is_accepted = is_timer || matches!(message.command, Instruction::Erase);
+        let refusal = (!is_accepted).then(|| Refusal::rejection(ERASED_CODE, ""));
+        if is_timer || message.dry_run {
+            let answer = match refusal {
+                Some(refusal) => refusal.into_answer(self.tombstone.sequence),
+                None => Answer::Accepted(self.accepted(stream, term)),
+            };
+            return (term.sequencer()).answer_after(self.ticket, answer, message.reply);
+        }
+        // The purge may be over, so the receipt holds nothing that it would remove.
+        let request = Request {
+            name: "",
+            key: &message.key,
+            fingerprint: Fingerprint::NONE,
+            representation: false,
+            dry_run: false,
+            traceparent: "",
+            circumstances: CommandMetadata::default(),
+            group_time_us: None,
+        };
+        let receipt = Receipt {
+            target: stream.clone(),
+            sequence_number: self.tombstone.sequence,
+            refusal,
+        };
+        let recent = (&mut self.keys, &mut self.ticket);
+        store_receipt(term, recent, &request, receipt, message.reply);
+    }
+
+    fn accepted(&self, stream: &StreamName, term: &ShardTerm) -> Accepted {
+        Accepted {
+            stream: stream.clone(),
+            sequence_number: self.tombstone.sequence,
+            position: Position {
+                shard: term.shard(),
+                number: self.tombstone.position,
+            },
+            created: false,
+            replayed: false,
+            events: Arc::new([]),
+        }
+    }
+}
+
+/// A tombstone as the reply to its command shows it.
+pub(super) fn tombstone_event(sequence_number: u64) -> EventView {
+    EventView {
+        event_type: ERASED_EVENT.into(),
+        sequence_number,
+        data: None,
+    }
+}

@@ -1,0 +1,84 @@
+//! Decides the built-in command that erases an aggregate.
+
+use super::{Live, Plan, checked_effects};
+use crate::api::aggregate::Aggregate;
+use crate::api::effects::Effects;
+use crate::api::names::StreamName;
+use crate::api::request::{Answer, Failure, FailureKind};
+use crate::format::effects::Section;
+use crate::format::erasure::{NOT_FOUND_CODE, REFUSED_CODE, tombstone_events};
+use crate::format::lasting::Refusal;
+use crate::runtime::actor::erased::tombstone_event;
+use crate::runtime::actor::message::Key;
+use crate::runtime::actor::request::{Content, Request};
+use crate::runtime::actor::room::check_room;
+use crate::runtime::shard_term::ShardTerm;
+
+impl<A: Aggregate> Live<A> {
+    /// Runs the aggregate's hook, and drafts the tombstone. The state stays as it is.
+    pub(super) fn plan_erasure(
+        &self,
+        stream: &StreamName,
+        term: &ShardTerm,
+        request: &Request<'_>,
+    ) -> Plan {
+        let context = self.context(stream, term, request);
+        let effects = match Effects::<A>::of_erasure(&self.folded.state, &context) {
+            Ok(effects) => effects,
+            Err(reason) => return Plan::Answer(refused(stream, request, reason)),
+        };
+        let planned = checked_effects(term, effects).and_then(|effects| {
+            let sequence = self.folded.sequence + 1;
+            let accepted = self.accepted(stream, term, vec![tombstone_event(sequence)]);
+            if request.dry_run {
+                return Ok(Plan::Answer(Answer::Accepted(accepted)));
+            }
+            check_room(term, stream, true)?;
+            let section = Section {
+                cause: request.cause().cloned(),
+                effects,
+                ..Section::default()
+            };
+            let record = request.record(&Content {
+                stream,
+                first_sequence: sequence,
+                event_count: 1,
+                time_us: context.now.as_microsecond(),
+                events: &tombstone_events(),
+                state: None,
+                section: Some(&section),
+                step_id: request.step_id(term, &accepted.events),
+                header: None,
+            });
+            let most = term.services().limits.max_record_bytes;
+            let record = record.ok().filter(|record| record.draft.weight() <= most);
+            let record = record.ok_or_else(too_large)?;
+            Ok(Plan::Store(record, accepted, section.effects))
+        });
+        planned.unwrap_or_else(|failure| Plan::Answer(Answer::Failed(failure)))
+    }
+}
+
+/// The answer to the erasure of an aggregate without events. An effect needs an outcome that can be stored.
+pub(super) fn not_found(key: &Key) -> Answer {
+    if !key.is_of_effect() {
+        return Answer::NotFound;
+    }
+    Refusal::rejection(NOT_FOUND_CODE, "the aggregate has no events").into_answer(0)
+}
+
+fn refused(stream: &StreamName, request: &Request<'_>, reason: &'static str) -> Answer {
+    // A cascade or a timer usually has no reader for its rejection.
+    if request.key.is_of_effect() && !request.dry_run {
+        tracing::warn!(%stream, reason, "an aggregate refused its erasure by an effect, and stays");
+    }
+    Refusal::rejection(REFUSED_CODE, reason).into_answer(0)
+}
+
+fn too_large() -> Failure {
+    let detail = "nothing was stored: the effects of the erasure are too large to be replicated";
+    Failure {
+        pointer: Some("/events".to_owned()),
+        ..Failure::new(FailureKind::Internal, detail)
+    }
+}
