@@ -11,9 +11,10 @@
 //! offset.
 //!
 //! Where to look: `projector` turns journal records into batches, `writer` turns batches into rows,
-//! `views` serves queries, `operate` handles rebuilds and dead letters, and `store` holds the
-//! metadata. The tables are in a per-node SQLite file (`file`) or in a shared PostgreSQL database
-//! (`server`, with `writer_election` choosing the writer); `database` abstracts over the two.
+//! `views` serves queries, `operate` handles rebuilds and dead letters, `purge` removes erased
+//! aggregates, and `store` holds the metadata. The tables are in a per-node SQLite file (`file`) or
+//! in a shared PostgreSQL database (`server`, with `writer_election` choosing the writer);
+//! `database` abstracts over the two.
 
 mod control;
 mod pipeline;

@@ -6,6 +6,7 @@ pub(super) mod corruption_recovery;
 pub(super) mod gauges;
 mod history_check;
 pub(super) mod operate;
+mod purge;
 pub(super) mod scrubber;
 mod standby;
 pub(super) mod status;

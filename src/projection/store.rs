@@ -7,6 +7,7 @@ pub(super) mod database;
 pub(super) mod dead_letters;
 pub(super) mod fields;
 pub(super) mod postgres;
+pub(super) mod purges;
 pub(super) mod sql;
 pub(super) mod sqlite;
 pub(super) mod terms;
@@ -24,7 +25,7 @@ use self::postgres::server::Server;
 use self::sql::{placeholders, shown_columns};
 use self::sqlite::commit_digest::{self, CommitDigest};
 use self::sqlite::file::FilePlace;
-use super::state::build::{Build, BuildId, Progress, TooNew, stored_as};
+use super::state::build::{Build, BuildId, Progress, ReadBounds, TooNew, stored_as};
 use super::state::changes::Changes;
 use super::state::error::StoreError;
 use super::state::stored::{BuildState, OffsetMove, StoredBuild};
@@ -129,10 +130,7 @@ impl Store {
 
     /// What is noted under a key.
     pub(super) async fn note(&mut self, key: &str) -> Result<Option<String>, StoreError> {
-        let text = "SELECT value FROM phalanx_store WHERE key = ?";
-        let rows = self.rows(text, &[key.into()], &[ColumnType::Text]).await?;
-        let value = rows.into_iter().next().map(|row| Fields::of(row).text());
-        Ok(value.transpose()?)
+        note(self.connection()?, key).await
     }
 
     /// Closes the connection and waits until it is.
@@ -333,6 +331,7 @@ impl Store {
             let sealed = CommitDigest::empty(self.shards, what);
             commit_digest::close(&mut self.connection()?, &[(id, sealed)]).await?;
         }
+        self.set_horizon(id).await?;
         self.newest = self.newest.max(id);
         let build = Build {
             id,
@@ -345,6 +344,7 @@ impl Store {
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
             too_new: TooNew::default(),
+            bounds: ReadBounds::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         };
@@ -398,6 +398,7 @@ impl Store {
             self.run(text, &[id.into()]).await?;
         }
         self.clear_note(&attempts_of(id)).await?;
+        self.clear_note(&purges::horizon_of(id)).await?;
         if self.is_shared() {
             self.mark(id, BuildState::Dropped).await?;
             self.remove_later(id, tables);
@@ -495,6 +496,16 @@ impl Store {
         self.run(text, &[name.into()]).await?;
         Ok(())
     }
+}
+
+/// What is noted under a key.
+async fn note(mut connection: Connection<'_>, key: &str) -> Result<Option<String>, StoreError> {
+    let text = "SELECT value FROM phalanx_store WHERE key = ?";
+    let rows = connection
+        .rows(text, &[key.into()], &[ColumnType::Text])
+        .await?;
+    let value = rows.into_iter().next().map(|row| Fields::of(row).text());
+    Ok(value.transpose()?)
 }
 
 /// Under which key is noted how many attempts of dead letters have changed the rows of a build.

@@ -363,6 +363,12 @@ pub trait Feed: Debug + Send + Sync + 'static {
     /// Waits until there is something to read behind `beyond`. Costs nothing while it waits.
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()>;
 
+    /// Whether the records that are read from now on hide every aggregate that was erased up to `position`. A
+    /// replica hides only what it has applied. A feed over other nodes' replicas stops using those that are behind.
+    fn hides_through(&self, shard: ShardId, position: u64) -> bool {
+        self.committed_position(shard) >= position
+    }
+
     /// Asks other nodes, if there are any, so that [`Feed::committed_position`] covers what they have
     /// acknowledged by now. Those that do not answer soon are left out.
     fn look_around(&self) -> BoxFuture<'_, ()> {

@@ -6,7 +6,7 @@
 
 mod interleavings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
 use jiff::Timestamp;
@@ -17,6 +17,8 @@ use crate::api::names::StreamName;
 use crate::api::projection::{
     DecodedEvent, Key, Loaded, Projection, ProjectionDefinition, Row, Run, Scan, Value, Workspace,
 };
+use crate::format::codec::CodecError;
+use crate::format::erasure;
 use crate::format::record::{
     CommandMetadata, Draft, FLAG_METADATA, Record, RecordHead, RecordTrailer,
 };
@@ -91,18 +93,15 @@ impl<P: Projection> Projecting<P> {
     /// # Panics
     /// When the event cannot be stored.
     #[must_use]
-    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     pub fn when<A: Aggregate>(mut self, id: &str, event: A::Event) -> Self {
-        let stream = StreamName::new(A::TYPE, id).unwrap_or_else(|error| panic!("{error}"));
-        let before = self.records.iter().filter(|r| r.stream == stream).count();
-        let position = self.records.len() as u64 + 1;
+        let (stream, sequence) = self.next_of(A::TYPE, id);
         let circumstances = CommandMetadata {
             principal: self.principal.as_deref().unwrap_or_default(),
             occurred_at_us: self.occurred_at.map(Timestamp::as_microsecond),
         };
         let head = RecordHead {
             stream: stream.as_str(),
-            first_sequence: before as u64 + 1,
+            first_sequence: sequence,
             event_count: 1,
             time_us: 0,
             command: "Test",
@@ -118,13 +117,67 @@ impl<P: Projection> Projecting<P> {
             circumstances,
             ..RecordTrailer::default()
         };
-        let record = Draft::of::<A>(&head, schema_of::<A>(), &[event], behind)
-            .and_then(|draft| Record::from_stored(draft.finish(position)));
+        let draft = Draft::of::<A>(&head, schema_of::<A>(), &[event], behind);
+        self.append(draft);
+        self
+    }
+
+    /// Erases an aggregate, which calls the projection's `on_erased`. The erasure also counts as refused if the
+    /// rebuild of a purge would refuse an event, as when a handler expects a row of the erased aggregate.
+    ///
+    /// # Panics
+    /// When the id is invalid.
+    #[must_use]
+    pub fn when_erased<A: Aggregate>(mut self, id: &str) -> Self {
+        let (stream, sequence) = self.next_of(A::TYPE, id);
+        self.append(erasure::tombstone(&stream, sequence, 0, Vec::new()));
+        let (records, refused) = (self.records.clone(), self.refused.take());
+        let purged = self.purged();
+        Self {
+            records,
+            refused: refused.or(purged.refused),
+            ..purged
+        }
+    }
+
+    /// Rebuilds the rows without the events of the erased aggregates, as a purge does.
+    ///
+    /// # Panics
+    /// When a record cannot be redacted.
+    #[must_use]
+    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
+    pub fn purged(mut self) -> Self {
+        let (_, before) = self.build(&self.as_given(), usize::MAX);
+        let tombstones = self.records.iter().filter(|it| erasure::is_tombstone(it));
+        let erased: BTreeSet<StreamName> = tombstones.map(|it| it.stream.clone()).collect();
+        for record in &mut self.records {
+            if erased.contains(&record.stream) {
+                *record = erasure::stub(record).unwrap_or_else(|error| panic!("{error}"));
+            }
+        }
+        let (_, after) = self.build(&self.as_given(), usize::MAX);
+        let new = after.into_iter().find(|(at, _)| !before.contains_key(at));
+        self.refused = new.map(|(_, reason)| format!("in the rebuild of a purge: {reason}"));
+        self
+    }
+
+    /// An aggregate's stream, and its next sequence number.
+    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
+    fn next_of(&self, aggregate_type: &str, id: &str) -> (StreamName, u64) {
+        let stream = StreamName::new(aggregate_type, id).unwrap_or_else(|error| panic!("{error}"));
+        let before = self.records.iter().filter(|r| r.stream == stream).count();
+        (stream, before as u64 + 1)
+    }
+
+    /// Adds a record, and notes whether it is refused.
+    #[expect(clippy::panic, reason = "a test kit reports by panicking")]
+    fn append(&mut self, draft: Result<Draft, CodecError>) {
+        let position = self.records.len() as u64 + 1;
+        let record = draft.and_then(|draft| Record::from_stored(draft.finish(position)));
         self.records
             .push(record.unwrap_or_else(|error| panic!("{error}")));
         let (_, mut refusals) = self.build(&self.as_given(), usize::MAX);
         self.refused = refusals.remove(&position);
-        self
     }
 
     /// Asserts that a table holds exactly these rows, in any order. Hidden columns are not compared; test

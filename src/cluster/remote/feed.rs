@@ -156,6 +156,8 @@ struct State {
     /// The newest position that anybody was ever known to have committed.
     known: u64,
     pages: Pages,
+    /// A replica that has committed less is not read, unless it is this node's full one: see [`Feed::hides_through`].
+    floor: u64,
     /// Positions behind which records are on their way.
     fetching: BTreeSet<u64>,
     /// Who gave the last page.
@@ -270,8 +272,21 @@ impl Inner {
     /// Whether the records behind a cursor come from this node's replica.
     fn is_local(&self, cursor: &FeedCursor) -> bool {
         let copy = self.copies.copy(cursor.shard());
-        let has_more = self.local.committed_position(cursor.shard()) > cursor.position();
-        copy == ReplicaState::Full || (copy.is_readable() && has_more)
+        let has_more = || {
+            let needed = self.must_exceed(cursor.shard(), cursor.position());
+            self.local.committed_position(cursor.shard()) > needed
+        };
+        copy == ReplicaState::Full || (copy.is_readable() && has_more())
+    }
+
+    /// The position beyond which this node's replica must have committed, to serve a reader at `after`.
+    fn must_exceed(&self, shard: ShardId, after: u64) -> u64 {
+        match self.remote(shard) {
+            Some(remote) if self.copies.copy(shard) != ReplicaState::Full => {
+                remote.state.lock().must_exceed(after)
+            }
+            _ => after,
+        }
     }
 
     /// Reads what other members have sent, or asks them for it.
@@ -293,7 +308,8 @@ impl Inner {
     /// Whether something behind a position can be read now. If not, sees to it that it will be.
     fn is_here(self: &Arc<Self>, remote: &Remote, shard: ShardId, beyond: u64) -> bool {
         let copy = self.copies.copy(shard);
-        if copy.is_readable() && self.local.committed_position(shard) > beyond {
+        let needed = self.must_exceed(shard, beyond);
+        if copy.is_readable() && self.local.committed_position(shard) > needed {
             return true;
         }
         if copy == ReplicaState::Full {
@@ -353,13 +369,26 @@ impl Feed for ClusterFeed {
                     return;
                 }
                 let readable = self.0.copies.copy(shard).is_readable();
+                let needed = self.0.must_exceed(shard, beyond);
                 tokio::select! {
                     // The sender lives as long as `self`.
                     _ = changed.changed() => {}
-                    () = self.0.local.wait_committed(shard, beyond), if readable => {}
+                    () = self.0.local.wait_committed(shard, needed), if readable => {}
                 }
             }
         })
+    }
+
+    fn hides_through(&self, shard: ShardId, position: u64) -> bool {
+        if let Some(remote) = self.0.remote(shard) {
+            let mut state = remote.state.lock();
+            if position > state.floor {
+                state.floor = position;
+                state.pages.clear();
+            }
+        }
+        self.0.copies.copy(shard) != ReplicaState::Full
+            || self.0.local.hides_through(shard, position)
     }
 
     fn look_around(&self) -> BoxFuture<'_, ()> {

@@ -35,7 +35,9 @@ impl Projection for AccountTotals {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Account>(handle)
+        Subscriptions::default()
+            .on::<Account>(handle)
+            .on_erased::<Account>(forget)
     }
 }
 
@@ -56,7 +58,17 @@ fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Ha
     }
 }
 
-/// Adds to a currency's row.
+/// Counts one account fewer. Only a closed account can be erased, so it has no balance. If its last withdrawal was
+/// hidden before this view read it, the total keeps that amount until the purge.
+fn forget(meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+    let Some(of_account) = rows.get(CURRENCIES, meta.aggregate_id)? else {
+        return Ok(());
+    };
+    rows.delete(CURRENCIES, meta.aggregate_id)?;
+    add(rows, of_account.text("currency")?, -1, 0)
+}
+
+/// Adds to a currency's row, which goes with its last account.
 fn add(rows: &mut Rows<'_>, currency: &str, accounts: i64, cents: i64) -> Handled {
     let row = rows.get(TABLE, currency)?.unwrap_or_else(|| {
         Row::default()
@@ -65,6 +77,9 @@ fn add(rows: &mut Rows<'_>, currency: &str, accounts: i64, cents: i64) -> Handle
             .with("balance_cents", 0_i64)
     });
     let count = row.integer("accounts")?.saturating_add(accounts);
+    if count == 0 {
+        return rows.delete(TABLE, currency);
+    }
     let balance = row.integer("balance_cents")?.checked_add(cents);
     let balance = balance.ok_or_else(|| {
         HandlerError::refused(format!("the total of {currency} does not fit into 64 bits"))

@@ -32,7 +32,9 @@ impl Projection for Accounts {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Account>(handle)
+        Subscriptions::default()
+            .on::<Account>(handle)
+            .on_erased::<Account>(|meta, rows| rows.delete(TABLE, meta.aggregate_id))
     }
 }
 

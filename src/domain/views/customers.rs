@@ -29,7 +29,9 @@ impl Projection for Customers {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Customer>(handle)
+        Subscriptions::default()
+            .on::<Customer>(handle)
+            .on_erased::<Customer>(|meta, rows| rows.delete(TABLE, meta.aggregate_id))
     }
 }
 

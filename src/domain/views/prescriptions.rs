@@ -41,7 +41,9 @@ impl Projection for Prescriptions {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<Prescription>(handle)
+        Subscriptions::default()
+            .on::<Prescription>(handle)
+            .on_erased::<Prescription>(|meta, rows| rows.delete(TABLE, meta.aggregate_id))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Given/when/then for the views, and properties: after random commands, the rows are the fold of the
 //! events.
 
-use phalanx_actors::projection::{Row, Value};
+use phalanx_actors::projection::{Projection, Row, Subscriptions, Table, Value};
 use phalanx_actors::testkit::projecting;
 
 use super::*;
@@ -76,6 +76,71 @@ fn totals_are_by_currency_over_all_accounts() {
         .then("account_totals", [total("EUR", 2, 505), total("CHF", 1, 0)])
         .when::<Account>("a-3", deposited(i64::MAX))
         .then_refused("64 bits");
+}
+
+#[test]
+fn an_erased_account_leaves_the_views_at_once_and_stays_out_after_the_purge() {
+    let closed = || [opened("ada", "EUR"), AccountEvent::AccountClosed {}];
+    let kept = || [account("a-2", "bob", 0, "open", 1)];
+    projecting::<Accounts>()
+        .given::<Account>("a-1", closed())
+        .given::<Account>("a-2", [opened("bob", "EUR")])
+        .when_erased::<Account>("a-1")
+        .then("accounts", kept())
+        .purged()
+        .then("accounts", kept());
+
+    let total = Row::default().with("currency", "EUR");
+    let total = total.with("accounts", 1_i64).with("balance_cents", 5_i64);
+    projecting::<AccountTotals>()
+        .given::<Account>("a-1", closed())
+        .given::<Account>("a-2", [opened("bob", "EUR"), deposited(5)])
+        .given::<Account>(
+            "a-3",
+            [opened("eve", "CHF"), AccountEvent::AccountClosed {}],
+        )
+        .when_erased::<Account>("a-1")
+        .when_erased::<Account>("a-3")
+        .then("account_totals", [total.clone()])
+        .purged()
+        .then("account_totals", [total]);
+}
+
+/// Expects the row of an erased account. Without `HAS_EVENTS`, it subscribes to erasures alone.
+#[derive(Debug)]
+struct Expecting<const HAS_EVENTS: bool>;
+
+impl<const HAS_EVENTS: bool> Projection for Expecting<HAS_EVENTS> {
+    const NAME: &'static str = "expecting";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "The ids of accounts.";
+
+    fn tables() -> Vec<Table> {
+        vec![Table::new("ids", "id").text("id")]
+    }
+
+    fn subscriptions() -> Subscriptions {
+        let erasures = Subscriptions::default()
+            .on_erased::<Account>(|meta, rows| own_row(rows, "ids", meta).map(drop));
+        match HAS_EVENTS {
+            true => erasures.on::<Account>(|_, meta, rows| {
+                rows.put("ids", Row::default().with("id", meta.aggregate_id))
+            }),
+            false => erasures,
+        }
+    }
+}
+
+#[test]
+fn the_test_kit_finds_an_erasure_handler_that_expects_a_row() {
+    projecting::<Expecting<true>>()
+        .given::<Account>("a-1", [opened("ada", "EUR")])
+        .when_erased::<Account>("a-1")
+        .then_refused("in the rebuild of a purge: no row");
+    projecting::<Expecting<false>>()
+        .given::<Account>("a-1", [opened("ada", "EUR")])
+        .when_erased::<Account>("a-1")
+        .then_refused("no row");
 }
 
 #[test]

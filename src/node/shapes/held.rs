@@ -81,6 +81,10 @@ impl Feed for Held<dyn Feed> {
         })
     }
 
+    fn hides_through(&self, shard: ShardId, position: u64) -> bool {
+        self.source.hides_through(shard, position)
+    }
+
     fn look_around(&self) -> BoxFuture<'_, ()> {
         self.source.look_around()
     }

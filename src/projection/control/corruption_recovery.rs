@@ -16,6 +16,7 @@ use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
+use super::purge;
 use super::scrubber::{LOG_BYTES, scrub};
 use super::wal_truncation::keep_short;
 use crate::projection::pipeline::plan::Planned;
@@ -93,6 +94,7 @@ impl CorruptionRecovery {
                 () = self.scrub() => continue,
                 () = self.look() => continue,
                 () = keep_short(&self.shared, &self.path, LOG_BYTES) => continue,
+                never = purge::run(&self.shared) => match never {},
             }
             self.withhold(Withheld::Rebuilt);
             let pause = if last.is_some_and(|last| last.elapsed() < BACKOFF_RESET_AFTER) {

@@ -31,6 +31,9 @@ const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// The pause after rows that were built could not take their place, at first and at most.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
+/// How often a rebuild checks whether it has reached the rows of a paused projection.
+const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// An event that was set aside, and with it all later ones of its aggregate.
 #[derive(Debug, Clone, Serialize)]
 pub struct DeadLetter {
@@ -176,7 +179,7 @@ impl Views {
     }
 
     /// The build that answers, if its store may be read.
-    fn readable(&self, name: &str) -> Result<Arc<Build>, OperationError> {
+    pub(super) fn readable(&self, name: &str) -> Result<Arc<Build>, OperationError> {
         let entry = self.operated(name)?;
         // No reader connects before the server is known to be usable: see `Connector::connect`.
         let StoreStatus { state, reason, .. } = self.standing();
@@ -218,6 +221,16 @@ impl Views {
             };
         }
         OperationError::Store(error)
+    }
+}
+
+/// Returns when a build that may read during a pause has come as far as the paused one.
+async fn reach_paused_rows(entry: &Entry, build: &Build) {
+    while !(entry.is_paused()
+        && build.paused_limits().is_some()
+        && build.positions().covers(&entry.live().positions()))
+    {
+        tokio::time::sleep(PAUSED_POLL_INTERVAL).await;
     }
 }
 
@@ -278,8 +291,14 @@ impl Shared {
             let mut backoff = BACKOFF;
             loop {
                 // First it is let run on its own, up to where the journal was; then it need not go far.
-                for _ in 0..3 {
-                    build.catch_up(&*feed).await;
+                let caught_up = async {
+                    for _ in 0..3 {
+                        build.catch_up(&*feed).await;
+                    }
+                };
+                tokio::select! {
+                    () = caught_up => {}
+                    () = reach_paused_rows(&entry, &build) => {}
                 }
                 let Some(shared) = shared.upgrade() else {
                     return;

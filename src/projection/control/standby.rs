@@ -106,9 +106,7 @@ impl Seen {
         }
         for end in ends {
             let noted = self.notes.get(&first_of(end.shard));
-            if let (Some(noted), Some(first)) = (noted, &end.first)
-                && noted != first
-            {
+            if noted.is_some_and(|noted| end.contradicts(noted)) {
                 return Err(another_history(end.shard));
             }
         }

@@ -45,7 +45,7 @@ pub(crate) async fn keep_short(shared: &Shared, path: &Path, log_bytes: u64) {
 }
 
 /// Has the log begin anew; `false` when somebody reads from it all the time.
-async fn begin_anew(shared: &Shared) -> bool {
+pub(super) async fn begin_anew(shared: &Shared) -> bool {
     let checkpoint = |anew| {
         let asked = shared
             .writer

@@ -25,6 +25,7 @@ use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
 
 use super::history_check::HistoryCheck;
+use super::purge::Purger;
 use super::standby::{Seen, look};
 use crate::projection::pipeline::plan::Planned;
 use crate::projection::pipeline::supervisor::SupervisorMessage;
@@ -76,6 +77,7 @@ pub(crate) struct WriterElection {
     /// How the history of each shard begins, which never changes.
     firsts: Vec<Option<String>>,
     history: HistoryCheck,
+    purger: Purger,
     connection: Option<PgConnection>,
     /// The database's encoding, if it cannot store every text.
     narrow_encoding: Option<String>,
@@ -153,6 +155,7 @@ impl WriterElection {
             interval,
             node,
             history: HistoryCheck::default(),
+            purger: Purger::new(),
             connection: None,
             narrow_encoding: None,
             trouble: Trouble::default(),
@@ -277,6 +280,8 @@ impl WriterElection {
             self.rest_until = Instant::now() + HANDOVER_DELAY;
             tracing::info!("another node now writes the read models");
             self.step_down().await;
+        } else {
+            Box::pin(self.purger.step(&self.shared)).await;
         }
         Ok(())
     }
@@ -404,6 +409,7 @@ impl WriterElection {
     /// and a projector that fails is started again only by a node that writes.
     fn write(&mut self, planned: Vec<Planned>) {
         self.fills = true;
+        self.purger = Purger::new();
         let mut begun = Vec::new();
         for planned in planned {
             let Some(entry) = self.shared.entries.get(planned.definition.name) else {

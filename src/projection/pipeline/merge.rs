@@ -38,9 +38,9 @@ struct Unit {
 }
 
 impl Input {
-    pub(super) fn after(shard: ShardId, position: u64) -> Self {
+    pub(super) fn after(shard: ShardId, position: u64, horizon: u64) -> Self {
         Self {
-            reader: ShardReader::after(shard, position),
+            reader: ShardReader::after(shard, position, horizon),
             records: VecDeque::new(),
             units: VecDeque::new(),
             goal: position,

@@ -114,7 +114,9 @@ impl Actor for Merger {
         start: MergerStart,
     ) -> Result<MergerState, ActorProcessingErr> {
         myself.send_message(ProjectorMessage::Wake)?;
-        let input = |(shard, offset): (_, &u64)| Input::after(shard, *offset);
+        let input = |(shard, offset): (ShardId, &u64)| {
+            Input::after(shard, *offset, start.build.horizon(shard))
+        };
         Ok(MergerState {
             inputs: (0..).zip(&start.offsets).map(input).collect(),
             outages: start.offsets.iter().map(|_| Outage::default()).collect(),
@@ -151,7 +153,10 @@ impl Actor for Merger {
 impl MergerState {
     /// Takes in the events of one transaction.
     async fn advance(&mut self) -> Result<Next, Arc<StoreError>> {
-        if *self.start.paused.borrow() {
+        let is_paused = *self.start.paused.borrow();
+        let build = &self.start.build;
+        let limits = is_paused.then(|| build.paused_limits().unwrap_or_default());
+        if limits.as_ref().is_some_and(|it| !build.is_below(it, None)) {
             return Ok(Next::Continue);
         }
         if self.lacks_room() {
@@ -166,7 +171,12 @@ impl MergerState {
         let began = *self.turn.get_or_insert_with(Instant::now);
         let (mut events, mut bytes) = (Vec::new(), 0);
         let next = loop {
-            bytes += self.read().await;
+            if let Some(limits) = &limits {
+                for input in &mut self.inputs {
+                    input.goal = input.goal.min(limits.get(input.reader.shard()));
+                }
+            }
+            bytes += self.read().await?;
             if self.must_confirm_ends() {
                 if !self.confirm_ends().await {
                     break Next::AwaitShards;
@@ -224,7 +234,7 @@ impl MergerState {
     }
 
     /// Reads once from each shard that the merge waits for, and returns the bytes read.
-    async fn read(&mut self) -> usize {
+    async fn read(&mut self) -> Result<usize, StoreError> {
         let MergerStart {
             context,
             build,
@@ -248,6 +258,7 @@ impl MergerState {
                     outage.retry_at = None;
                 }
                 Ok(records) => {
+                    context.writer.note_purges(shard, &records).await?;
                     *outage = Outage::default();
                     for record in &records {
                         bytes += record.bytes.len();
@@ -267,7 +278,7 @@ impl MergerState {
                 }
             }
         }
-        bytes
+        Ok(bytes)
     }
 
     fn must_confirm_ends(&self) -> bool {
@@ -391,8 +402,7 @@ impl MergerState {
                     any(shards.map(|progress| context.gather(progress, began))).await;
                 }
             }
-            // Without a sender nobody pauses any more.
-            let _gone = paused.wait_for(|paused| !paused).await;
+            build.resumed(&mut paused, None).await;
             // An actor that has stopped needs no waking.
             let _stopped = myself.send_message(ProjectorMessage::Wake);
         });

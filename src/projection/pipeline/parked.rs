@@ -61,6 +61,19 @@ impl Parked {
         self.too_new = self.too_new.saturating_sub(letter.is_too_new().into());
     }
 
+    /// Deletes the letter of an aggregate, if it has one.
+    pub(crate) async fn delete(
+        &mut self,
+        store: &mut Store,
+        stream: &StreamName,
+    ) -> Result<(), StoreError> {
+        if let Some(letter) = store.letter_of(self.build, stream).await? {
+            store.delete_letter(letter.id).await?;
+            self.remove(&letter);
+        }
+        Ok(())
+    }
+
     /// Tells the build's readers how many letters are committed.
     pub(crate) fn publish(&self, build: &Build) {
         build.letters.store(self.digest.rows, Ordering::Relaxed);

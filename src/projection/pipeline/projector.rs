@@ -104,7 +104,7 @@ impl Actor for Projector {
         let offset = start.offset;
         myself.send_message(ProjectorMessage::Wake)?;
         Ok(ProjectorState {
-            reader: ShardReader::after(start.shard, offset),
+            reader: ShardReader::after(start.shard, offset, start.build.horizon(start.shard)),
             stored: offset,
             goal: 0,
             pulled: Instant::now(),
@@ -175,11 +175,23 @@ impl ProjectorState {
         }
     }
 
+    /// The position up to which it may read now; `None` if a pause holds it up.
+    fn limit(&self) -> Option<u64> {
+        let ProjectorStart { build, shard, .. } = &self.start;
+        if !*self.start.paused.borrow() {
+            return Some(u64::MAX);
+        }
+        let limits = build.paused_limits()?;
+        build
+            .is_below(&limits, Some(*shard))
+            .then(|| limits.get(*shard))
+    }
+
     /// Takes in one batch.
     async fn advance(&mut self) -> Result<Pulled, ProjectorError> {
-        if *self.start.paused.borrow() {
+        let Some(limit) = self.limit() else {
             return Ok(Pulled::Nothing);
-        }
+        };
         let ProjectorStart {
             context,
             build,
@@ -199,7 +211,10 @@ impl ProjectorState {
             self.goal = context.feed.committed_position(self.start.shard);
         }
         let read = self.reader.read(&*context.feed, context.batch_bytes);
-        let records = read.await?;
+        let mut records = read.await?;
+        self.reader.rewind(&mut records, limit);
+        let noted = context.writer.note_purges(*shard, &records);
+        noted.await.map_err(Arc::new)?;
         let Some(first) = records.first() else {
             self.progress()?.set_oldest_us(0);
             return Ok(Pulled::Nothing);
@@ -280,8 +295,7 @@ impl ProjectorState {
                 if let Some(progress) = build.progress(shard).filter(|_| rests) {
                     context.gather(progress, pulled).await;
                 }
-                // Without a sender nobody pauses any more.
-                let _gone = paused.wait_for(|paused| !paused).await;
+                build.resumed(&mut paused, Some(shard)).await;
                 // An actor that has stopped needs no waking.
                 let _stopped = myself.send_message(ProjectorMessage::Wake);
             });

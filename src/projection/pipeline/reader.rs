@@ -3,10 +3,15 @@
 //! A feed may end a read anywhere: pages from another node are cut by size. Invariant: what is handed out never ends
 //! inside the group of records that a transaction stored, so neither does a commit of a view.
 
+use std::time::Duration;
+
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+
+/// The pause while the feed has not reached the horizon.
+const HORIZON_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A place in a shard, outside any group.
 #[derive(Debug)]
@@ -14,13 +19,16 @@ pub(super) struct ShardReader {
     cursor: FeedCursor,
     /// The beginning of a group whose end has not been fetched yet.
     held: Vec<Record>,
+    /// The build's horizon in this shard: no record is taken from a source that is behind it.
+    horizon: u64,
 }
 
 impl ShardReader {
-    pub(super) fn after(shard: ShardId, position: u64) -> Self {
+    pub(super) fn after(shard: ShardId, position: u64, horizon: u64) -> Self {
         Self {
             cursor: FeedCursor::after(shard, position),
             held: Vec::new(),
+            horizon,
         }
     }
 
@@ -41,14 +49,27 @@ impl ShardReader {
         self.cursor.position()
     }
 
+    /// Takes back the records of the last read that lie behind `limit`, which is an offset of some build.
+    pub(super) fn rewind(&mut self, records: &mut Vec<Record>, limit: u64) {
+        if self.position() > limit {
+            records.retain(|record| record.first_position <= limit);
+            *self = Self::after(self.shard(), limit, self.horizon);
+        }
+    }
+
     /// The next records: about `max_bytes`, or one group that is larger. None while they are on their way from
-    /// another node.
+    /// another node, or might not be hidden yet.
     pub(super) async fn read(
         &mut self,
         feed: &dyn Feed,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
         loop {
+            if self.fetched() < self.horizon && !feed.hides_through(self.shard(), self.horizon) {
+                // The feed has records, so the caller's own wait would end at once.
+                tokio::time::sleep(HORIZON_POLL_INTERVAL).await;
+                return Ok(Vec::new());
+            }
             let mut records = feed.fetch_committed(&mut self.cursor, max_bytes).await?;
             if records.is_empty() {
                 return Ok(records);

@@ -106,7 +106,12 @@ impl Writer {
                     self.let_others_on().await;
                     self.store.may_write()?;
                     self.ready(build).await?;
-                    continue;
+                    // The aggregate's erasure may have dropped the letter meanwhile.
+                    let letter = self.store.letter(build.id, attempt.letter.id).await?;
+                    if letter.is_some() {
+                        continue;
+                    }
+                    (true, None)
                 }
                 Step::Resolved => (true, None),
                 Step::Refused(reason) => (false, Some(reason)),

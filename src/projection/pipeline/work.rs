@@ -1,7 +1,10 @@
 //! The requests that the writer accepts, and the channel that carries them.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
 use phalanx_actors::replay::ports::Feed;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -10,8 +13,11 @@ use super::plan::Planned;
 use super::retry::Retried;
 use crate::projection::state::build::{Build, Waiting};
 use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::stored::OffsetMove;
+use crate::projection::state::purges::Purges;
+use crate::projection::state::stored::{OffsetMove, StoredBuild};
 use crate::projection::store::postgres::server::{ShardEnd, WriterLock};
+use crate::projection::store::purges::Inventory;
+use crate::util::failpoints::crash_point;
 
 /// Events for one build, in the order in which they are handled.
 pub(crate) struct Batch {
@@ -38,7 +44,7 @@ pub(crate) enum Control {
     Drop {
         build: Arc<Build>,
     },
-    /// How far each shard of a build is, as it is stored.
+    /// How far each shard of a build is, as it is stored. Also loads its horizon.
     Offsets {
         build: Arc<Build>,
         reply: oneshot::Sender<Result<Vec<u64>, StoreError>>,
@@ -85,10 +91,34 @@ pub(crate) enum Control {
         ends: Vec<ShardEnd>,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
+    Purge(PurgeWork),
     /// The last of all: `builds` will not be filled any further.
     Close {
         builds: Vec<Arc<Build>>,
         reply: oneshot::Sender<()>,
+    },
+}
+
+/// What the writer does for a purge.
+pub(crate) enum PurgeWork {
+    /// Adds to the purges that are known, or done.
+    Note {
+        purges: Purges,
+        reply: oneshot::Sender<Result<(), StoreError>>,
+    },
+    Inventory {
+        reply: oneshot::Sender<Result<Inventory, StoreError>>,
+    },
+    /// Removes a build that no projection uses, and `with_view` the view for SQL tools of its name.
+    Drop {
+        build: StoredBuild,
+        with_view: bool,
+        reply: oneshot::Sender<Result<(), StoreError>>,
+    },
+    /// Rewrites what may hold deleted rows, for as long as `wanted` lives.
+    Compact {
+        wanted: Weak<()>,
+        reply: oneshot::Sender<Result<(), StoreError>>,
     },
 }
 
@@ -104,6 +134,8 @@ pub(crate) struct WriterHandle {
     sender: mpsc::Sender<Work>,
     /// How many queries wait for a view.
     waiting: watch::Sender<usize>,
+    /// See [`WriterHandle::take_purge_notice`].
+    purge_notice: Arc<AtomicBool>,
 }
 
 impl WriterHandle {
@@ -112,7 +144,12 @@ impl WriterHandle {
     pub(crate) fn new(capacity: usize) -> (Self, mpsc::Receiver<Work>, watch::Receiver<usize>) {
         let (sender, receiver) = mpsc::channel(capacity);
         let (waiting, waiting_seen) = watch::channel(0);
-        (Self { sender, waiting }, receiver, waiting_seen)
+        let handle = Self {
+            sender,
+            waiting,
+            purge_notice: Arc::default(),
+        };
+        (handle, receiver, waiting_seen)
     }
 
     /// Hands over a batch and waits until it is stored.
@@ -143,6 +180,37 @@ impl WriterHandle {
         let (reply, answer) = oneshot::channel();
         self.sender.send(Work::Control(control(reply))).await.ok()?;
         answer.await.ok()
+    }
+
+    /// Hands over a step of a purge and waits for its result.
+    pub(crate) async fn purge<T>(
+        &self,
+        work: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> PurgeWork,
+    ) -> Result<T, StoreError> {
+        let done = self.ask(|reply| Control::Purge(work(reply))).await;
+        done.unwrap_or(Err(StoreError::Stopping))
+    }
+
+    /// Stores the purge records among those of a shard. A reader calls it before its offset passes them.
+    pub(crate) async fn note_purges(
+        &self,
+        shard: ShardId,
+        records: &[Record],
+    ) -> Result<(), StoreError> {
+        let purges = Purges::among(shard, records);
+        if purges.noted.is_empty() {
+            return Ok(());
+        }
+        let noted = self.purge(|reply| PurgeWork::Note { purges, reply });
+        noted.await?;
+        crash_point!("projection::purge_noted");
+        self.purge_notice.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Whether a purge record was noted since the last call.
+    pub(crate) fn take_purge_notice(&self) -> bool {
+        self.purge_notice.swap(false, Ordering::AcqRel)
     }
 
     /// Has a build removed some time.

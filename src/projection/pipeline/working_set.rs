@@ -88,7 +88,7 @@ impl WorkingSet {
     }
 
     /// Runs handlers over events, reading the rows that they want, until the end or the first event
-    /// that is refused. Events of the `parked` aggregates are passed over.
+    /// that is refused. Events of the `parked` aggregates are passed over, but not their erasure.
     pub(crate) async fn run(
         &mut self,
         store: &mut Store,
@@ -99,7 +99,9 @@ impl WorkingSet {
         let mut wanted: (Vec<(usize, Key)>, Vec<Scan>) = Default::default();
         loop {
             let rest = events.get(from..).unwrap_or_default();
-            let skip = |event: &DecodedEvent| !parked.is_empty() && parked.contains(&event.stream);
+            let skip = |event: &DecodedEvent| {
+                !parked.is_empty() && parked.contains(&event.stream) && !event.is_erasure()
+            };
             let ran = self.workspace.run(rest, &skip);
             let scans = self.workspace.take_scans();
             match ran {

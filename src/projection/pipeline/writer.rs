@@ -9,6 +9,7 @@
 //! state is reloaded.
 
 mod control;
+mod purge;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -326,7 +327,7 @@ impl Writer {
         commit_digest::close(&mut self.store.connection()?, &sealed).await
     }
 
-    /// Runs one batch; what is refused is set aside.
+    /// Runs one batch; what is refused is set aside, and the letter of an erased aggregate is dropped.
     async fn take_in(&mut self, batch: &Batch) -> Result<(), StoreError> {
         let space = self.spaces.get_mut(&batch.build.id);
         let offset = |shard| space.as_ref()?.offset(shard);
@@ -343,22 +344,34 @@ impl Writer {
         let mut rest = &batch.events[..];
         let mut parked = space.parked.among(&mut self.store, rest).await?;
         while let Some((at, reason)) = space.run(&mut self.store, rest, &parked).await? {
-            rest = rest.get(at..).unwrap_or_default();
-            let Some(event) = rest.first() else {
+            let Some(event) = rest.get(at) else {
                 break;
             };
+            rest = rest.get(at + 1..).unwrap_or_default();
+            // Without the reason: it may quote the event, and no purge reaches a log.
             if self.letter_log.is_news(&batch.build.name) {
                 tracing::error!(
                     projection = batch.build.name, stream = %event.stream,
-                    event = event.sequence_number, reason,
+                    event = event.sequence_number,
                     dead_letters = space.parked.digest.rows + 1,
                     "set aside as a dead letter; this is logged at most once a minute"
                 );
             }
+            if !event.is_erasure() {
+                parked.insert(event.stream.clone());
+            } else if parked.remove(&event.stream) {
+                space.parked.delete(&mut self.store, &event.stream).await?;
+            }
             let letter = StoredDeadLetter::new(event, reason, 1, self.clock.now().as_microsecond());
             self.store.put_letter(batch.build.id, &letter).await?;
             space.parked.add(&event.stream, &letter);
-            parked.insert(event.stream.clone());
+        }
+        if !parked.is_empty() {
+            for event in &batch.events {
+                if event.is_erasure() && parked.contains(&event.stream) {
+                    space.parked.delete(&mut self.store, &event.stream).await?;
+                }
+            }
         }
         for moved in &batch.moves {
             let slot = usize::try_from(moved.shard).ok();

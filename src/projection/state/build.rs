@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::{Position, ShardId};
-use phalanx_actors::projection::{Change, ProjectionDefinition, Table, same_for_handlers};
+use phalanx_actors::projection::{Change, ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::Feed;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::changes::Changes;
+use super::purges::Positions;
 use super::stored::StoredBuild;
 
 /// Names a build in the store.
@@ -47,6 +48,7 @@ pub(crate) struct Build {
     /// Aggregates of which something was set aside.
     pub(crate) letters: AtomicU64,
     pub(crate) too_new: TooNew,
+    pub(crate) bounds: ReadBounds,
     /// See [`Build::is_beside`].
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
@@ -60,6 +62,15 @@ pub(crate) struct TooNew {
     pub(crate) letters: AtomicU64,
     /// The one before which a build in time order has stopped.
     pub(crate) stop: Mutex<Option<Position>>,
+}
+
+/// What purges ask of a build's readers.
+#[derive(Debug, Default)]
+pub(crate) struct ReadBounds {
+    /// See [`super::purges`]. It is loaded with the offsets, before a reader starts.
+    pub(crate) horizon: Mutex<Positions>,
+    /// See [`Build::read_while_paused`].
+    while_paused: watch::Sender<Option<Positions>>,
 }
 
 impl fmt::Debug for Build {
@@ -83,8 +94,7 @@ impl Build {
         offsets: Vec<u64>,
         attempts: u64,
     ) -> Self {
-        let same = stored.version == definition.version
-            && same_for_handlers(&stored.tables, &definition.tables);
+        let same = stored.is_filled_by(definition);
         Self {
             id: stored.id,
             name: stored.name,
@@ -96,6 +106,7 @@ impl Build {
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
             too_new: TooNew::default(),
+            bounds: ReadBounds::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         }
@@ -114,6 +125,7 @@ impl Build {
             handled: AtomicU64::new(0),
             letters: AtomicU64::new(0),
             too_new: TooNew::default(),
+            bounds: ReadBounds::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         }
@@ -168,6 +180,54 @@ impl Build {
             .collect();
         for (progress, end) in self.shards.iter().zip(ends) {
             progress.wait(end).await;
+        }
+    }
+
+    /// The position that each shard has reached.
+    pub(crate) fn positions(&self) -> Positions {
+        let shards = self.by_shard();
+        shards.map(|(shard, it)| (shard, it.reached())).collect()
+    }
+
+    pub(crate) fn horizon(&self, shard: ShardId) -> u64 {
+        self.bounds.horizon.lock().get(shard)
+    }
+
+    /// Lets it read up to these positions although its projection is paused, so that a purge can replace the paused
+    /// rows with rows of the same moment.
+    pub(crate) fn read_while_paused(&self, limits: Positions) {
+        self.bounds.while_paused.send_replace(Some(limits));
+    }
+
+    /// How far it may read while its projection is paused; `None` if a pause stops it.
+    pub(crate) fn paused_limits(&self) -> Option<Positions> {
+        self.bounds.while_paused.borrow().clone()
+    }
+
+    /// Whether a shard, or for `None` any shard, has not reached its limit.
+    pub(crate) fn is_below(&self, limits: &Positions, shard: Option<ShardId>) -> bool {
+        let mut shards = self.by_shard();
+        shards.any(|(at, it)| shard.is_none_or(|own| own == at) && it.reached() < limits.get(at))
+    }
+
+    /// Waits until a pause does not hold up a shard, or for `None` all shards.
+    pub(crate) async fn resumed(&self, paused: &mut watch::Receiver<bool>, shard: Option<ShardId>) {
+        let mut limits = self.bounds.while_paused.subscribe();
+        let unpaused = async {
+            // Without a sender, no pause is left.
+            let _gone = paused.wait_for(|paused| !paused).await;
+        };
+        let allowed = async {
+            let is_below = |limits: &Option<Positions>| {
+                limits.as_ref().is_some_and(|it| self.is_below(it, shard))
+            };
+            // The sender lives as long as `self`: waiting cannot fail.
+            let _allowed = limits.wait_for(is_below).await;
+        };
+        tokio::select! {
+            biased;
+            () = unpaused => {}
+            () = allowed => {}
         }
     }
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::build::Build;
+use super::build::{Build, BuildId};
 use super::coverage::Coverage;
 use crate::projection::query::lookup_batcher::LookupBatcher;
 
@@ -157,6 +157,15 @@ impl Entry {
         let rebuild = self.rebuild.lock();
         let next = rebuild.as_ref().map(|rebuild| Arc::clone(&rebuild.build));
         std::iter::once(self.live()).chain(next).collect()
+    }
+
+    /// Whether a build answers, or will.
+    pub(crate) fn uses(&self, build: BuildId) -> bool {
+        self.builds().iter().any(|it| it.id == build)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        *self.paused.borrow()
     }
 
     /// Hears of each build that takes the place of the one that answers.

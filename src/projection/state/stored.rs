@@ -2,7 +2,7 @@
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::Table;
+use phalanx_actors::projection::{ProjectionDefinition, Table, same_for_handlers};
 
 use super::build::BuildId;
 
@@ -44,6 +44,13 @@ pub(crate) struct StoredBuild {
     pub(crate) version: u32,
     pub(crate) state: BuildState,
     pub(crate) tables: Vec<Table>,
+}
+
+impl StoredBuild {
+    /// Whether this definition's handlers are the ones that fill it.
+    pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
+        self.version == definition.version && same_for_handlers(&self.tables, &definition.tables)
+    }
 }
 
 /// An offset on its way.

@@ -32,7 +32,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Instructions of SQLite between two checks whether a statement is still wanted: well under a millisecond.
-const INTERRUPT_STEPS: i32 = 10_000;
+pub(crate) const INTERRUPT_STEPS: i32 = 10_000;
 
 /// A connection of its own.
 #[derive(Debug)]

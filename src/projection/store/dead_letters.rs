@@ -165,6 +165,20 @@ impl Store {
             .transpose()?)
     }
 
+    /// The letter of an aggregate.
+    pub(crate) async fn letter_of(
+        &mut self,
+        build: BuildId,
+        stream: &StreamName,
+    ) -> Result<Option<StoredDeadLetter>, StoreError> {
+        let text =
+            format!("SELECT {COLUMNS} FROM phalanx_dead_letters WHERE build = ? AND stream = ?");
+        let stream = as_stored(stream.as_str(), self.is_shared());
+        let values = [Value::from(build), stream.into()];
+        let row = self.rows(&text, &values, &TYPES).await?.into_iter().next();
+        Ok(row.map(StoredDeadLetter::read).transpose()?)
+    }
+
     /// Writes a letter; one of the same aggregate is replaced and keeps its number.
     pub(crate) async fn put_letter(
         &mut self,

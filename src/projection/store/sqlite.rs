@@ -9,3 +9,4 @@ pub(crate) mod disk_quota;
 pub(crate) mod file;
 pub(crate) mod list_slots;
 pub(super) mod update;
+mod vacuum;

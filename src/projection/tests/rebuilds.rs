@@ -1,5 +1,7 @@
 //! Building a read model again while it answers.
 
+mod purges;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use phalanx_actors::format::record::Record;

@@ -13,6 +13,7 @@ use super::{EventMeta, Handled, HandlerError, Projection};
 use crate::api::aggregate::Aggregate;
 use crate::api::evolution::Upcast;
 use crate::api::names::{Position, ShardId, StreamName};
+use crate::format::erasure;
 use crate::format::record::{CommandMetadata, Record, RecordView};
 use crate::format::variant;
 use crate::replay::fold::{self, guarded};
@@ -21,10 +22,14 @@ use crate::runtime::types::TypeRegistry;
 /// Handles one event of an aggregate type.
 type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) -> Handled;
 
+/// Handles the erasure of an aggregate.
+type ErasedFn = fn(&EventMeta<'_>, &mut Rows<'_>) -> Handled;
+
 /// The events that a projection subscribes to, with their handlers.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     handlers: Vec<(&'static str, Arc<dyn Handler>)>,
+    on_erased: Vec<(&'static str, ErasedFn)>,
     in_time_order: bool,
 }
 
@@ -43,6 +48,17 @@ impl Subscriptions {
         handler: HandlerFn<A>,
     ) -> Self {
         self.add::<A>(Some(events.into()), handler)
+    }
+
+    /// Calls `handler` when an aggregate of this type is erased, so that its rows go at once. Without one, they
+    /// stay until the purge rebuilds the view.
+    ///
+    /// The handler may have seen all, some or none of the aggregate's events: they are hidden from the erasure
+    /// on, also in a rebuild. So it must not expect a row. `meta` describes the erasure, and has no principal.
+    #[must_use]
+    pub fn on_erased<A: Aggregate>(mut self, handler: ErasedFn) -> Self {
+        self.on_erased.push((A::TYPE, handler));
+        self
     }
 
     /// Has the events of different aggregates handled in the order of their times, as they are anyway in a
@@ -140,11 +156,45 @@ impl<A: Aggregate> Handler for Typed<A> {
     }
 }
 
+/// Stands for a type of which only erasures are wanted.
+#[derive(Debug)]
+struct NoEvents;
+
+impl Handler for NoEvents {
+    fn decode(&self, _: ShardId, _: &Record, _: u64, _: &mut Vec<DecodedEvent>) {}
+
+    fn only(&self) -> Option<&[&'static str]> {
+        None
+    }
+}
+
 /// A decoded event with its handler.
 trait Body: Debug + Send + Sync {
     fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled;
 
     fn name(&self) -> Option<&'static str>;
+
+    fn is_erasure(&self) -> bool {
+        false
+    }
+}
+
+/// The erasure of an aggregate, with its handler if there is one.
+#[derive(Debug)]
+struct Erased(Option<ErasedFn>);
+
+impl Body for Erased {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        self.0.map_or(Ok(()), |handler| handler(meta, rows))
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        Some(erasure::ERASED_EVENT)
+    }
+
+    fn is_erasure(&self) -> bool {
+        true
+    }
 }
 
 /// One for each stored event that is wanted.
@@ -229,6 +279,13 @@ impl DecodedEvent {
         self.body.as_ref().ok().and_then(|body| body.name())
     }
 
+    /// Whether it is the erasure of its aggregate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_erasure(&self) -> bool {
+        self.body.as_ref().is_ok_and(|body| body.is_erasure())
+    }
+
     /// Why it could not be decoded, if so.
     #[must_use]
     pub fn decode_error(&self) -> Option<&str> {
@@ -249,6 +306,7 @@ pub struct ProjectionDefinition {
     /// the declared ones.
     pub tables: Vec<Table>,
     handlers: BTreeMap<&'static str, Arc<dyn Handler>>,
+    on_erased: BTreeMap<&'static str, ErasedFn>,
     in_time_order: bool,
 }
 
@@ -264,10 +322,28 @@ impl ProjectionDefinition {
         self.in_time_order
     }
 
-    /// Appends the record's subscribed events to `out`, starting at sequence number `from`.
+    /// Appends the record's subscribed events to `out`, starting at sequence number `from`. An erased
+    /// aggregate has one left: its erasure.
     pub fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        if let Some(handler) = self.handlers.get(record.stream.aggregate_type()) {
+        let aggregate_type = record.stream.aggregate_type();
+        let Some(handler) = self.handlers.get(aggregate_type) else {
+            return;
+        };
+        if !erasure::is_erased(record) {
             handler.decode(shard, record, from, out);
+        } else if erasure::is_tombstone(record) && record.first_sequence >= from {
+            let on_erased = self.on_erased.get(aggregate_type).copied();
+            out.push(DecodedEvent {
+                stream: record.stream.clone(),
+                sequence_number: record.first_sequence,
+                position: Position {
+                    shard,
+                    number: record.first_position,
+                },
+                time_us: record.time_us,
+                origin: Origin::default(),
+                body: Ok(Box::new(Erased(on_erased))),
+            });
         }
     }
 
@@ -286,15 +362,12 @@ impl ProjectionDefinition {
         }
         check_tables(projection, &tables)?;
         add_derived(&mut tables);
-        let mut handlers = BTreeMap::new();
         let subscriptions = P::subscriptions();
-        for (aggregate_type, handler) in subscriptions.handlers {
-            if handlers.insert(aggregate_type, handler).is_some() {
-                return Err(ProjectionError::Twice {
-                    projection,
-                    aggregate_type,
-                });
-            }
+        let mut handlers = by_type(projection, subscriptions.handlers)?;
+        let on_erased = by_type(projection, subscriptions.on_erased)?;
+        for aggregate_type in on_erased.keys().copied() {
+            let no_events = || Arc::new(NoEvents) as Arc<dyn Handler>;
+            handlers.entry(aggregate_type).or_insert_with(no_events);
         }
         Ok(Self {
             name: projection,
@@ -303,8 +376,26 @@ impl ProjectionDefinition {
             tables,
             in_time_order: subscriptions.in_time_order || handlers.len() > 1,
             handlers,
+            on_erased,
         })
     }
+}
+
+/// Indexes handlers by their aggregate types, none of which may have two.
+fn by_type<H>(
+    projection: &'static str,
+    handlers: Vec<(&'static str, H)>,
+) -> Result<BTreeMap<&'static str, H>, ProjectionError> {
+    let mut by_type = BTreeMap::new();
+    for (aggregate_type, handler) in handlers {
+        if by_type.insert(aggregate_type, handler).is_some() {
+            return Err(ProjectionError::Twice {
+                projection,
+                aggregate_type,
+            });
+        }
+    }
+    Ok(by_type)
 }
 
 /// Checks the tables as they were declared.

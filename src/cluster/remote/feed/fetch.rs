@@ -40,7 +40,8 @@ impl Inner {
             return;
         };
         let mut state = remote.state.lock();
-        let exists = state.heads.values().any(|head| *head > after);
+        let needed = state.must_exceed(after);
+        let exists = state.heads.values().any(|head| *head > needed);
         if exists && state.fetching.len() < MAX_CONCURRENT_FETCHES && state.fetching.insert(after) {
             drop(state);
             let fetch = Arc::clone(self).fetch(shard, after);
@@ -53,9 +54,11 @@ impl Inner {
         let Some(remote) = self.remote(shard) else {
             return;
         };
+        let floor = remote.state.lock().floor;
         let records = self.fetch_from_somebody(shard, remote, after).await;
         let mut state = remote.state.lock();
-        if let Some(records) = records {
+        // Their member may be below a floor that was raised meanwhile. The readers then ask again.
+        if let Some(records) = records.filter(|_| state.floor == floor) {
             self.metrics.fetched(&records);
             // They may go beyond what their member had told before.
             let last = records.last().map_or(after, Record::last_position);
@@ -117,7 +120,9 @@ impl Inner {
         let called = self.peers.call(member, lane, kind, request, FETCH_TIMEOUT);
         let answer = called.await?;
         let answer = protocol::read_records(&answer)?;
-        if fit(after, &answer.records) {
+        // A member that has crashed since it told its head may be behind again.
+        let floor = self.remote(shard).map_or(0, |it| it.state.lock().floor);
+        if answer.committed >= floor && fit(after, &answer.records) {
             Ok(answer.records)
         } else {
             let committed = answer.committed;
@@ -127,11 +132,17 @@ impl Inner {
 }
 
 impl State {
+    /// The position beyond which a replica must have committed, to serve a reader at `after`.
+    pub(super) fn must_exceed(&self, after: u64) -> u64 {
+        after.max(self.floor.saturating_sub(1))
+    }
+
     /// The member that was asked before, if it has what is wanted; else whoever is furthest.
     fn choose(&mut self, shard: ShardId, after: u64) -> Choice {
         let now = Instant::now();
         self.blamed.retain(|_, until| *until > now);
-        let having = self.heads.iter().filter(|(_, head)| **head > after);
+        let needed = self.must_exceed(after);
+        let having = self.heads.iter().filter(|(_, head)| **head > needed);
         let fit = having
             .clone()
             .filter(|(member, _)| !self.blamed.contains_key(member));

@@ -516,3 +516,29 @@ fn a_look_around_outlasts_a_short_stall_but_not_a_long_one() {
         }
     });
 }
+
+#[test]
+fn a_reader_that_needs_hidden_records_gets_none_from_replicas_that_are_behind() {
+    paused().block_on(async {
+        let world = World::new(20, 10, ReplicaState::Building);
+        world.act(Act::Commit(READER, 5));
+        let read = |until| {
+            let reading = read_all(world.feed.clone(), until, Arc::default());
+            tokio::time::timeout(Duration::from_secs(30), reading)
+        };
+        // Its own replica has the first records now, and pages hold the next.
+        read(world.history[9].last_position()).await.unwrap();
+
+        let horizon = world.history[15].last_position();
+        assert!(world.feed.hides_through(0, horizon));
+        read(1).await.unwrap_err();
+        let mut cursor = FeedCursor::after(0, world.history[5].last_position());
+        let records = world.feed.read_committed(&mut cursor, 600).unwrap();
+        assert!(records.is_empty());
+
+        world.act(Act::Commit(2, 10));
+        read(horizon).await.unwrap();
+        world.act(Act::Keep(READER, ReplicaState::Full));
+        assert!(!world.feed.hides_through(0, horizon));
+    });
+}

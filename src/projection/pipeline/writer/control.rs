@@ -37,7 +37,7 @@ impl Writer {
                 }
             }
             Control::Offsets { build, reply } => {
-                let offsets = self.store.offsets(build.id).await;
+                let offsets = self.load_offsets(&build).await;
                 if let Err(error) = &offsets {
                     self.store.report(error);
                 }
@@ -78,9 +78,17 @@ impl Writer {
             | Control::LayPenDown { .. }
             | Control::RequestLock { .. }
             | Control::Ping { .. }) => Box::pin(self.handle_lock(lock)).await,
+            Control::Purge(work) => Box::pin(self.handle_purge(work)).await,
             // The loop sees to it.
             Control::Close { .. } => {}
         }
+    }
+
+    /// Gives the build its horizon, and returns its offsets.
+    async fn load_offsets(&mut self, build: &Build) -> Result<Vec<u64>, StoreError> {
+        let horizon = self.store.horizon(build.id).await?;
+        *build.bounds.horizon.lock() = horizon;
+        self.store.offsets(build.id).await
     }
 
     /// Begins with a new file.

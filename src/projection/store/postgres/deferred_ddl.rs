@@ -51,6 +51,8 @@ enum Task {
         table: String,
         columns: String,
     },
+    /// A view is to go, with the last build of its projection.
+    Hide { view: String },
     /// Tables of a build are to go, and then what is noted of it.
     Remove { build: BuildId, tables: Vec<String> },
 }
@@ -64,8 +66,12 @@ impl DeferredDdl {
         }
     }
 
-    fn shows(&self, name: &str) -> bool {
-        matches!(&self.task, Task::Show { view, .. } if view == name)
+    fn changes_view(&self, name: &str) -> bool {
+        matches!(&self.task, Task::Show { view, .. } | Task::Hide { view } if view == name)
+    }
+
+    fn removes(&self, id: BuildId) -> bool {
+        matches!(&self.task, Task::Remove { build, .. } if *build == id)
     }
 
     /// Puts it off, and tells why if that lasts.
@@ -83,6 +89,10 @@ impl DeferredDdl {
             Task::Show { view, .. } => tracing::warn!(
                 view, %error, detail, remedy,
                 "a view for SQL tools shows old rows; HTTP views are not affected"
+            ),
+            Task::Hide { view } => tracing::warn!(
+                view, %error, detail, remedy,
+                "the view of an unregistered projection cannot be dropped yet; a purge waits for it"
             ),
             Task::Remove { tables, .. } => tracing::warn!(
                 ?tables, %error, detail, remedy,
@@ -120,7 +130,7 @@ impl Store {
         let (Place::Server(server), Some(table)) = (&mut self.place, build.tables.first()) else {
             return;
         };
-        server.deferred.retain(|ddl| !ddl.shows(&build.name));
+        server.deferred.retain(|ddl| !ddl.changes_view(&build.name));
         server.deferred.push(DeferredDdl::new(Task::Show {
             view: build.name.clone(),
             table: build.stored_as(&table.name),
@@ -128,9 +138,21 @@ impl Store {
         }));
     }
 
+    /// Removes the view for SQL tools of a projection that is not registered. Nothing for a file.
+    pub(crate) fn hide_later(&mut self, name: &str) {
+        if let Place::Server(server) = &mut self.place
+            && !server.deferred.iter().any(|ddl| ddl.changes_view(name))
+        {
+            let view = name.to_owned();
+            server.deferred.push(DeferredDdl::new(Task::Hide { view }));
+        }
+    }
+
     /// Removes the tables of a build that is marked as dropped. Nothing for a file.
     pub(crate) fn remove_later(&mut self, build: BuildId, tables: &[Table]) {
-        if let Place::Server(server) = &mut self.place {
+        if let Place::Server(server) = &mut self.place
+            && !server.deferred.iter().any(|ddl| ddl.removes(build))
+        {
             let tables = tables.iter().map(|table| stored_as(build, &table.name));
             let tables = tables.collect();
             server
@@ -185,6 +207,10 @@ impl Store {
                     replaced => replaced,
                 }
             }
+            Task::Hide { view } => {
+                let text = format!("DROP VIEW IF EXISTS {}", quoted(view));
+                self.at_once(&text).await
+            }
             Task::Remove { build, tables } => {
                 let drop = |table: &String| format!("DROP TABLE IF EXISTS {}", quoted(table));
                 let drops: Vec<String> = tables.iter().map(drop).collect();
@@ -198,7 +224,7 @@ impl Store {
 
     /// Runs all of these statements or none, with next to no patience. What is sent together is one
     /// transaction, which an error ends.
-    async fn at_once(&mut self, statements: &str) -> Result<(), StoreError> {
+    pub(crate) async fn at_once(&mut self, statements: &str) -> Result<(), StoreError> {
         let text = format!("SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; {statements}");
         self.run(&text, &[]).await?;
         Ok(())

@@ -57,6 +57,15 @@ pub(crate) struct ShardEnd {
     pub(crate) first: Option<String>,
 }
 
+impl ShardEnd {
+    /// Whether the history whose beginning was noted is another one. Only the times are compared: an erasure
+    /// changes the sum behind them, which is noted for earlier releases.
+    pub(crate) fn contradicts(&self, noted: &str) -> bool {
+        let first = self.first.as_ref();
+        first.is_some_and(|first| first.split(' ').next() != noted.split(' ').next())
+    }
+}
+
 /// What trying to take the writer lock came to.
 #[derive(Debug)]
 pub(crate) enum WriterLock {
@@ -313,11 +322,8 @@ impl Store {
             return Ok(Some(format!("shard {shard} cannot be read here yet")));
         }
         for end in ends {
-            let Some(first) = &end.first else {
-                continue;
-            };
             let noted = self.note(&first_of(end.shard)).await?;
-            if noted.as_ref().is_some_and(|noted| noted != first) {
+            if noted.is_some_and(|noted| end.contradicts(&noted)) {
                 return Err(another_history(end.shard));
             }
         }

@@ -89,6 +89,14 @@ impl DiskQuota {
         self.look(|seen| seen.beside.lack.is_some())
     }
 
+    /// How many more bytes must be free before `bytes` may be written beside the rows that answer, if any.
+    pub(crate) fn missing_for(&self, bytes: u64) -> Option<u64> {
+        let space = self.journal.disk_space()?;
+        let kept = space.reserve_bytes.saturating_mul(REBUILD_RESERVES);
+        let missing = kept.saturating_add(bytes).saturating_sub(space.free_bytes);
+        (missing > 0).then_some(missing)
+    }
+
     fn look<T>(&self, read: impl FnOnce(&Seen) -> T) -> T {
         let mut seen = self.seen.lock();
         if seen.at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {

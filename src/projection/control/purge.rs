@@ -1,0 +1,350 @@
+//! Removes purged aggregates from the store, on the node that writes it.
+//!
+//! ```text
+//! a purge record is noted -> wait for those of the other shards -> rebuild each view that it concerns
+//!                         -> drop the old builds -> compact -> truncate the write-ahead log -> note it as done
+//! ```
+//!
+//! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. What is left to do follows
+//! from the stored purges and horizons, so a round starts again after a crash or with another writer. A round keeps
+//! the purges that it began with, or frequent ones would never let it end.
+//!
+//! Invariant: a purge is noted as done only when no build that it concerns is left.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::FeedCursor;
+use tokio::time::Instant;
+
+use super::wal_truncation::begin_anew;
+use crate::projection::pipeline::work::PurgeWork;
+use crate::projection::query::views::{Shared, Views};
+use crate::projection::state::build::BuildId;
+use crate::projection::state::entry::Entry;
+use crate::projection::state::error::{OperationError, StoreError};
+use crate::projection::state::purges::{Positions, Purges};
+use crate::projection::state::stored::StoredBuild;
+use crate::projection::store::purges::{self, Inventory};
+use crate::util::Backoff;
+use crate::util::failpoints::crash_point;
+use crate::util::log_throttle::LogThrottle;
+
+/// The time between two steps without a purge, and during one.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A round begins when no shard has added a purge record for this long, or the first one is this old.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(30);
+
+/// How long a replaced build is left to the queries that still use it.
+const UNUSED_GRACE_PERIOD: Duration = Duration::from_secs(30);
+
+/// How long one step searches the feed for purge records, and how much it reads at once.
+const SCAN_TIME: Duration = Duration::from_millis(200);
+const SCAN_BYTES: usize = 256 << 10;
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+
+/// Why a purge does not advance.
+#[derive(Debug, thiserror::Error)]
+enum PurgeError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("failed to start a rebuild: {0}")]
+    Rebuild(#[source] OperationError),
+    #[error("the disk is short of space: {bytes} more bytes must be free to rewrite the file")]
+    NoRoom { bytes: u64 },
+    #[error("a read transaction on the file keeps its write-ahead log from being truncated")]
+    LogInUse,
+}
+
+/// Purges the store step by step. A new one is needed whenever the store or its writer has changed.
+#[derive(Debug)]
+pub(crate) struct Purger {
+    /// Whether the store may have a pending purge.
+    is_due: bool,
+    gathering: Option<Gathering>,
+    round: Option<Round>,
+    /// Up to where [`Self::scan`] has noted the purge records.
+    scanned: Positions,
+    retry_at: Instant,
+    backoff: Backoff,
+    log: LogThrottle,
+}
+
+/// The wait for the purge records of further shards.
+#[derive(Debug)]
+struct Gathering {
+    since: Instant,
+    /// What was committed then. A store that catches up meets many old purges, which share one round.
+    ends: Positions,
+    noted: Positions,
+    changed: Instant,
+}
+
+/// The work for one set of purges.
+#[derive(Debug)]
+struct Round {
+    purges: Purges,
+    /// Since when each of these builds is known to be unused.
+    unused: HashMap<BuildId, Instant>,
+    is_compacted: bool,
+}
+
+/// Purges a file until the future is dropped.
+pub(super) async fn run(shared: &Arc<Shared>) -> Infallible {
+    let mut purger = Purger::new();
+    loop {
+        Box::pin(purger.step(shared)).await;
+        let pause = if purger.is_due {
+            BUSY_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+impl Purger {
+    pub(super) fn new() -> Self {
+        Self {
+            is_due: true,
+            gathering: None,
+            round: None,
+            scanned: Positions::default(),
+            retry_at: Instant::now(),
+            backoff: BACKOFF,
+            log: LogThrottle::default(),
+        }
+    }
+
+    /// Does what can be done now. It waits for no rebuild.
+    pub(super) async fn step(&mut self, shared: &Arc<Shared>) {
+        if let Err(error) = self.scan(shared).await {
+            tracing::debug!(%error, "failed to search the feed for purge records");
+        }
+        self.is_due |= shared.writer.take_purge_notice();
+        if !self.is_due || Instant::now() < self.retry_at {
+            return;
+        }
+        match Box::pin(self.advance(shared)).await {
+            Ok(()) => self.backoff.reset(),
+            Err(error) => {
+                self.retry_at = Instant::now() + self.backoff.next();
+                if self.round.is_some() && self.log.is_news("waits") {
+                    tracing::warn!(%error, "the purge of the read models waits; retrying");
+                }
+            }
+        }
+    }
+
+    /// Projectors note the purge records that they pass. While none runs, this reads the feed in their place.
+    async fn scan(&mut self, shared: &Shared) -> Result<(), StoreError> {
+        let is_halted = |entry: &Arc<Entry>| entry.is_paused() || entry.live().has_stopped();
+        if !shared.entries.values().all(is_halted) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + SCAN_TIME;
+        for shard in 0..shared.shards {
+            let mut cursor = FeedCursor::after(shard, self.searched(shared, shard));
+            let end = shared.feed.committed_position(shard);
+            // Each shard gets one read, however long the others took.
+            while cursor.position() < end {
+                let records = shared.feed.fetch_committed(&mut cursor, SCAN_BYTES).await?;
+                shared.writer.note_purges(shard, &records).await?;
+                self.scanned.raise(shard, cursor.position());
+                if records.is_empty() || Instant::now() >= deadline {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The position up to which a shard's purge records are noted.
+    fn searched(&self, shared: &Shared, shard: ShardId) -> u64 {
+        let builds = shared.entries.values().flat_map(|entry| entry.builds());
+        let reached = builds.filter_map(|build| Some(build.progress(shard)?.reached()));
+        reached.fold(self.scanned.get(shard), u64::max)
+    }
+
+    async fn advance(&mut self, shared: &Arc<Shared>) -> Result<(), PurgeError> {
+        let asked = shared.writer.purge(|reply| PurgeWork::Inventory { reply });
+        let inventory = asked.await?;
+        if !inventory.purges.is_pending() {
+            (self.is_due, self.gathering, self.round) = (false, None, None);
+            return Ok(());
+        }
+        if self.round.is_none() && self.has_gathered(shared, &inventory.purges.noted) {
+            tracing::info!("purging the read models");
+            self.round = Some(Round {
+                purges: inventory.purges.clone(),
+                unused: HashMap::new(),
+                is_compacted: false,
+            });
+        }
+        let Some(round) = &mut self.round else {
+            return Ok(());
+        };
+        if round.advance(shared, inventory).await? {
+            tracing::info!("the read models are purged");
+            self.round = None;
+        }
+        Ok(())
+    }
+
+    /// Whether a round may begin.
+    fn has_gathered(&mut self, shared: &Shared, noted: &Positions) -> bool {
+        let now = Instant::now();
+        let end = |shard: ShardId| (shard, shared.feed.committed_position(shard));
+        let mut gathering = self.gathering.take().unwrap_or_else(|| Gathering {
+            since: now,
+            ends: (0..shared.shards).map(end).collect(),
+            noted: noted.clone(),
+            changed: now,
+        });
+        if gathering.noted != *noted {
+            (gathering.noted, gathering.changed) = (noted.clone(), now);
+        }
+        let is_quiet =
+            now - gathering.changed >= QUIET_PERIOD || now - gathering.since >= MAX_DELAY;
+        let has_caught_up = |shard| self.searched(shared, shard) >= gathering.ends.get(shard);
+        let is_ready = is_quiet && (0..shared.shards).all(has_caught_up);
+        self.gathering = (!is_ready).then_some(gathering);
+        is_ready
+    }
+}
+
+impl Round {
+    /// Returns whether the round is complete.
+    async fn advance(
+        &mut self,
+        shared: &Arc<Shared>,
+        inventory: Inventory,
+    ) -> Result<bool, PurgeError> {
+        // A purge of hidden streams alone leaves nothing to do.
+        if self.purges.concern(&self.purges.done, None) {
+            if !self.replace_builds(shared, inventory.builds).await? {
+                return Ok(false);
+            }
+            self.compact(shared, inventory.used_bytes).await?;
+        }
+        let purges = self.purges.completed();
+        let noted = shared
+            .writer
+            .purge(|reply| PurgeWork::Note { purges, reply });
+        noted.await?;
+        crash_point!("projection::purge_done");
+        Ok(true)
+    }
+
+    /// Has each build that the purges concern replaced or dropped. Returns whether none is left.
+    async fn replace_builds(
+        &mut self,
+        shared: &Arc<Shared>,
+        builds: Vec<(StoredBuild, Positions)>,
+    ) -> Result<bool, PurgeError> {
+        let (mut is_clean, mut is_rebuilding) = (true, false);
+        for (build, horizon) in builds {
+            let entry = shared.entries.get(build.name.as_str());
+            let definition = entry.map(|entry| &*entry.definition);
+            let definition = definition.filter(|definition| build.is_filled_by(definition));
+            if !self.purges.concern(&horizon, definition) {
+                continue;
+            }
+            is_clean = false;
+            match entry {
+                Some(entry) if entry.uses(build.id) => {
+                    // One at a time, for the sake of the disk and of commands.
+                    if !std::mem::replace(&mut is_rebuilding, true) {
+                        rebuild(shared, entry).await?;
+                    }
+                }
+                Some(_) if self.unused_for(build.id) < UNUSED_GRACE_PERIOD => {}
+                _ => {
+                    let with_view = entry.is_none();
+                    let dropped = shared.writer.purge(|reply| PurgeWork::Drop {
+                        build,
+                        with_view,
+                        reply,
+                    });
+                    dropped.await?;
+                }
+            }
+        }
+        Ok(is_clean)
+    }
+
+    fn unused_for(&mut self, build: BuildId) -> Duration {
+        let since = self.unused.entry(build).or_insert_with(Instant::now);
+        since.elapsed()
+    }
+
+    /// Removes the bytes of the dropped builds.
+    async fn compact(&mut self, shared: &Shared, used_bytes: u64) -> Result<(), PurgeError> {
+        let is_file = shared.wanted.is_none();
+        if !self.is_compacted {
+            if is_file && let Some(bytes) = shared.room.missing_for(used_bytes.saturating_mul(2)) {
+                return Err(PurgeError::NoRoom { bytes });
+            }
+            crash_point!("projection::purge_before_compaction");
+            // A node that stops drops this future, which interrupts the writer.
+            let waiting = Arc::new(());
+            let wanted = Arc::downgrade(&waiting);
+            let compacted = shared
+                .writer
+                .purge(|reply| PurgeWork::Compact { wanted, reply });
+            compacted.await?;
+            drop(waiting);
+            self.is_compacted = true;
+            crash_point!("projection::purge_compacted");
+        }
+        if is_file && !begin_anew(shared).await {
+            return Err(PurgeError::LogInUse);
+        }
+        Ok(())
+    }
+}
+
+/// Has a view rebuilt, unless it is already. A rebuild that began too early ends first, and another follows it.
+async fn rebuild(shared: &Arc<Shared>, entry: &Entry) -> Result<(), PurgeError> {
+    let views = Views(Arc::clone(shared));
+    match views.rebuild(entry.definition.name).await {
+        Ok(()) => {
+            crash_point!("projection::purge_rebuilding");
+        }
+        Err(OperationError::Rebuilding) => {}
+        Err(error) => return Err(PurgeError::Rebuild(error)),
+    }
+    if entry.is_paused()
+        && let [live, next] = entry.builds().as_slice()
+    {
+        next.read_while_paused(live.positions());
+    }
+    Ok(())
+}
+
+impl Views {
+    /// By shard, the position of the last purge record whose aggregates have left the store; 0 if there is none, or
+    /// the store cannot be asked.
+    pub(crate) async fn purged_through(&self) -> Vec<u64> {
+        let done = Box::pin(self.purges_done()).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "failed to read which purges the read models have completed");
+            Positions::default()
+        });
+        (0..self.0.shards).map(|shard| done.get(shard)).collect()
+    }
+
+    async fn purges_done(&self) -> Result<Positions, OperationError> {
+        let name = self.0.entries.keys().next().copied();
+        let build = self.readable(name.ok_or(OperationError::Unknown)?)?;
+        let mut reader = self.0.readers.acquire(&build).await?;
+        let purges = purges::read(reader.connection()).await?;
+        Ok(purges.done)
+    }
+}

@@ -1,0 +1,147 @@
+//! Stores which purges are known and done and each build's horizon, and clears the space of deleted rows.
+//!
+//! A store that never met a purge record has none of these notes.
+
+use std::sync::Weak;
+
+use phalanx_actors::projection::{ColumnType, quoted};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::database::Connection;
+use super::fields::Fields;
+use super::{Store, note};
+use crate::projection::state::build::BuildId;
+use crate::projection::state::error::StoreError;
+use crate::projection::state::purges::{Positions, Purges};
+use crate::projection::state::stored::StoredBuild;
+
+/// The key of the note with the [`Purges`].
+const PURGES: &str = "purges";
+
+/// What a purge needs to know of a store.
+#[derive(Debug)]
+pub(crate) struct Inventory {
+    pub(crate) purges: Purges,
+    /// Every build with its horizon, the oldest first. Empty unless a purge is pending.
+    pub(crate) builds: Vec<(StoredBuild, Positions)>,
+    /// The size of a file without its free pages. 0 for a server, and unless a purge is pending.
+    pub(crate) used_bytes: u64,
+}
+
+/// The key of the note with a build's horizon.
+pub(super) fn horizon_of(build: BuildId) -> String {
+    format!("horizon {build}")
+}
+
+/// The purges that a store knows of.
+pub(crate) async fn read(connection: Connection<'_>) -> Result<Purges, StoreError> {
+    read_json(connection, PURGES).await
+}
+
+async fn read_json<T: DeserializeOwned + Default>(
+    connection: Connection<'_>,
+    key: &str,
+) -> Result<T, StoreError> {
+    match note(connection, key).await? {
+        Some(text) => serde_json::from_str(&text).map_err(|error| damaged(key, &error)),
+        None => Ok(T::default()),
+    }
+}
+
+fn to_json(key: &str, value: &impl Serialize) -> Result<String, StoreError> {
+    serde_json::to_string(value).map_err(|error| damaged(key, &error))
+}
+
+fn damaged(key: &str, error: &serde_json::Error) -> StoreError {
+    StoreError::Damaged {
+        table: "phalanx_store".to_owned(),
+        what: format!("the note `{key}`: {error}"),
+    }
+}
+
+impl Store {
+    /// Adds to the purges that are known, or done.
+    pub(crate) async fn note_purges(&mut self, found: &Purges) -> Result<(), StoreError> {
+        self.may_write()?;
+        let known = read(self.connection()?).await?;
+        let mut merged = known.clone();
+        merged.merge(found);
+        if merged == known {
+            return Ok(());
+        }
+        let text = to_json(PURGES, &merged)?;
+        self.set_note(PURGES, &text).await
+    }
+
+    /// Gives a new build its horizon, within the transaction that creates it.
+    pub(super) async fn set_horizon(&mut self, build: BuildId) -> Result<(), StoreError> {
+        let noted = read(self.connection()?).await?.noted;
+        if noted.is_empty() {
+            return Ok(());
+        }
+        let key = horizon_of(build);
+        let text = to_json(&key, &noted)?;
+        self.set_note(&key, &text).await
+    }
+
+    pub(crate) async fn horizon(&mut self, build: BuildId) -> Result<Positions, StoreError> {
+        let key = horizon_of(build);
+        read_json(self.connection()?, &key).await
+    }
+
+    pub(crate) async fn inventory(&mut self) -> Result<Inventory, StoreError> {
+        self.may_write()?;
+        let mut inventory = Inventory {
+            purges: read(self.connection()?).await?,
+            builds: Vec::new(),
+            used_bytes: 0,
+        };
+        if !inventory.purges.is_pending() {
+            return Ok(inventory);
+        }
+        let builds = self.builds().await?;
+        for build in builds {
+            let horizon = self.horizon(build.id).await?;
+            inventory.builds.push((build, horizon));
+        }
+        if !self.is_shared() {
+            let text = "SELECT (page_count - freelist_count) * page_size \
+                        FROM pragma_page_count(), pragma_freelist_count(), pragma_page_size()";
+            let rows = self.rows(text, &[], &[ColumnType::Integer]).await?;
+            let row = rows.into_iter().next().unwrap_or_default();
+            inventory.used_bytes = Fields::of(row).number()?;
+        }
+        Ok(inventory)
+    }
+
+    /// Removes a build that no projection uses, and `with_view` the view for SQL tools of its name.
+    pub(crate) async fn drop_unused(
+        &mut self,
+        build: &StoredBuild,
+        with_view: bool,
+    ) -> Result<(), StoreError> {
+        self.may_write()?;
+        self.begin().await?;
+        if with_view && self.is_shared() {
+            self.hide_later(&build.name);
+        } else if with_view {
+            let text = format!("DROP VIEW IF EXISTS {}", quoted(&build.name));
+            self.run(&text, &[]).await?;
+        }
+        self.drop_build(build.id, &build.tables).await?;
+        self.commit().await
+    }
+
+    /// Rewrites what may hold deleted rows. A file's rewrite ends early once `wanted` is gone.
+    pub(crate) async fn compact(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
+        self.may_write()?;
+        if !self.is_shared() {
+            return self.vacuum(wanted).await;
+        }
+        // A dropped table takes its files with it, but all builds share this one, and a reason may quote an event.
+        // Unlike `VACUUM FULL`, this rewrite can run in a transaction.
+        self.at_once("CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey")
+            .await
+    }
+}

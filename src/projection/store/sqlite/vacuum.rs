@@ -1,0 +1,46 @@
+//! Rewrites the file, so that no page keeps bytes of deleted rows.
+//!
+//! `secure_delete` would not do: it leaves what was deleted before it was turned on, and costs every commit.
+
+use std::path::Path;
+use std::sync::Weak;
+
+use crate::projection::state::error::StoreError;
+use crate::projection::store::database::{Connection, INTERRUPT_STEPS};
+use crate::projection::store::{Place, Store};
+
+impl Store {
+    /// Needs twice the used size of the file on its disk: for a temporary copy, and for the write-ahead log. The old
+    /// pages stay until that log is truncated. Fails early once `wanted` is gone.
+    pub(crate) async fn vacuum(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
+        let Place::File(place) = &self.place else {
+            return Ok(());
+        };
+        let directory = place.path.parent().unwrap_or(Path::new(""));
+        let directory = directory.to_string_lossy().replace('\'', "''");
+        let vacuumed = self.vacuum_through(&directory, wanted).await;
+        if let Connection::Sqlite(connection) = self.connection()? {
+            connection.lock_handle().await?.remove_progress_handler();
+        }
+        self.run("PRAGMA temp_store_directory = ''", &[]).await?;
+        self.run("PRAGMA temp_store = MEMORY", &[]).await?;
+        vacuumed
+    }
+
+    async fn vacuum_through(
+        &mut self,
+        directory: &str,
+        wanted: Weak<()>,
+    ) -> Result<(), StoreError> {
+        // The copy must not lie in memory, where `/tmp` may be too. The directory holds for the whole process.
+        self.run("PRAGMA temp_store = FILE", &[]).await?;
+        let text = format!("PRAGMA temp_store_directory = '{directory}'");
+        self.run(&text, &[]).await?;
+        if let Connection::Sqlite(connection) = self.connection()? {
+            let mut handle = connection.lock_handle().await?;
+            handle.set_progress_handler(INTERRUPT_STEPS, move || wanted.strong_count() > 0);
+        }
+        self.run("VACUUM", &[]).await?;
+        Ok(())
+    }
+}
