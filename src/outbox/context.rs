@@ -68,7 +68,7 @@ async fn call<T: DeserializeOwned>(
 /// The shard's leader calls this before it writes a purge record. After `Ok`, no later record of the outbox
 /// quotes a message of an aggregate that is erased by now.
 pub(crate) async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
-    // An outbox that starts later reads its store redacted.
+    // An outbox that starts later does the same when it loads the shard.
     if !router.serves_leader_calls(SERVICE) {
         return Ok(());
     }

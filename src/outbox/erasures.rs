@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use tokio::sync::watch;
 
+use super::model::{PARKED, Parked, key};
+use super::store::{Changes, Content, StoreError, encode};
 use crate::journal::Journal;
 
 /// An erased aggregate.
@@ -21,12 +24,13 @@ pub(super) struct Erased {
 pub(crate) struct Erasures(pub(crate) Journal);
 
 impl Erasures {
-    /// Changes with each erasure in the shard, before the feed shows it. Reads only memory.
-    pub(super) fn newest(&self, shard: ShardId) -> u64 {
-        self.0.newest_erasure(shard)
+    /// Changes with each erasure in the shard, before the feed shows it. The value is a position.
+    pub(super) fn watch(&self, shard: ShardId) -> watch::Receiver<u64> {
+        let watched = self.0.watch_erasures(shard);
+        watched.unwrap_or_else(|| watch::channel(0).1)
     }
 
-    /// Those of `streams` that are erased, at least up to [`Self::newest`].
+    /// Those of `streams` that are erased, as of the applied records.
     pub(super) async fn among(
         &self,
         shard: ShardId,
@@ -35,7 +39,8 @@ impl Erasures {
         if streams.is_empty() {
             return Ok(Vec::new());
         }
-        self.0.wait_indexed(shard, self.newest(shard)).await?;
+        let newest = *self.watch(shard).borrow();
+        self.0.wait_indexed(shard, newest).await?;
         let look_up = move |journal: &Journal| -> Result<Vec<Erased>, JournalError> {
             let mut erased = Vec::new();
             for stream in &streams {
@@ -49,5 +54,26 @@ impl Erasures {
             Ok(erased)
         };
         self.0.read_blocking(look_up).await
+    }
+
+    /// Empties the reasons of erased aggregates' dead letters in memory, so that the store's next generation
+    /// does not copy them behind a purge record. The letters stay until their worker runs and drops them.
+    pub(super) async fn cut_reasons(
+        &self,
+        shard: ShardId,
+        content: &mut Content,
+    ) -> Result<(), StoreError> {
+        for (name, mut letters) in content.all::<Vec<Parked>>(PARKED)? {
+            let streams = letters.iter().filter_map(Parked::stream).collect();
+            for Erased { stream, position } in self.among(shard, streams).await? {
+                for letter in letters.iter_mut().filter(|it| it.position < position) {
+                    if letter.stream().as_ref() == Some(&stream) {
+                        letter.reason.clear();
+                    }
+                }
+            }
+            content.apply(Changes::from([(key(PARKED, &name), encode(&letters))]));
+        }
+        Ok(())
     }
 }

@@ -22,7 +22,7 @@ use super::delivery::breaker::Breaker;
 use super::delivery::task::{self, Control, Progress, Responder, WorkerDeps};
 use super::error::{OutboxError, Refusal};
 use super::model::{
-    AHEAD, ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DELIVERED, PARKED, Parked,
+    AHEAD, ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DELIVERED, PARKED,
     REGISTRY_SHARD, key,
 };
 use super::registry::Registry;
@@ -90,7 +90,8 @@ impl LedShard {
     ) -> Result<(Self, mpsc::Receiver<Write>, WorkerTasks), StoreError> {
         let committed = context.feed.committed_position(shard);
         context.journal.wait_indexed(shard, committed).await?;
-        let store = Store::load(&*context.journal, context.model.clone(), shard, term).await?;
+        let mut store = Store::load(&*context.journal, context.model.clone(), shard, term).await?;
+        Box::pin(context.erasures.cut_reasons(shard, &mut store.content)).await?;
         let shards = context.model.shards();
         let registry = (shard == REGISTRY_SHARD).then(|| Registry::load(&store.content, shards));
         let assignments = store.content.all(ASSIGNMENT)?;
@@ -288,29 +289,12 @@ impl LedShard {
         }
     }
 
-    /// Takes the failure texts of erased aggregates out of the store. The purge cuts them only in earlier
-    /// records, and each generation copies the content.
+    /// The workers go first, so that none of them stores a reason again.
     async fn prepare_purge(&self) -> Result<(), OutboxError> {
         self.ask_workers(Control::PreparePurge).await;
-        // A worker that cannot run has left its dead letters, and drops them when it starts.
         let mut store = self.store.lock().await;
-        let parked = store.content.all::<Vec<Parked>>(PARKED);
-        let mut changes = Changes::new();
-        for (name, mut letters) in parked.map_err(OutboxError::internal)? {
-            let streams = letters.iter().filter_map(Parked::stream).collect();
-            let erased = self.context.erasures.among(self.shard, streams).await;
-            for erased in erased.map_err(OutboxError::internal)? {
-                let is_dropped = |letter: &Parked| {
-                    letter.position < erased.position
-                        && letter.stream().as_ref() == Some(&erased.stream)
-                };
-                if let Some(letter) = letters.iter_mut().find(|it| is_dropped(it)) {
-                    letter.reason.clear();
-                    changes.insert(key(PARKED, &name), encode(&letters));
-                }
-            }
-        }
-        Ok(store.write(changes).await?)
+        let cut = (self.context.erasures).cut_reasons(self.shard, &mut store.content);
+        cut.await.map_err(OutboxError::internal)
     }
 
     /// A reply is released at the commit, a moment before the feed shows its events.

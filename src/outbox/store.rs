@@ -127,7 +127,7 @@ impl Content {
         Ok(())
     }
 
-    fn apply(&mut self, changes: Changes) {
+    pub(super) fn apply(&mut self, changes: Changes) {
         for (key, value) in changes {
             match value {
                 Some(value) => self.0.insert(key, value),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request;
 use serde_json::value::RawValue;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -40,8 +41,6 @@ const CHECKPOINT_RECORDS: usize = 10_000;
 const PAUSE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// How long a leader that stops or transfers the shard waits for answers that are on their way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a worker whose window is full, and which the feed therefore does not wake, looks for erasures.
-const ERASURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The end of something that ran beside the worker.
 enum Finished {
@@ -71,6 +70,7 @@ pub(super) struct Worker<'a> {
     save_at: Option<Instant>,
     saved_at: Option<Instant>,
     records_since_save: usize,
+    newest_erasure: watch::Receiver<u64>,
     /// The shard's newest erasure when it last dropped erased aggregates.
     seen_erasure: Option<u64>,
     metrics: DeliveryMetrics,
@@ -125,6 +125,7 @@ impl<'a> Worker<'a> {
             save_at: None,
             saved_at: None,
             records_since_save: 0,
+            newest_erasure: context.erasures.watch(deps.shard),
             seen_erasure: None,
             metrics: DeliveryMetrics::new(&deps.name),
             deps,
@@ -161,7 +162,6 @@ impl<'a> Worker<'a> {
                 self.window.next_due(),
                 self.leases.next_expiry(),
                 self.letters.next_probe().filter(|_| self.is_active()),
-                (!has_room).then(|| Instant::now() + ERASURE_POLL_INTERVAL),
             ];
             let wake_at = timers.into_iter().flatten().min();
             let fetched_to = self.reader.fetched_to();
@@ -172,6 +172,7 @@ impl<'a> Worker<'a> {
                 },
                 Some(finished) = self.tasks.join_next() => self.finish(finished?),
                 Ok(()) = self.deps.is_paused.changed() => {}
+                Ok(()) = self.newest_erasure.changed() => {}
                 _ = breaker_closed.changed(), if blocked_until.is_some() => {}
                 () = context.feed.wait_committed(shard, fetched_to), if has_room => {}
                 () = tokio::task::yield_now(), if has_work => {}

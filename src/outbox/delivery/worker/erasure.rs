@@ -11,7 +11,7 @@ impl Worker<'_> {
     /// Does nothing unless the shard has a new erasure, or the worker has just started.
     pub(super) async fn drop_erased(&mut self) -> Result<(), WorkerError> {
         let (erasures, shard) = (&self.deps.context.erasures, self.deps.shard);
-        let newest = Some(erasures.newest(shard));
+        let newest = Some(*self.newest_erasure.borrow());
         if self.seen_erasure == newest {
             return Ok(());
         }
