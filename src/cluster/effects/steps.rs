@@ -248,7 +248,14 @@ pub(super) async fn read(
     };
     let time_us = record.time_us;
     if let Some(receipt) = effects::section(&record).map_err(internal)?.receipt {
-        let refusal = receipt.refusal;
+        let (target, mut refusal) = (receipt.target, receipt.refusal);
+        // The text of a rejection is its aggregate's data, and stays in the receipt until the purge.
+        let erasure = service.journal.read(move |it| it.erasure(shard, &target));
+        if erasure.await.map_err(unreadable)?.is_some()
+            && let Some(Refusal::Rejected { code, .. }) = &refusal
+        {
+            refusal = Some(Refusal::rejection(code, ""));
+        }
         return Ok(Stored::Receipt { time_us, refusal });
     }
     let mut sent = Vec::new();
