@@ -8,11 +8,12 @@
 //!                                          CloudEvents -> import --^
 //! ```
 //!
-//! Invariants: a segment is written once, and goes only when a pack holds its records; a restore either
-//! yields a history in which every effect has its cause, or leaves nothing behind.
+//! Invariants: a segment changes only by a purge, and goes only when a pack holds its records; a restore
+//! either yields a history in which every effect has its cause, or leaves nothing behind.
 
 mod catalog;
 mod cut;
+mod erasure;
 mod error;
 mod history;
 mod import;
@@ -31,6 +32,7 @@ mod verify;
 
 pub(crate) use self::catalog::{Target, is_point_name};
 pub(crate) use self::cut::{Cut, LeftOut, Progress};
+pub(crate) use self::erasure::{ErasureReport, erased_beyond};
 pub(crate) use self::error::BackupError;
 pub(crate) use self::history::{Leftovers, Survey, stored_positions, survey};
 pub(crate) use self::import::{Imported, import};

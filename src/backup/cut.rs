@@ -15,13 +15,13 @@ mod source;
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashSet};
 use std::fmt::Write as _;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
-use phalanx_actors::format::effects;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::format::{effects, erasure};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 
 pub(crate) use self::left_out::LeftOut;
@@ -29,6 +29,7 @@ pub(super) use self::left_out::Reason;
 use self::left_out::{Ledger, Root};
 use self::source::Source;
 use super::catalog::{self, Points, Target};
+use super::erasure::Erasures;
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
@@ -58,6 +59,8 @@ pub(crate) struct Cut {
     sources: Vec<Source>,
     ledger: Ledger,
     allows_loss: bool,
+    /// The streams whose tombstones are dropped.
+    undone: HashSet<StreamName>,
     /// The shards that have a next record, by its time.
     heads: BinaryHeap<Reverse<(i64, ShardId)>>,
     /// The shards whose next record has yet to be looked at.
@@ -96,6 +99,8 @@ enum Decision {
     AfterTarget,
     /// It depends on something that is left out.
     Follows(Root),
+    /// It is a tombstone that is dropped.
+    Undo,
     /// Its cause in this shard is not decided yet.
     Wait(ShardId),
 }
@@ -145,6 +150,7 @@ impl Cut {
             points,
             sources,
             allows_loss: false,
+            undone: HashSet::new(),
             heads: BinaryHeap::new(),
             records: 0,
             events: 0,
@@ -154,6 +160,21 @@ impl Cut {
     /// Ends a shard at a missing or damaged object within the target, instead of failing.
     pub(super) fn allow_loss(&mut self) {
         self.allows_loss = true;
+    }
+
+    /// Leaves out the tombstones of these streams, unless a record of theirs is purged.
+    pub(super) fn undo_erasures(&mut self, streams: HashSet<StreamName>) {
+        self.undone = streams;
+    }
+
+    /// The aggregates that are erased in this state, whenever and in whichever timeline that happened. The
+    /// cut yields their records like any others.
+    pub(crate) async fn erasures(&self, store: &Store) -> Result<Erasures, BackupError> {
+        let mut erasures = Erasures::read(store, self.manifest.timeline).await?;
+        if !self.allows_loss {
+            erasures.require_intact()?;
+        }
+        Ok(erasures)
     }
 
     /// The next group or single record that is kept, with its shard; `None` when the cut is complete.
@@ -184,7 +205,11 @@ impl Cut {
                     Decision::Keep => {
                         self.ledger.keep(shard, record);
                         self.events += visible_events(record);
+                        if erasure::is_stub(record) {
+                            self.undone.remove(&record.stream);
+                        }
                     }
+                    Decision::Undo => self.ledger.undo(shard, record),
                     Decision::AfterTarget => self.ledger.pass_over(shard, record),
                     Decision::Follows(root) => self.ledger.leave_out(shard, record, root),
                     Decision::Wait(other) => {
@@ -349,8 +374,13 @@ impl Cut {
         for record in records {
             causes.extend(effects::dependencies(record)?);
         }
+        let is_undone = |it: &Record| {
+            erasure::is_tombstone(it) && !erasure::is_stub(it) && self.undone.contains(&it.stream)
+        };
         let mut decision = if records.iter().any(|it| source.is_after_target(it)) {
             Decision::AfterTarget
+        } else if records.iter().any(is_undone) {
+            Decision::Undo
         } else {
             let root = self.ledger.root_of_streams(records)?;
             root.map_or(Decision::Keep, Decision::Follows)
@@ -383,9 +413,9 @@ impl Cut {
     }
 }
 
-/// The events of a record that clients can see.
+/// The events of a record that clients can see, or could until its aggregate was erased.
 pub(super) fn visible_events(record: &Record) -> u64 {
-    if record.stream.as_str().starts_with('_') {
+    if record.stream.as_str().starts_with('_') || erasure::is_tombstone(record) {
         return 0;
     }
     u64::from(record.event_count)

@@ -94,6 +94,17 @@ fn is_written_unasked(record: &Record) -> bool {
     [Members::TYPE, SHAPES_TYPE].contains(&record.stream.aggregate_type())
 }
 
+/// The timelines besides `own` that have objects.
+pub(super) async fn other_timelines(store: &Store, own: u64) -> Result<Vec<u64>, BackupError> {
+    let mut others = Vec::new();
+    for timeline in Manifest::list(store).await? {
+        if timeline != own && has_objects(store, timeline).await? {
+            others.push(timeline);
+        }
+    }
+    Ok(others)
+}
+
 async fn has_objects(store: &Store, timeline: u64) -> Result<bool, BackupError> {
     let mut found = store.exists(&Manifest::name(timeline)).await?;
     if !found {

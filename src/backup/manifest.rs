@@ -9,8 +9,8 @@ use super::objects::{self, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
 use crate::timeline;
 
-/// The format of a new timeline, which every release reads. Its first pack, partition or transaction
-/// raises it.
+/// The format of a new timeline, which every release reads. Its first pack, partition, transaction or
+/// erasure raises it.
 pub(super) const FORMAT: u32 = 1;
 
 /// Whose backup a timeline's folder holds.

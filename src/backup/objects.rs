@@ -2,13 +2,18 @@
 //!
 //! ```text
 //! timeline-T/manifest                  whose backup it is; only its format ever changes
-//! timeline-T/shard-S/FIRST.segment     records from position FIRST on; written once
-//! timeline-T/shard-S/FIRST-LAST.pack   the records of the segments that it replaces; written once
+//! timeline-T/shard-S/FIRST.segment     records from position FIRST on; only a purge replaces it
+//! timeline-T/shard-S/FIRST-LAST.pack   the records of the segments that it replaces; the same
 //! timeline-T/shard-S/head              the newest segment, so that a lost one is noticed; may lag
 //! timeline-T/points/NAME               a position of every shard; written once
+//! timeline-T/erased/shard-S/FIRST-LAST the tombstones between two positions
+//! timeline-T/shard-S/purges/POSITION   the streams that a purge record lists
+//! timeline-T/shard-S/purged            how far the shard's objects are purged
+//! timeline-T/replaced/shard-S/...      the versions that purges have left in a bucket with versioning
 //!
 //! segment:  | magic | timeline u64 | shard u32 | previous segment's checksum u64 | records | checksum u64 |
 //! pack:     the same, and before the records the checksum of the last segment that it replaces, u64
+//! purged:   a segment with another magic, and before the records its original checksum, u64
 //! others:   a line of JSON, and a line with its checksum
 //! ```
 //!
@@ -25,13 +30,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) use self::listing::Object;
+pub(super) use self::listing::{Object, parse_position};
 pub(super) use self::stretch::{Segment, Span, Stretch};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::store::Store;
 
-/// The format of a timeline that may have packs, partitions and transactions, and the newest that this release reads.
+/// The format of a timeline that may have packs, partitions, transactions and erasures, and the newest that this
+/// release reads.
 pub(super) const PACKS_FORMAT: u32 = 2;
 pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 

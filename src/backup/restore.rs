@@ -1,8 +1,8 @@
 //! Fills an empty data directory from a backup, as a cluster of one on a new timeline.
 //!
 //! ```text
-//! same shard count:  | the cut, at its positions | gap | pauses | new events
-//! another one:       | gap over all old positions | the cut, rehashed | gap | pauses | new events
+//! same shard count:  | the cut, at its positions | gap | erasures | pauses | new events
+//! another one:       | gap over all old positions | the cut, rehashed | gap | erasures | pauses | new events
 //! ```
 //!
 //! Under the same count, a short gap takes the positions of records that the cut leaves out before one
@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
+use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
@@ -24,6 +25,7 @@ use serde::Serialize;
 
 use super::catalog::{self, Target};
 use super::cut::{Cut, LeftOut, Progress, visible_events};
+use super::erasure::{ErasedAggregates, ErasureReport};
 use super::error::BackupError;
 use super::new_directory::{DirectoryError, NewDirectory};
 use super::rewrite;
@@ -43,6 +45,8 @@ pub(crate) struct RestoreOptions {
     pub(crate) shards: Option<u32>,
     /// Whether a missing or damaged object ends its shard, instead of the restore.
     pub(crate) allow_loss: bool,
+    /// Whether aggregates that are erased, but not purged, come back.
+    pub(crate) undo_erasures: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +83,7 @@ pub(crate) struct Restored {
     pub(crate) left_out: Vec<LeftOut>,
     /// Transactions without a common partition, which the new shard count has turned into single commands.
     pub(crate) split_transactions: u64,
+    pub(crate) erasures: ErasureReport,
 }
 
 /// Where a shard of the backup was cut.
@@ -113,9 +118,14 @@ pub(crate) async fn restore(
         return Err(RestoreError::Shards { stored, configured });
     }
     let shards = options.shards.unwrap_or(stored);
+    let mut erased = ErasedAggregates::new(Box::pin(cut.erasures(store)).await?);
+    if options.undo_erasures {
+        let undone = Box::pin(erased.undo(store, &cut.manifest)).await?;
+        cut.undo_erasures(undone);
+    }
     let mut log = NewLog::new(NewDirectory::create(settings, shards)?, shards)?;
     if shards != stored {
-        log.skip_beyond(cut.highest()).await?;
+        log.skip_beyond(cut.highest(), None).await?;
     }
     let mut subscriptions = Carryover::new(&settings.node.data_dir);
     let empty = |shard| ShardCut {
@@ -127,6 +137,7 @@ pub(crate) async fn restore(
     while let Some((shard, records)) = cut.next(progress).await? {
         for record in records {
             subscriptions.observe(shard, &record)?;
+            erased.observe(&record)?;
             if let Some(end) = ends.get_mut(shard as usize) {
                 end.position = record.last_position();
                 if visible_events(&record) > 0 {
@@ -145,7 +156,8 @@ pub(crate) async fn restore(
     }
     let (from_timeline, events, highest) = (cut.manifest.timeline, cut.events(), cut.highest());
     // Directly after the cut: any other record there would take a lost position.
-    let timeline = log.skip_beyond(highest).await?;
+    let timeline = log.skip_beyond(highest, erased.undone_until_us()).await?;
+    Box::pin(log.keep_erased(&erased)).await?;
     let now_us = log.now.as_microsecond();
     for (shard, draft) in subscriptions.finish(stored, shards, now_us)? {
         log.append(shard, draft).await?;
@@ -165,6 +177,7 @@ pub(crate) async fn restore(
         cut: ends,
         left_out: cut.left_out(),
         split_transactions: log.split_transactions,
+        erasures: erased.report(),
     })
 }
 
@@ -237,7 +250,14 @@ impl NewLog {
         subscriptions: &mut Carryover,
     ) -> Result<(), RestoreError> {
         let kind = record.stream.aggregate_type();
-        if [Members::TYPE, timeline::GAP_TYPE, OUTBOX_TYPE].contains(&kind) {
+        if [
+            Members::TYPE,
+            timeline::GAP_TYPE,
+            OUTBOX_TYPE,
+            PURGE_REQUEST_TYPE,
+        ]
+        .contains(&kind)
+        {
             return Ok(());
         }
         if self.shards > 1 && is_unpartitioned_header(record)? {
@@ -246,7 +266,9 @@ impl NewLog {
         }
         let home = effects::home_stream(record)?;
         if home.aggregate_type() == BOOKKEEPING_TYPE {
-            return self.split_updates(record).await;
+            // A purge record has no updates and is dropped, so the new cluster purges its streams again.
+            let updates = effects::section(record)?.updates;
+            return self.split_updates(record.time_us, updates).await;
         }
         let shard = home.shard(self.shards);
         let position = self.directory.last_position(shard) + 1;
@@ -260,10 +282,29 @@ impl NewLog {
         Ok(self.directory.push(shard, moved).await?)
     }
 
+    /// Appends what the cut lacks of the erasures.
+    async fn keep_erased(&mut self, erased: &ErasedAggregates) -> Result<(), RestoreError> {
+        let now_us = self.now.as_microsecond();
+        for record in erased.records(now_us) {
+            let record = record?;
+            let shard = record.stream.shard(self.shards);
+            let moved = rewrite::moved(&record, self.directory.last_position(shard) + 1);
+            self.directory.push(shard, moved).await?;
+        }
+        for update in erased.discarded() {
+            self.split_updates(now_us, vec![update]).await?;
+        }
+        Ok(())
+    }
+
     /// Sends each update of an effect to the new shard of the effect's source.
-    async fn split_updates(&mut self, record: &Record) -> Result<(), RestoreError> {
+    async fn split_updates(
+        &mut self,
+        time_us: i64,
+        updates: Vec<Update>,
+    ) -> Result<(), RestoreError> {
         let mut by_shard: BTreeMap<ShardId, Vec<Update>> = BTreeMap::new();
-        for update in effects::section(record)?.updates {
+        for update in updates {
             let shard = match &update {
                 Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {
                     id.source.shard(self.shards)
@@ -273,7 +314,7 @@ impl NewLog {
             by_shard.entry(shard).or_default().push(update);
         }
         for (shard, updates) in by_shard {
-            self.update_effects(shard, record.time_us, updates).await?;
+            self.update_effects(shard, time_us, updates).await?;
         }
         Ok(())
     }
@@ -304,12 +345,20 @@ impl NewLog {
     }
 
     /// Ends every shard with a gap that reaches far beyond position `highest`. Returns the next position.
-    async fn skip_beyond(&mut self, highest: u64) -> Result<u64, RestoreError> {
+    async fn skip_beyond(
+        &mut self,
+        highest: u64,
+        undone_until_us: Option<i64>,
+    ) -> Result<u64, RestoreError> {
         let ends = (0..self.shards).map(|shard| self.directory.last_position(shard));
         let start = timeline::choose_start(ends.fold(highest, u64::max));
         for shard in 0..self.shards {
             let last = self.directory.last_position(shard);
-            for gap in timeline::gap_records(last, start, self.now)? {
+            let gaps = match undone_until_us {
+                Some(until_us) => timeline::undo_gap_records(last, start, self.now, until_us),
+                None => timeline::gap_records(last, start, self.now),
+            };
+            for gap in gaps? {
                 self.directory.push(shard, gap).await?;
             }
         }

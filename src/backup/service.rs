@@ -1,4 +1,4 @@
-//! A node's part in the backup: it ships and checks each shard that it leads, reports on them to
+//! A node's part in the backup: it ships, checks and purges each shard that it leads, reports on them to
 //! other members, and makes named points.
 //!
 //! Commands never wait for any of this: shippers only read the journal.
@@ -6,6 +6,7 @@
 mod gauges;
 mod leaders;
 mod point;
+mod purging;
 mod slot;
 mod stop;
 mod used_directory;
@@ -17,16 +18,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use phalanx_actors::format::erasure::original_checksum;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::leaders::{CONCURRENT_CALLS, Call, Leaders, Question, Report, SERVICE, internal};
+use self::leaders::{
+    CONCURRENT_CALLS, Call, Leaders, Question, Report, SERVICE, ask, hash, internal,
+};
 pub(crate) use self::point::PointError;
+pub(crate) use self::purging::Purged;
 use self::slot::Slot;
 use self::used_directory::UsedDirectory;
 use self::worker::Worker;
@@ -53,7 +59,7 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Starts the tasks, which run until they are aborted. Without a store there are none.
-    /// `feed` and `data_format` are those of the local journal.
+    /// `feed` and `data_format` are those of the local journal, and `feed` does not hide erased aggregates.
     pub(crate) fn start(
         settings: &Settings,
         store: Option<Store>,
@@ -61,6 +67,7 @@ impl Backup {
         feed: Arc<dyn Feed>,
         timeline: Timeline,
         data_format: Arc<AtomicU32>,
+        purge_bytes_per_second: u64,
     ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let interval = Duration::from_secs(settings.backup.interval_s);
         let worker = store.map(|store| Worker {
@@ -71,6 +78,8 @@ impl Backup {
             cluster: settings.cluster.name.clone(),
             timeline: timeline.clone(),
             data_format,
+            purge_bytes_per_second,
+            purge_turn: Mutex::new(()),
         });
         let slot = |shard| Slot::new(shard, router.clone(), Arc::clone(&feed));
         let this = Arc::new(Self {
@@ -134,6 +143,21 @@ impl Backup {
         point::make(worker, name, within).await
     }
 
+    /// Asks a shard's leader how far its backup is purged. `position` is that of the purge record which the
+    /// caller waits for.
+    pub(crate) async fn purged(
+        &self,
+        shard: ShardId,
+        position: u64,
+        within: Duration,
+    ) -> Result<Purged, Failure> {
+        let call = Call::Purged {
+            url: self.url().map(str::to_owned),
+            needed: position,
+        };
+        ask(&self.router, shard, &call, within).await
+    }
+
     /// Ships what the store still lacks, or logs how much that is. The tasks must have been aborted.
     pub(crate) async fn complete(&self, deadline: Instant) {
         if let Some(worker) = &self.worker {
@@ -162,12 +186,44 @@ impl Backup {
         let slot = self.slots.get(shard as usize);
         let slot = slot.ok_or_else(|| internal("there is no such shard"))?;
         let answer = match serde_json::from_slice(call).map_err(internal)? {
-            Call::FirstRecord => serde_json::to_vec(&slot.first_record().await.map_err(internal)?),
+            Call::FirstRecord => {
+                let first = slot.first_record().await.map_err(internal)?;
+                serde_json::to_vec(&first.as_ref().map(hash))
+            }
+            Call::FirstChecksum => {
+                let first = slot.first_record().await.map_err(internal)?;
+                serde_json::to_vec(&first.as_ref().map(original_checksum))
+            }
+            Call::Purged { url, needed } => {
+                let purged = Box::pin(self.report_purge(slot, url.as_deref(), needed)).await?;
+                serde_json::to_vec(&purged)
+            }
             Call::Status { url, question } => {
                 serde_json::to_vec(&self.report(slot, &url, question).await)
             }
         };
         answer.map_err(internal)
+    }
+
+    async fn report_purge(
+        &self,
+        slot: &Slot,
+        url: Option<&str>,
+        needed: u64,
+    ) -> Result<Purged, Failure> {
+        if url.is_some() && url != self.url() {
+            // This leader does not purge that store.
+            return Ok(Purged::default());
+        }
+        match &self.worker {
+            Some(worker) => purging::report(worker, slot, needed)
+                .await
+                .map_err(internal),
+            None => Ok(Purged {
+                through: u64::MAX,
+                other_timelines: Vec::new(),
+            }),
+        }
     }
 
     /// The answer to a member whose backup is at `url`.

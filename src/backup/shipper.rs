@@ -4,19 +4,21 @@
 //! name is free, so of two leaders one wins, and the other reads the store again. Both copy the same
 //! committed records, so it does not matter which.
 //!
-//! Invariant: nothing is appended to a backup whose last record differs from the log's.
+//! Invariant: nothing is appended to a backup whose last record differs from the log's, other than by a purge.
 
 use std::sync::Arc;
 
-use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
+use phalanx_actors::format::{erasure, group};
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 
+use super::erasure::{Marker, write_notes};
 use super::error::BackupError;
 use super::manifest::claim;
 use super::objects::{self, Head, ShardFolder};
 use crate::timeline;
 use crate::util::blocking;
+use crate::util::failpoints::crash_point;
 
 /// A segment ends with the log entry that reaches this size, so never inside a group.
 const SEGMENT_BYTES: usize = 2 << 20;
@@ -36,7 +38,8 @@ pub(super) struct Shipper {
 }
 
 impl Shipper {
-    /// Finds the end of the shard's backup, and checks that the log continues it.
+    /// Finds the end of the shard's backup, and checks that the log continues it. `feed` must not hide erased
+    /// aggregates: their pending effects would be lost, and the erasure could not be undone.
     pub(super) async fn resume(
         folder: ShardFolder,
         feed: Arc<dyn Feed>,
@@ -63,11 +66,13 @@ impl Shipper {
             let last = segment.records.pop();
             head.position = last.as_ref().map_or(0, Record::last_position);
             (checksum, end) = (segment.checksum, segment.name);
-            if timeline::record_at(&*feed, folder.shard, head.position).await? != last {
+            let own = timeline::record_at(&*feed, folder.shard, head.position).await?;
+            if own.as_ref().map(identity) != last.as_ref().map(identity) {
                 let object = folder.store.locate(&end);
                 return Err(BackupError::Foreign { object });
             }
         }
+        Box::pin(Marker::reset_beyond(&folder, head.position)).await?;
         let shipper = Self {
             cursor: FeedCursor::after(folder.shard, head.position),
             folder,
@@ -95,12 +100,17 @@ impl Shipper {
     }
 
     /// Writes the next segment on the way to the committed position `goal`, and the head after the last.
-    pub(super) async fn ship(&mut self, goal: u64) -> Result<(), BackupError> {
+    /// Returns whether it has a tombstone or a purge record.
+    pub(super) async fn ship(&mut self, goal: u64) -> Result<bool, BackupError> {
         let mut cursor = self.cursor.clone();
         let records = read(&*self.feed, &mut cursor, goal).await?;
         if !self.has_raised_format && records.iter().any(needs_format_2) {
             Box::pin(self.folder.raise_format()).await?;
             self.has_raised_format = true;
+        }
+        let has_erasures = Box::pin(write_notes(&self.folder, &records)).await?;
+        if has_erasures {
+            crash_point!("backup::erasures_noted");
         }
         let (folder, previous) = (self.folder.clone(), self.checksum);
         let sealed = blocking::run(move || folder.seal(previous, &records));
@@ -115,10 +125,10 @@ impl Shipper {
         self.head.segment = segment;
         self.head.position = cursor.position();
         (self.cursor, self.checksum, self.end) = (cursor, checksum, name);
-        if self.head.position < goal {
-            return Ok(());
+        if self.head.position >= goal {
+            self.write_head().await?;
         }
-        self.write_head().await
+        Ok(has_erasures)
     }
 
     async fn write_head(&self) -> Result<(), BackupError> {
@@ -127,9 +137,15 @@ impl Shipper {
     }
 }
 
-/// Whether a restore of release 0.2.0 would take the record for damage, or could separate it from its group.
+/// What a purge leaves alike in the log and the backup, whichever it reaches first.
+fn identity(record: &Record) -> (u64, u32) {
+    (record.first_position, erasure::original_checksum(record))
+}
+
+/// Whether a restore of release 0.2.0 would take the record for damage, could separate it from its group, or
+/// would bring an erased aggregate back.
 fn needs_format_2(record: &Record) -> bool {
-    record.stream.partition().is_some() || group::members(record) > 0
+    record.stream.partition().is_some() || group::members(record) > 0 || erasure::is_erased(record)
 }
 
 /// The records of one segment; never none.

@@ -18,7 +18,9 @@ use futures_util::{TryFutureExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error, GetResult, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
+use object_store::{
+    Error, GetOptions, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload,
+};
 use tokio::sync::OnceCell;
 
 pub(crate) use self::credentials::CredentialsError;
@@ -31,6 +33,8 @@ use crate::settings::BackupSettings;
 use crate::settings::values::backup_url::BackupUrl;
 use crate::util::blocking;
 
+/// The version id that S3 gives an object which was written while versioning was off.
+pub(super) const NULL_VERSION: &str = "null";
 const WRITE_CHECK: &str = "write-check";
 const WRITE_CHECK_TEXT: &str = "Phalanx tests If-None-Match with this object. It holds no data.\n";
 
@@ -133,17 +137,33 @@ impl Store {
     }
 
     pub(super) async fn exists(&self, name: &str) -> Result<bool, BackupError> {
+        Ok(self.head(name, None).await?.is_some())
+    }
+
+    async fn head(
+        &self,
+        name: &str,
+        version: Option<&str>,
+    ) -> Result<Option<ObjectMeta>, BackupError> {
         let (objects, path) = (self.objects().await?, &Path::from(name));
         let head = || async move {
-            match objects.head(path).await {
-                // The response to `HEAD` has no body, and so no error code.
-                Err(error) if cause::<Refusal>(&error).is_some() => {
-                    found(objects.get(path).await.map(drop))
-                }
-                head => found(head.map(drop)),
+            let options = |head| GetOptions {
+                head,
+                version: version.map(str::to_owned),
+                ..GetOptions::default()
+            };
+            let refusal = match objects.get_opts(path, options(true)).await {
+                Ok(result) => return Ok(Some(result.meta)),
+                Err(error) => error,
+            };
+            if cause::<Refusal>(&refusal).is_none() {
+                return found(Err(refusal));
             }
+            // The response to `HEAD` has no body, and so no error code.
+            let got = objects.get_opts(path, options(false)).await;
+            found(got.map(|result| result.meta))
         };
-        Ok(self.read(name, head).await?.is_some())
+        self.read(name, head).await
     }
 
     /// Writes an object durably, unless it exists; returns whether it did.
@@ -153,13 +173,51 @@ impl Store {
     }
 
     pub(super) async fn replace(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
+        self.put(name, bytes).await.map(drop)
+    }
+
+    /// Like [`Self::replace`]. Returns the id of the new version, if the store keeps versions.
+    pub(super) async fn put(
+        &self,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<Option<String>, BackupError> {
         self.check_conditional_writes().await?;
         let written = self
             .objects()
             .await?
             .put(&Path::from(name), bytes.into())
             .await;
-        written.map(drop).map_err(|error| self.failed(name, error))
+        let written = written.map_err(|error| self.failed(name, error))?;
+        Ok(written.version.filter(|id| id != NULL_VERSION))
+    }
+
+    /// The id of an object's current version, if it has one that a later write does not overwrite.
+    pub(super) async fn version(&self, name: &str) -> Result<Option<String>, BackupError> {
+        let version = self.head(name, None).await?.and_then(|meta| meta.version);
+        Ok(version.filter(|id| id != NULL_VERSION))
+    }
+
+    pub(super) async fn has_version(&self, name: &str, id: &str) -> Result<bool, BackupError> {
+        Ok(self.head(name, Some(id)).await?.is_some())
+    }
+
+    /// Removes the temporary files that killed writers have left in a folder of a directory, for the objects
+    /// whose names `is_meant`. No listing shows them.
+    pub(super) async fn remove_partial_writes(
+        &self,
+        folder: &str,
+        is_meant: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<(), BackupError> {
+        let Some(directory) = self.directory.clone() else {
+            return Ok(());
+        };
+        let name = folder.to_owned();
+        let removed = blocking::run(move || directory.remove_partial_writes(&name, is_meant));
+        removed.await.map_err(|error| BackupError::Store {
+            object: self.locate(folder),
+            source: Box::new(error),
+        })
     }
 
     /// Returns whether the object is gone, which it is not if the store's policy forbids deletes.
@@ -194,6 +252,29 @@ impl Store {
         after: Option<&str>,
         mut visit: impl FnMut(&str, u64) + Send,
     ) -> Result<(), BackupError> {
+        let visit = |path: &Path, size: u64| visit(path.filename().unwrap_or_default(), size);
+        self.list_paths(folder, after, visit).await
+    }
+
+    /// The full names of the objects that [`Self::list`] visits, sorted.
+    pub(super) async fn names(
+        &self,
+        folder: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<String>, BackupError> {
+        let mut names = Vec::new();
+        let visit = |path: &Path, _: u64| names.push(path.to_string());
+        self.list_paths(folder, after, visit).await?;
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    async fn list_paths(
+        &self,
+        folder: &str,
+        after: Option<&str>,
+        mut visit: impl FnMut(&Path, u64) + Send,
+    ) -> Result<(), BackupError> {
         let (prefix, mut after) = (Path::from(folder), after.map(Path::from));
         let mut outage = None;
         loop {
@@ -204,7 +285,7 @@ impl Store {
             let error = loop {
                 match objects.try_next().await {
                     Ok(Some(object)) => {
-                        visit(object.location.filename().unwrap_or_default(), object.size);
+                        visit(&object.location, object.size);
                         // Only S3 has outages, and it lists in order.
                         (after, outage) = (Some(object.location), None);
                     }

@@ -1,13 +1,17 @@
 //! Reads a whole backup through the cut of a restore, so that both come to one verdict.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::format::erasure;
+use phalanx_actors::names::StreamName;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::catalog::{self, Listed, Target};
 use super::cut::{Cut, LeftOut, Progress, Reason};
+use super::erasure::{Notes, find_unpurged};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
@@ -33,7 +37,8 @@ pub(crate) struct Verified {
     /// The time of the newest event.
     pub(crate) newest: Option<Timestamp>,
     pub(crate) points: Vec<Point>,
-    /// What makes a restore fail: the manifest, points, and the first damage of each shard.
+    /// What makes a restore fail: the manifest, points, and the first damage of each shard. Also what
+    /// would bring erased data back.
     pub(crate) problems: Vec<String>,
     /// What to do about a shard's damage.
     pub(crate) way_out: Option<String>,
@@ -75,7 +80,11 @@ async fn verify_timeline(
 ) -> Result<Verified, BackupError> {
     let mut cut = Cut::of_timeline(store, manifest, &Target::Newest).await?;
     cut.allow_loss();
-    while cut.next(progress).await?.is_some() {}
+    let mut erased = BTreeSet::new();
+    while let Some((_, records)) = cut.next(progress).await? {
+        let tombstones = records.into_iter().filter(erasure::is_tombstone);
+        erased.extend(tombstones.map(|tombstone| tombstone.stream));
+    }
     let mut problems: Vec<String> = cut.damage().map(ToString::to_string).collect();
     let way_out = (!problems.is_empty()).then(|| cut.way_out());
     if problems.is_empty() {
@@ -90,6 +99,7 @@ async fn verify_timeline(
     let damaged = cut.points.damaged.iter();
     problems
         .extend(damaged.map(|it| format!("{it}; a point holds no events, so you can delete it")));
+    problems.extend(Box::pin(check_erasures(store, &cut.manifest, erased)).await?);
     let (events, newest) = cut.events_read();
     Ok(Verified {
         timeline: cut.manifest.timeline,
@@ -104,6 +114,39 @@ async fn verify_timeline(
         cluster: cut.manifest.cluster,
         points: cut.points.intact,
     })
+}
+
+/// The problems of a timeline whose segments have the tombstones of these streams.
+async fn check_erasures(
+    store: &Store,
+    manifest: &Manifest,
+    mut unnoted: BTreeSet<StreamName>,
+) -> Result<Vec<String>, BackupError> {
+    let folder = |shard| ShardFolder {
+        store: store.clone(),
+        timeline: manifest.timeline,
+        shard,
+    };
+    let notes = Notes::read(store, manifest.timeline).await?;
+    let damaged = notes.damaged.iter();
+    let mut problems: Vec<String> = damaged
+        .map(|damage| format!("{damage}; put it back, or delete it"))
+        .collect();
+    for stream in notes.streams() {
+        unnoted.remove(stream);
+    }
+    if let Some(stream) = unnoted.first() {
+        let shard = store.locate(&folder(stream.shard(manifest.shards)).name());
+        problems.push(format!(
+            "the folder `erased` lacks {} tombstones, so a restore to an earlier point brings their aggregates \
+             back. For {stream}, move {shard} away while the cluster runs, and its leader copies it again",
+            unnoted.len()
+        ));
+    }
+    for shard in 0..manifest.shards {
+        problems.extend(find_unpurged(&folder(shard)).await?);
+    }
+    Ok(problems)
 }
 
 /// A running cluster copies its shards at different moments, so a cause may be one interval behind its

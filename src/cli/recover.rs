@@ -2,6 +2,7 @@
 //!
 //! Invariant: without `--yes` it prints the plan and changes no replica.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use phalanx_actors::names::StreamName;
 
 use super::progress::{ProgressLine, WithoutTerminal};
 use super::table::table;
@@ -91,7 +93,7 @@ impl Arguments {
         }
         let objection = match &backup {
             Err(_) => Some("the backup may hold more. Make it readable, or add --accept-stale"),
-            Ok(Some(stored)) if missing_events(&recovery, stored) > 0 => Some(
+            Ok(Some(stored)) if missing_events(&recovery, &stored.positions) > 0 => Some(
                 "some replicas are behind the backup. Restore it instead (phalanx restore), pass another \
                  survivor with --from, or give those events up with --accept-stale",
             ),
@@ -120,9 +122,16 @@ enum ComparisonError {
     Timeout,
 }
 
-/// Each shard's last position in the backup; `None` without a backup, and for an interrupted recovery, which
-/// has been decided.
-type Comparison = Result<Option<Vec<u64>>, ComparisonError>;
+/// What the backup holds.
+struct Stored {
+    /// Each shard's last position.
+    positions: Vec<u64>,
+    /// The aggregates whose erasure the chosen replicas lack.
+    erased: BTreeSet<StreamName>,
+}
+
+/// `None` without a backup, and for an interrupted recovery, which has been decided.
+type Comparison = Result<Option<Stored>, ComparisonError>;
 
 fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
     let Some(timeline) = recovery.timeline()? else {
@@ -135,7 +144,14 @@ fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
             return Ok(None);
         };
         let cluster = &settings.cluster;
-        let stored = backup::stored_positions(&store, &cluster.name, cluster.shards, timeline);
+        let stored = async {
+            let positions =
+                backup::stored_positions(&store, &cluster.name, cluster.shards, timeline).await?;
+            let choices = recovery.choices.iter();
+            let ends: Vec<u64> = choices.map(|it| it.replica.last_position).collect();
+            let erased = backup::erased_beyond(&store, timeline, &ends).await?;
+            Ok::<_, BackupError>(Stored { positions, erased })
+        };
         let stored = tokio::time::timeout(BACKUP_TIMEOUT, Box::pin(stored)).await;
         Ok(Some(stored.map_err(|_| ComparisonError::Timeout)??))
     });
@@ -184,7 +200,8 @@ fn with_progress<T>(work: impl FnOnce(&mut dyn FnMut(&str, f64)) -> T) -> T {
 
 /// The plan, and what it may lose.
 fn describe(recovery: &Recovery, backup: &Comparison) -> String {
-    let positions = backup.as_ref().ok().and_then(Option::as_deref);
+    let stored = backup.as_ref().ok().and_then(Option::as_ref);
+    let positions = stored.map(|stored| &stored.positions);
     let row = |(shard, choice): (u32, &Choice)| {
         let time = choice.replica.last_time_us;
         let time = time.and_then(|micros| Timestamp::from_microsecond(micros).ok());
@@ -222,12 +239,16 @@ fn describe(recovery: &Recovery, backup: &Comparison) -> String {
     );
     text += &match backup {
         Ok(None) => String::new(),
-        Ok(Some(stored)) => match missing_events(recovery, stored) {
+        Ok(Some(stored)) => match missing_events(recovery, &stored.positions) {
             0 => "\nThe backup holds nothing beyond these replicas.\n".to_owned(),
             events => format!("\nThe backup holds {events} events that these replicas lack.\n"),
         },
         Err(error) => format!("\nThe replicas were not compared with the backup: {error}\n"),
     };
+    if let Some(stored) = stored.filter(|stored| !stored.erased.is_empty()) {
+        text += "The replicas lack the erasure of these aggregates. Erase them again after the recovery:\n";
+        text.extend(stored.erased.iter().map(|stream| format!("  {stream}\n")));
+    }
     let lost: Vec<String> = recovery.lost.iter().map(ToString::to_string).collect();
     // Writing to a string cannot fail.
     let _written = write!(

@@ -29,6 +29,8 @@ const LEFT_OUT_PREFIX: &str = "left-out-";
 const FILE: &str = "timeline";
 /// Begins the ids of the gap records that follow imported events.
 const IMPORT_PREFIX: &str = "import-";
+/// Begins the ids of the gap records of a timeline in which erasures are undone. A time follows.
+const UNDO_PREFIX: &str = "undo-";
 /// Positions per shard that an abandoned timeline may have used beyond its last known one.
 const MIN_GAP: u64 = 1 << 31;
 /// No gap record before a timeline's start is shorter, so each holds a multiple of this.
@@ -157,6 +159,29 @@ pub(crate) fn import_gap_records(
     now: Timestamp,
 ) -> Result<Vec<Record>, CodecError> {
     gaps(IMPORT_PREFIX, last_position, start, now)
+}
+
+/// [`gap_records`] that hold an [`undone_until_us`].
+pub(crate) fn undo_gap_records(
+    last_position: u64,
+    start: u64,
+    now: Timestamp,
+    until_us: i64,
+) -> Result<Vec<Record>, CodecError> {
+    gaps(
+        &format!("{UNDO_PREFIX}{until_us}."),
+        last_position,
+        start,
+        now,
+    )
+}
+
+/// For one of [`undo_gap_records`]: the time of the newest erasure that a restore has undone. Later restores
+/// of this timeline do not apply other timelines' erasures up to that time.
+pub(crate) fn undone_until_us(record: &Record) -> Option<i64> {
+    let id = is_gap(record).then(|| record.stream.id())?;
+    let (time_us, _) = id.strip_prefix(UNDO_PREFIX)?.split_once('.')?;
+    time_us.parse().ok()
 }
 
 fn gaps(

@@ -5,6 +5,7 @@ mod aims {
     mod year;
 }
 mod cut;
+mod erasure;
 mod exchange;
 mod exchange_input;
 mod history;

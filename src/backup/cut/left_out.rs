@@ -40,6 +40,8 @@ pub(in crate::backup) enum Reason {
     DatedAhead,
     /// They depend on a record that is dated after the target.
     CauseAfterTarget,
+    /// They depend on an erasure that is undone.
+    CauseUndone,
 }
 
 /// The events that a cut lacks for one reason.
@@ -122,6 +124,8 @@ pub(super) enum Root {
     AfterPoint,
     /// Behind the end of this shard.
     Lost(ShardId),
+    /// A tombstone that is dropped.
+    Undone,
 }
 
 /// What was left out so far.
@@ -210,10 +214,18 @@ impl Ledger {
         let reason = match root {
             Root::AfterTime => Reason::CauseAfterTarget,
             Root::Lost(shard) => Reason::CauseNotInBackup { shard },
+            Root::Undone => Reason::CauseUndone,
             // Its cause came after the point was requested, so it did too.
             Root::AfterPoint => return,
         };
         self.tallies.entry(reason).or_default().add(record);
+    }
+
+    /// Notes a tombstone that is dropped. What it set off goes with it, but the commands that its aggregate
+    /// has rejected since stay rejected.
+    pub(super) fn undo(&mut self, shard: ShardId, record: &Record) {
+        self.note_within_target(shard, record);
+        self.mark_positions(shard, record, Root::Undone);
     }
 
     /// Notes a record that is dated after the target.
@@ -247,6 +259,7 @@ impl Ledger {
                 Reason::CauseAfterTarget => {
                     "depending on an event that is dated after the target".to_owned()
                 }
+                Reason::CauseUndone => "depending on an erasure that is undone".to_owned(),
             };
             LeftOut {
                 reason: *reason,
@@ -282,6 +295,10 @@ impl Ledger {
         if record.stream.aggregate_type() != BOOKKEEPING_TYPE {
             self.streams.entry(key(&record.stream)).or_insert(root);
         }
+        self.mark_positions(shard, record, root);
+    }
+
+    fn mark_positions(&mut self, shard: ShardId, record: &Record, root: Root) {
         let Some(ledger) = self.shards.get_mut(shard as usize) else {
             return;
         };

@@ -209,6 +209,7 @@ async fn no_entry_of_a_restored_log_ends_inside_a_group() {
             timeline: None,
             shards: Some(shards),
             allow_loss: false,
+            undo_erasures: false,
         };
         let store = &backup.folder.store;
         let restored = Box::pin(restore(store, &settings, &options, &mut |_| {})).await;

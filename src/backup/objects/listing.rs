@@ -21,14 +21,12 @@ pub(in crate::backup) struct Object {
 
 impl Object {
     fn parse(name: &str, size: u64) -> Option<Self> {
-        // Only as it is written: `1.segment` is somebody's copy, and cannot be fetched by its position.
-        let position = |digits: &str| digits.parse().ok().filter(|_| digits.len() == 20);
         let (first, last) = match name.strip_suffix(PACK_SUFFIX) {
             Some(range) => {
                 let (first, last) = range.split_once('-')?;
-                (position(first)?, Some(position(last)?))
+                (parse_position(first)?, Some(parse_position(last)?))
             }
-            None => (position(name.strip_suffix(SEGMENT_SUFFIX)?)?, None),
+            None => (parse_position(name.strip_suffix(SEGMENT_SUFFIX)?)?, None),
         };
         (first > 0).then_some(Self { first, last, size })
     }
@@ -38,6 +36,16 @@ impl Object {
     pub(in crate::backup) fn is_passed_at(&self, position: u64) -> bool {
         self.last.unwrap_or(self.first) <= position
     }
+
+    /// What its name says.
+    pub(in crate::backup) fn range(&self) -> (u64, Option<u64>) {
+        (self.first, self.last)
+    }
+}
+
+/// Only as it is written: `1.segment` is a copy made by hand, and cannot be fetched by its position.
+pub(in crate::backup) fn parse_position(digits: &str) -> Option<u64> {
+    digits.parse().ok().filter(|_| digits.len() == 20)
 }
 
 /// The content of a shard's folder.
@@ -117,6 +125,28 @@ impl ShardFolder {
             .await?;
         listing.finish();
         Ok(listing)
+    }
+
+    /// The objects that begin at position `until` or earlier, by their [`Object::range`]. Unlike
+    /// [`Self::list`], it has those that a pack makes redundant.
+    pub(in crate::backup) async fn list_all(&self, until: u64) -> Result<Vec<Object>, BackupError> {
+        let mut objects = Vec::new();
+        let visit = |name: &str, size: u64| {
+            objects.extend(Object::parse(name, size).filter(|object| object.first <= until));
+        };
+        self.store.list_sized(&self.name(), None, visit).await?;
+        objects.sort_unstable_by_key(Object::range);
+        Ok(objects)
+    }
+
+    /// Removes what interrupted writes have left of the objects that begin at position `until` or earlier.
+    pub(in crate::backup) async fn remove_partial_writes(
+        &self,
+        until: u64,
+    ) -> Result<(), BackupError> {
+        let is_meant = move |name: &str| Object::parse(name, 0).is_some_and(|it| it.first <= until);
+        let folder = self.name();
+        self.store.remove_partial_writes(&folder, is_meant).await
     }
 
     /// The object that holds position 1, if there is one.

@@ -1,7 +1,7 @@
 //! The stored form of segments and packs.
 //!
 //! Every segment names the checksum of the one before it. A pack has both ends of the part of that chain which
-//! it replaces, so its neighbours fit it whatever bytes it holds.
+//! it replaces, so its neighbours fit it whatever bytes it holds. So does a segment that a purge has replaced.
 
 use bytes::{Buf as _, Bytes};
 use phalanx_actors::format::codec::HEADER_LEN;
@@ -10,11 +10,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Object, ShardFolder};
 use crate::backup::error::BackupError;
+use crate::util::blocking;
 
 const SEGMENT_MAGIC: &[u8] = b"PHXSEG1\n";
+const PURGED_MAGIC: &[u8] = b"PHXSEG2\n";
 const PACK_MAGIC: &[u8] = b"PHXPAK1\n";
 const SEGMENT_HEADER_LEN: usize = SEGMENT_MAGIC.len() + 8 + 4 + 8;
 const PACK_HEADER_LEN: usize = SEGMENT_HEADER_LEN + 8;
+const NO_SEGMENT: &str = "it is not a segment";
 const UNREADABLE: &str = "a record cannot be read";
 const MISPLACED: &str = "its positions do not match its name";
 
@@ -75,6 +78,30 @@ impl ShardFolder {
         Ok(pack)
     }
 
+    /// Overwrites an object with its redacted content.
+    pub(in crate::backup) async fn replace(
+        &self,
+        object: Object,
+        content: Segment,
+    ) -> Result<(), BackupError> {
+        let folder = self.clone();
+        let sealed = blocking::run(move || folder.reseal(object, &content)).await;
+        let bytes = sealed.map_err(|reason| self.damaged(object, reason))?;
+        self.store.replace(&self.object_name(object), bytes).await
+    }
+
+    /// The store will have no other copy, so the bytes are read back first.
+    fn reseal(&self, object: Object, content: &Segment) -> Result<Vec<u8>, &'static str> {
+        let magic = object.last.map_or(PURGED_MAGIC, |_| PACK_MAGIC);
+        let records = content.records.iter().map(|record| &record.bytes);
+        let (bytes, _) = self.encode(magic, &[content.previous, content.checksum], records);
+        let read = self.open(object, Bytes::copy_from_slice(&bytes))?;
+        if decode(read.span.first, read.records)? != content.records {
+            return Err("its redacted records do not read back");
+        }
+        Ok(bytes)
+    }
+
     /// Reads and checks an object, and decodes its records.
     pub(in crate::backup) async fn read(&self, object: Object) -> Result<Segment, BackupError> {
         let Stretch { span, records } = self.stretch(object).await?;
@@ -132,7 +159,8 @@ impl ShardFolder {
     fn open(&self, object: Object, mut bytes: Bytes) -> Result<Stretch, &'static str> {
         let (magic, header_len, other) = match object.last {
             Some(_) => (PACK_MAGIC, PACK_HEADER_LEN, "it is not a pack"),
-            None => (SEGMENT_MAGIC, SEGMENT_HEADER_LEN, "it is not a segment"),
+            None if bytes.starts_with(PURGED_MAGIC) => (PURGED_MAGIC, PACK_HEADER_LEN, NO_SEGMENT),
+            None => (SEGMENT_MAGIC, SEGMENT_HEADER_LEN, NO_SEGMENT),
         };
         if bytes.len() <= header_len + 8 || !bytes.starts_with(magic) {
             return Err(other);
@@ -146,7 +174,11 @@ impl ShardFolder {
             return Err("it belongs to another timeline or shard");
         }
         let previous = bytes.get_u64_le();
-        let checksum = object.last.map_or(own_checksum, |_| bytes.get_u64_le());
+        let checksum = if magic == SEGMENT_MAGIC {
+            own_checksum
+        } else {
+            bytes.get_u64_le()
+        };
         let (first, last) = positions(&bytes).ok_or(UNREADABLE)?;
         if first != object.first || object.last.is_some_and(|named| named != last) {
             return Err(MISPLACED);

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, JournalError};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::leaders::hash;
 use crate::backup::status::{Lag, ShardStatus};
 use crate::cluster::routing::Router;
 use crate::timeline;
@@ -25,6 +25,8 @@ pub(super) struct Progress {
     pub(super) inherited: Option<u64>,
     /// The last position in the store, once the shipper has read it.
     pub(super) stored: Option<u64>,
+    /// How often the shipper has found that the store lost the end of the backup, or all of it.
+    pub(super) losses: u64,
     /// Why shipping fails.
     pub(super) error: Option<String>,
     /// Why the last check failed.
@@ -45,7 +47,7 @@ impl Progress {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) shard: ShardId,
-    /// The local journal.
+    /// The local journal, with erased aggregates not hidden.
     pub(super) feed: Arc<dyn Feed>,
     router: Router,
     progress: watch::Sender<Progress>,
@@ -53,6 +55,8 @@ pub(super) struct Slot {
     pub(super) ship: Notify,
     /// Starts a check before it is due.
     pub(super) check: Notify,
+    /// Makes the purge look at the store.
+    pub(super) purge: Notify,
 }
 
 /// Ends a slot's term when it is dropped.
@@ -73,6 +77,7 @@ impl Slot {
             progress: watch::Sender::new(Progress::default()),
             ship: Notify::new(),
             check: Notify::new(),
+            purge: Notify::new(),
         }
     }
 
@@ -119,10 +124,9 @@ impl Slot {
         self.feed.committed_position(self.shard).max(released)
     }
 
-    /// The hash of the shard's first record, if the local replica has one.
-    pub(super) async fn first_record(&self) -> Result<Option<u64>, JournalError> {
-        let first = timeline::record_at(&*self.feed, self.shard, 1).await?;
-        Ok(first.as_ref().map(hash))
+    /// The shard's first record, if the local replica has one.
+    pub(super) async fn first_record(&self) -> Result<Option<Record>, JournalError> {
+        timeline::record_at(&*self.feed, self.shard, 1).await
     }
 
     /// The status of this node's own backup of the shard.

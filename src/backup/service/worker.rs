@@ -1,5 +1,5 @@
-//! What a shard's leader does for the backup: it ships new records, and beside that checks and compacts
-//! what is stored.
+//! What a shard's leader does for the backup: it ships new records, and beside that checks, compacts
+//! and purges what is stored.
 //!
 //! Shipping goes on while a check fails, so the backup is whole as soon as the fault is repaired.
 
@@ -9,10 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use phalanx_actors::format::erasure::original_checksum;
 use phalanx_actors::names::ShardId;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::leaders::{Leaders, hash};
+use super::purging;
 use super::slot::Slot;
 use super::used_directory::UsedDirectory;
 use crate::backup::error::BackupError;
@@ -34,7 +37,7 @@ const CHECK_INTERVALS: u32 = 6;
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// Between two checks while they fail.
 const MAX_RECHECK_PAUSE: Duration = Duration::from_secs(10);
-/// The data format from which all members read packs.
+/// The data format from which all members read packs, and records may be purged.
 const FORMAT_WITH_PACKS: u32 = 3;
 
 /// What the shards of a node with a store share.
@@ -47,6 +50,9 @@ pub(super) struct Worker {
     pub(super) timeline: Timeline,
     pub(super) leaders: Leaders,
     pub(super) data_format: Arc<AtomicU32>,
+    pub(super) purge_bytes_per_second: u64,
+    /// Held by the one shard whose backup is being purged, so that the rate is the node's.
+    pub(super) purge_turn: Mutex<()>,
 }
 
 impl Worker {
@@ -62,9 +68,12 @@ impl Worker {
     pub(super) async fn run(&self, slot: &Slot) {
         let _term = slot.begin_term();
         let must_resume = AtomicBool::new(false);
+        // A pack that is made of segments from before their purge would bring the data back.
+        let merging = Mutex::new(());
         tokio::join!(
             Box::pin(self.keep_shipping(slot, &must_resume)),
-            Box::pin(self.keep_checking(slot, &must_resume))
+            Box::pin(self.keep_checking(slot, &must_resume, &merging)),
+            Box::pin(purging::run(self, slot, &merging))
         );
     }
 
@@ -120,11 +129,14 @@ impl Worker {
             self.watched(slot, self.check_other_shards(slot)).await?;
         }
         while shipper.position() < goal {
-            self.watched(slot, shipper.ship(goal)).await?;
+            let has_erasures = self.watched(slot, shipper.ship(goal)).await?;
             slot.update(|progress| {
                 progress.stored = Some(shipper.position());
                 progress.error = None;
             });
+            if has_erasures {
+                slot.purge.notify_one();
+            }
         }
         slot.update(|progress| progress.error = None);
         Ok(shipper)
@@ -141,7 +153,9 @@ impl Worker {
         let shipper = Shipper::resume(folder, feed, &self.cluster, shards).await?;
         self.used_directory.note(&self.store).await;
         let position = shipper.position();
-        if slot.last_progress().stored > Some(position) {
+        let before = slot.last_progress().stored;
+        let is_lost = before > Some(position);
+        if is_lost {
             count_error();
             tracing::warn!(
                 shard = slot.shard,
@@ -149,7 +163,14 @@ impl Worker {
                 position + 1
             );
         }
-        slot.update(|progress| progress.stored = Some(position));
+        slot.update(|progress| {
+            progress.stored = Some(position);
+            progress.losses += u64::from(is_lost);
+        });
+        if before.is_some_and(|before| before < position) {
+            // What another node has shipped may have a purge record.
+            slot.purge.notify_one();
+        }
         Ok(shipper)
     }
 
@@ -184,15 +205,25 @@ impl Worker {
                 Err(error) => return Err(error),
             };
             // The local replica answers also when the other members have stopped.
-            let first = match timeline::record_at(&*slot.feed, shard, 1).await {
-                Ok(Some(first)) => Ok(Some(hash(&first))),
-                _ => self.leaders.first_record(shard).await,
+            let own = timeline::record_at(&*slot.feed, shard, 1).await;
+            let stored = oldest.records.first();
+            let checksum = stored.map(original_checksum);
+            let is_same = match own {
+                Ok(Some(first)) => Ok(Some(original_checksum(&first)) == checksum),
+                _ if self.has_format_3() => {
+                    let first = self.leaders.first_checksum(shard).await;
+                    first.map(|first| first == checksum)
+                }
+                _ => {
+                    let first = self.leaders.first_record(shard).await;
+                    first.map(|first| first == stored.map(hash))
+                }
             };
-            let first = first.map_err(|failure| BackupError::Leader {
+            let is_same = is_same.map_err(|failure| BackupError::Leader {
                 shard,
                 reason: failure.detail,
             })?;
-            if first != oldest.records.first().map(hash) {
+            if !is_same {
                 let object = self.store.locate(&oldest.name);
                 return Err(BackupError::Foreign { object });
             }
@@ -201,7 +232,11 @@ impl Worker {
         Ok(())
     }
 
-    async fn keep_checking(&self, slot: &Slot, must_resume: &AtomicBool) {
+    fn has_format_3(&self) -> bool {
+        self.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PACKS
+    }
+
+    async fn keep_checking(&self, slot: &Slot, must_resume: &AtomicBool, merging: &Mutex<()>) {
         slot.wait_for(|progress| progress.stored.is_some()).await;
         let mut upkeep = Upkeep::new(self.folder(slot.shard));
         let mut due = Instant::now();
@@ -218,7 +253,7 @@ impl Worker {
             let mut next = Instant::now() + self.interval.min(MAX_RECHECK_PAUSE);
             if is_whole {
                 if began >= due {
-                    if self.maintain(slot, &mut upkeep).await {
+                    if self.maintain(slot, &mut upkeep, merging).await {
                         continue;
                     }
                     let pause = (self.interval * CHECK_INTERVALS).min(MAX_CHECK_PAUSE);
@@ -260,9 +295,10 @@ impl Worker {
 
     /// Compacts, and rereads one old object. Returns whether a check must come first, because a point
     /// waits for it or damage was found.
-    async fn maintain(&self, slot: &Slot, upkeep: &mut Upkeep) -> bool {
+    async fn maintain(&self, slot: &Slot, upkeep: &mut Upkeep, merging: &Mutex<()>) -> bool {
         let work = async {
-            while self.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PACKS
+            while self.has_format_3()
+                && let Ok(_merging) = merging.try_lock()
                 && upkeep.compact().await?
             {
                 if slot.check.notified().now_or_never().is_some() {
@@ -311,6 +347,6 @@ fn is_loss(result: &Result<(), BackupError>) -> bool {
     )
 }
 
-fn count_error() {
+pub(super) fn count_error() {
     metrics::counter!("phalanx_backup_errors_total").increment(1);
 }

@@ -1,6 +1,8 @@
-//! Checks that the directory of a store is in place, because a write would create it again.
+//! The directory of a store: checks that it is in place, because a write would create it again, and removes what
+//! interrupted writes leave.
 
-use std::io::ErrorKind;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -45,6 +47,26 @@ impl Directory {
             }
             // The request itself reports it.
             Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// `object_store` writes an object as `NAME#NUMBER` first. Blocks.
+    pub(super) fn remove_partial_writes(
+        &self,
+        folder: &str,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> io::Result<()> {
+        for entry in self.path.join(folder).read_dir()? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let parts = name.to_str().and_then(|name| name.split_once('#'));
+            if parts.is_some_and(|(object, _)| is_meant(object))
+                && let Err(error) = fs::remove_file(entry.path())
+                && error.kind() != ErrorKind::NotFound
+            {
+                return Err(error);
+            }
         }
         Ok(())
     }

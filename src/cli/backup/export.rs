@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::erasure;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::shapes::Shapes;
 
@@ -210,6 +211,7 @@ async fn from_backup(
     out: &mut Output,
 ) -> Result<Missing, Failed> {
     let mut cut = Cut::open(store, &target.target(), target.timeline).await?;
+    let erasures = cut.erasures(store).await?;
     let recorded = cut.newest_record(store, &shapes::stream()).await?;
     let catalog = recorded.as_ref().map(shapes::catalog_of).transpose();
     let catalog = catalog.map_err(ShapeFailure::from)?.unwrap_or_default();
@@ -218,7 +220,9 @@ async fn from_backup(
     while let Some((shard, records)) = cut.next(&mut |_| {}).await? {
         for record in &records {
             omitted.observe(record)?;
-            exporter.put(&mut lines, shard, record)?;
+            if !erasure::is_erased(record) && !erasures.contains(&record.stream) {
+                exporter.put(&mut lines, shard, record)?;
+            }
         }
         if lines.len() >= CHUNK_BYTES {
             out.write(&lines.split())?;
@@ -256,7 +260,10 @@ fn from_directory(
                 if let LogPayload::Records(records) = &entry.payload {
                     for record in records.iter() {
                         omitted.observe(record)?;
-                        exporter.put(&mut lines, shard, record)?;
+                        if !erasure::is_erased(record) && !journal.is_hidden(shard, &record.stream)
+                        {
+                            exporter.put(&mut lines, shard, record)?;
+                        }
                     }
                 }
             }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::offline::{self, TargetArguments};
-use crate::backup::{self, RestoreOptions, Restored};
+use crate::backup::{self, ErasureReport, RestoreOptions, Restored};
 use crate::cli::{self, output, table};
 use crate::settings::Settings;
 use crate::settings::values::store_address::StoreAddress;
@@ -31,6 +31,9 @@ pub(crate) struct Arguments {
     /// End a shard at a missing or damaged object instead of failing; the rest of that shard is lost
     #[arg(long)]
     allow_loss: bool,
+    /// Bring back all aggregates that are erased but not yet purged
+    #[arg(long)]
+    undo_erasures: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -49,6 +52,7 @@ impl Arguments {
             timeline: self.target.timeline,
             shards: self.shards,
             allow_loss: self.allow_loss,
+            undo_erasures: self.undo_erasures,
         };
         let mut line = offline::progress_line();
         let mut show = |progress| offline::show(&mut line, progress);
@@ -67,10 +71,37 @@ impl Arguments {
                 restored.split_transactions, restored.shards
             ));
         }
-        if restored.left_out.is_empty() {
-            return Ok(written);
+        warn_of_erasures(&restored.erasures, self.undo_erasures);
+        if !restored.left_out.is_empty() {
+            return Ok(offline::report_left_out(&restored.left_out));
         }
-        Ok(offline::report_left_out(&restored.left_out))
+        if !restored.erasures.damaged_notes.is_empty() {
+            return Ok(ExitCode::from(offline::EXIT_INCOMPLETE));
+        }
+        Ok(written)
+    }
+}
+
+fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
+    if was_undo_asked && report.erased > 0 {
+        cli::settings::warn(&format!(
+            "erased aggregates that cannot be brought back, because a purge or an earlier restore has made \
+             that final: {}",
+            report.erased
+        ));
+    }
+    if report.lost_effects > 0 {
+        cli::settings::warn(&format!(
+            "pending commands and calls of erased aggregates that will not be sent, because their bodies are \
+             purged: {}",
+            report.lost_effects
+        ));
+    }
+    for damage in &report.damaged_notes {
+        cli::settings::warn(&format!(
+            "{}. The aggregates that it names may be back; erase them again",
+            output::printable(damage)
+        ));
     }
 }
 
@@ -97,6 +128,15 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
         writeln!(
             text,
             "\nThe backup's newest event is dated {newest}, before the target. If there were later ones, it lacks them."
+        )
+        .ok();
+    }
+    let erasures = &restored.erasures;
+    if erasures.erased + erasures.undone > 0 {
+        writeln!(
+            text,
+            "\nErased aggregates: {}, of which {} were erased after this state. Claims released: {}. Erasures undone: {}.",
+            erasures.erased, erasures.erased_later, erasures.released_claims, erasures.undone
         )
         .ok();
     }

@@ -4,6 +4,7 @@
 mod bucket;
 pub mod server;
 
+use std::collections::HashSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -45,6 +46,9 @@ struct State {
     session_token: Option<String>,
     concurrent: usize,
     most_concurrent: usize,
+    /// The version ids that exist, if the bucket keeps versions.
+    versions: Option<HashSet<String>>,
+    version_requests: usize,
 }
 
 /// Dropping it stops the server, and leaves the directory.
@@ -97,6 +101,21 @@ impl TestStore {
         state.generation += 1;
     }
 
+    /// Turns versioning on. A version has an id, but only the current one has content.
+    pub fn keep_versions(&self) {
+        lock(&self.state).versions.get_or_insert_default();
+    }
+
+    /// Removes the old versions, as a lifecycle rule does.
+    pub fn expire_versions(&self) {
+        lock(&self.state).versions = Some(HashSet::new());
+    }
+
+    /// How many requests have named a version.
+    pub fn version_requests(&self) -> usize {
+        lock(&self.state).version_requests
+    }
+
     /// Calls `hook` with the method and the key before each request, or with `LIST` and the prefix. It may block,
     /// and a fault that it returns applies to that request.
     pub fn before_each(&self, hook: impl Fn(&str, &str) -> Option<Fault> + Send + Sync + 'static) {
@@ -127,6 +146,25 @@ impl Drop for TestStore {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn with_version(state: &Mutex<State>, bucket: &Bucket, key: &str, reply: Reply) -> Reply {
+    if let Some(versions) = &mut lock(state).versions
+        && let Some(id) = bucket.version(key)
+    {
+        versions.insert(id.clone());
+        return reply.with_header("x-amz-version-id", &id);
+    }
+    reply
+}
+
+fn get_version(state: &Mutex<State>, id: &str) -> Reply {
+    let mut state = lock(state);
+    state.version_requests += 1;
+    match &state.versions {
+        Some(versions) if versions.contains(id) => Reply::new(200, ""),
+        _ => Reply::error(404, "NoSuchVersion"),
+    }
 }
 
 fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
@@ -164,11 +202,15 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
         (Some(Fault::NeedsChecksum), "PUT") if !has_checksum => Reply::error(400, "InvalidRequest"),
         _ if name != BUCKET => Reply::error(404, "NoSuchBucket"),
         (_, "LIST") => bucket.list(key, request),
-        (_, "GET" | "HEAD") => bucket.get(key),
+        (_, "GET" | "HEAD") => match request.parameter("versionId") {
+            Some(id) => get_version(state, id),
+            None => with_version(state, bucket, key, bucket.get(key)),
+        },
         (_, "PUT") => {
             let is_conditional = request.header("if-none-match").is_some()
                 && fault != Some(Fault::IgnoresIfNoneMatch);
-            bucket.put(key, &request.body, is_conditional)
+            let reply = bucket.put(key, &request.body, is_conditional);
+            with_version(state, bucket, key, reply)
         }
         (_, "DELETE") => bucket.delete(key),
         _ => Reply::error(501, "NotImplemented"),

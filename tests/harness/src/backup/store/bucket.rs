@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -31,6 +32,13 @@ impl Bucket {
             Ok(bytes) => Reply::new(200, bytes),
             Err(_) => Reply::error(404, "NoSuchKey"),
         }
+    }
+
+    /// An id for an object's current content.
+    pub(super) fn version(&self, key: &str) -> Option<String> {
+        let bytes = fs::read(self.root.join(key)).ok()?;
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((key, bytes));
+        Some(format!("{hash:016x}"))
     }
 
     pub(super) fn put(&self, key: &str, bytes: &[u8], is_conditional: bool) -> Reply {

@@ -1,0 +1,22 @@
+//! Erased aggregates in a backup.
+//!
+//! ```text
+//! shipper -> notes -> purge       replaces the objects that hold their data
+//!                  -> restore     keeps them erased, also at an earlier point
+//! ```
+//!
+//! Invariants: a note is in the store before the segment that holds its record. A replaced object keeps its name,
+//! its positions and its place in the chain of checksums.
+
+mod notes;
+mod purge;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+pub(crate) use self::notes::{Erasures, erased_beyond};
+pub(super) use self::notes::{Notes, write_notes};
+pub(super) use self::purge::{Marker, Purger, find_unpurged};
+pub(super) use self::restore::ErasedAggregates;
+pub(crate) use self::restore::ErasureReport;

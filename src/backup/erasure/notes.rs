@@ -1,0 +1,275 @@
+//! Notes of the tombstones and purge records in a backup, by which they are found without reading any segment.
+//!
+//! A note holds names, positions and times, so it is never purged. Its content follows from its name, so any
+//! leader may write it again.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use futures_util::{StreamExt as _, stream};
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::erasure;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{ShardId, StreamName};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::backup::error::BackupError;
+use crate::backup::manifest::Manifest;
+use crate::backup::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
+use crate::backup::store::Store;
+use crate::timeline;
+
+const CONCURRENT_READS: usize = 64;
+
+/// The tombstones of one segment.
+#[derive(Debug, Serialize, Deserialize)]
+struct Note {
+    tombstones: Vec<Tombstone>,
+    /// See [`timeline::undone_until_us`].
+    undone_until_us: Option<i64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Tombstone {
+    stream: StreamName,
+    shard: ShardId,
+    position: u64,
+    time_us: i64,
+}
+
+/// Writes the notes for records that are about to be shipped. Returns whether there were any.
+pub(in crate::backup) async fn write_notes(
+    folder: &ShardFolder,
+    records: &[Record],
+) -> Result<bool, BackupError> {
+    let is_noted =
+        |it: &&Record| erasure::is_tombstone(it) || timeline::undone_until_us(it).is_some();
+    let noted: Vec<&Record> = records.iter().filter(is_noted).collect();
+    let mut has_written = !noted.is_empty();
+    if let (Some(first), Some(last)) = (noted.first(), noted.last()) {
+        let mut note = Note {
+            tombstones: Vec::new(),
+            undone_until_us: None,
+        };
+        for record in &noted {
+            match timeline::undone_until_us(record) {
+                None => note.tombstones.push(Tombstone {
+                    stream: record.stream.clone(),
+                    shard: folder.shard,
+                    position: record.first_position,
+                    time_us: record.time_us,
+                }),
+                until_us => note.undone_until_us = note.undone_until_us.max(until_us),
+            }
+        }
+        let (first, last) = (first.first_position, last.first_position);
+        let (notes, shard) = (tombstone_folder(folder.timeline), folder.shard);
+        let name = format!("{notes}/shard-{shard}/{first:020}-{last:020}");
+        folder.store.replace(&name, objects::seal(&note)).await?;
+    }
+    for record in records {
+        if let Some(purge) = erasure::purge(record) {
+            let name = purge_note(folder, record.first_position);
+            let note = objects::seal(&purge.streams);
+            folder.store.replace(&name, note).await?;
+            has_written = true;
+        }
+    }
+    Ok(has_written)
+}
+
+fn tombstone_folder(timeline: u64) -> String {
+    format!("{TIMELINE_PREFIX}{timeline}/erased")
+}
+
+/// Inside the shard's folder, so that it goes with the segments which it is about.
+fn purge_folder(folder: &ShardFolder) -> String {
+    format!("{}/purges", folder.name())
+}
+
+pub(super) fn purge_note(folder: &ShardFolder, position: u64) -> String {
+    format!("{}/{position:020}", purge_folder(folder))
+}
+
+/// The tombstones of one timeline.
+#[derive(Debug, Default)]
+pub(in crate::backup) struct Notes {
+    tombstones: Vec<Tombstone>,
+    undone_until_us: Option<i64>,
+    pub(in crate::backup) damaged: Vec<BackupError>,
+}
+
+impl Notes {
+    pub(in crate::backup) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
+        let mut names = store.names(&tombstone_folder(timeline), None).await?;
+        names.retain(|name| is_tombstone_note(name));
+        let reads = stream::iter(names)
+            .map(|name| async move { objects::read::<Note>(store, &name).await });
+        let mut reads = reads.buffered(CONCURRENT_READS);
+        let mut notes = Self::default();
+        while let Some(read) = reads.next().await {
+            match read {
+                Ok(Some(note)) => {
+                    notes.tombstones.extend(note.tombstones);
+                    notes.undone_until_us = notes.undone_until_us.max(note.undone_until_us);
+                }
+                // Deleted meanwhile.
+                Ok(None) => {}
+                Err(error) if error.is_damage() => notes.damaged.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(notes)
+    }
+
+    pub(in crate::backup) fn streams(&self) -> impl Iterator<Item = &StreamName> {
+        self.tombstones.iter().map(|tombstone| &tombstone.stream)
+    }
+}
+
+/// False for the files that other programs leave.
+fn is_tombstone_note(name: &str) -> bool {
+    let range = name.rsplit('/').next().and_then(|it| it.split_once('-'));
+    range.is_some_and(|(first, last)| parse_position(first).and(parse_position(last)).is_some())
+}
+
+/// The aggregates whose tombstones are in a timeline's backup, behind these positions of its shards.
+pub(crate) async fn erased_beyond(
+    store: &Store,
+    timeline: u64,
+    ends: &[u64],
+) -> Result<BTreeSet<StreamName>, BackupError> {
+    let mut notes = Notes::read(store, timeline).await?;
+    if let Some(damage) = notes.damaged.pop() {
+        return Err(damage);
+    }
+    let is_beyond = |it: &Tombstone| ends.get(it.shard as usize) < Some(&it.position);
+    let beyond = notes.tombstones.into_iter().filter(is_beyond);
+    Ok(beyond.map(|it| it.stream).filter(is_visible).collect())
+}
+
+pub(super) fn is_visible(stream: &StreamName) -> bool {
+    !stream.as_str().starts_with('_')
+}
+
+/// The aggregates that are erased in every state of one timeline: its own, and those of the other timelines.
+#[derive(Debug)]
+pub(crate) struct Erasures {
+    /// When each was erased.
+    pub(super) times_us: BTreeMap<StreamName, i64>,
+    /// Other timelines' erasures up to this time were undone when this one, or an ancestor, was restored.
+    pub(super) undone_until_us: Option<i64>,
+    /// The notes that cannot be read.
+    pub(in crate::backup) damaged: Vec<BackupError>,
+}
+
+impl Erasures {
+    /// Covers the segments that were listed before this call.
+    pub(in crate::backup) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
+        let own = Notes::read(store, timeline).await?;
+        let mut erasures = Self {
+            times_us: BTreeMap::new(),
+            undone_until_us: own.undone_until_us,
+            damaged: Vec::new(),
+        };
+        erasures.add(own, None);
+        for other in Manifest::list(store).await? {
+            if other != timeline {
+                let notes = Notes::read(store, other).await?;
+                erasures.add(notes, erasures.undone_until_us);
+            }
+        }
+        Ok(erasures)
+    }
+
+    fn add(&mut self, notes: Notes, after_us: Option<i64>) {
+        for tombstone in notes.tombstones {
+            if Some(tombstone.time_us) > after_us {
+                let entry = self.times_us.entry(tombstone.stream);
+                entry.or_insert(tombstone.time_us);
+            }
+        }
+        self.damaged.extend(notes.damaged);
+    }
+
+    pub(in crate::backup) fn require_intact(&mut self) -> Result<(), BackupError> {
+        let way_out = "put it back. Without it, a state from before those erasures has their \
+                       aggregates again; to accept that, delete it or use `restore --allow-loss`";
+        match self.damaged.pop() {
+            Some(damage) => Err(damage.with_way_out(way_out.to_owned())),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn contains(&self, stream: &StreamName) -> bool {
+        self.times_us.contains_key(stream)
+    }
+}
+
+/// What the purge records of one shard list.
+#[derive(Debug, Default)]
+pub(super) struct Purges {
+    /// The records whose notes were read, ascending.
+    positions: Vec<u64>,
+    /// The newest record that lists a stream, by the hash of its name.
+    streams: HashMap<[u8; 16], u64>,
+}
+
+impl Purges {
+    /// The positions that have a note, ascending.
+    pub(super) async fn list(folder: &ShardFolder) -> Result<Vec<u64>, BackupError> {
+        let mut positions = Vec::new();
+        let visit = |name: &str| positions.extend(parse_position(name));
+        let notes = purge_folder(folder);
+        folder.store.list(&notes, None, visit).await?;
+        positions.sort_unstable();
+        Ok(positions)
+    }
+
+    /// Up to position `through`. It leaves out damaged notes, which a purge writes again from their records.
+    pub(super) async fn read(folder: &ShardFolder, through: u64) -> Result<Self, BackupError> {
+        let mut positions = Self::list(folder).await?;
+        positions.retain(|position| *position <= through);
+        let reads = stream::iter(positions).map(|position| async move {
+            let name = purge_note(folder, position);
+            let read = objects::read::<Vec<StreamName>>(&folder.store, &name).await;
+            (position, read)
+        });
+        let mut reads = reads.buffered(CONCURRENT_READS);
+        let mut purges = Self::default();
+        while let Some((position, read)) = reads.next().await {
+            match read {
+                Ok(Some(streams)) => {
+                    purges.positions.push(position);
+                    for stream in &streams {
+                        purges.streams.insert(key(stream), position);
+                    }
+                }
+                Ok(None) | Err(BackupError::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(purges)
+    }
+
+    pub(super) fn has_record_at(&self, position: u64) -> bool {
+        self.positions.binary_search(&position).is_ok()
+    }
+
+    pub(super) fn lists(&self, stream: &StreamName) -> bool {
+        self.streams.contains_key(&key(stream))
+    }
+
+    /// The record as the purges behind it leave it; `None` if they do not change it.
+    pub(super) fn redact(&self, record: &Record) -> Result<Option<Record>, CodecError> {
+        let is_purged = |stream: &StreamName| {
+            let purge = self.streams.get(&key(stream));
+            purge.is_some_and(|position| *position > record.first_position)
+        };
+        erasure::redact(record, &is_purged)
+    }
+}
+
+fn key(stream: &StreamName) -> [u8; 16] {
+    xxh3_128(stream.as_str().as_bytes()).to_le_bytes()
+}

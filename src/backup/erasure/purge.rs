@@ -1,0 +1,250 @@
+//! Removes the data of purged aggregates from a shard's segments and packs.
+//!
+//! A scan reads every object up to a purge record, merged segments that were not deleted included, and applies all
+//! purges so far. So it also repairs what a deposed leader wrote after the previous one. Any call may be dropped
+//! midway, and two nodes may scan at once.
+//!
+//! Invariant: the marker never runs ahead of the objects. An older marker costs only another scan.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::erasure;
+use serde::{Deserialize, Serialize};
+
+use super::notes::{Purges, purge_note, write_notes};
+use super::versions;
+use crate::backup::error::BackupError;
+use crate::backup::objects::{self, Object, Segment, ShardFolder};
+use crate::util::blocking;
+use crate::util::failpoints::crash_point;
+
+/// A scan stores how far it is after so many bytes.
+const CHECKPOINT_BYTES: u64 = 32 << 20;
+
+/// How far a shard's backup is purged, by positions of its purge records.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(in crate::backup) struct Marker {
+    /// Neither an object nor an old version of one holds what the records up to here list.
+    pub(in crate::backup) through: u64,
+    /// The same for the objects alone.
+    scanned: u64,
+    /// Where the newest scan ends. It is unfinished while this is beyond `scanned`.
+    goal: u64,
+    /// An unfinished scan has done the objects that are passed at this position.
+    cursor: u64,
+}
+
+impl Marker {
+    fn name(folder: &ShardFolder) -> String {
+        format!("{}/purged", folder.name())
+    }
+
+    /// One that is missing or damaged says that nothing is purged.
+    pub(in crate::backup) async fn read(folder: &ShardFolder) -> Result<Self, BackupError> {
+        match objects::read::<Self>(&folder.store, &Self::name(folder)).await {
+            Err(BackupError::Damaged { .. }) => Ok(Self::default()),
+            read => Ok(read?.unwrap_or_default()),
+        }
+    }
+
+    /// Forgets a purge beyond the backup's `end`: those records are shipped again, perhaps from a replica that
+    /// is not purged yet.
+    pub(in crate::backup) async fn reset_beyond(
+        folder: &ShardFolder,
+        end: u64,
+    ) -> Result<(), BackupError> {
+        if Self::read(folder).await?.goal > end {
+            Self::default().write(folder).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the store keeps versions.
+    async fn write(self, folder: &ShardFolder) -> Result<bool, BackupError> {
+        let (name, bytes) = (Self::name(folder), objects::seal(&self));
+        Ok(folder.store.put(&name, bytes).await?.is_some())
+    }
+}
+
+/// The purge of one shard's folder.
+#[derive(Debug)]
+pub(in crate::backup) struct Purger {
+    folder: ShardFolder,
+    marker: Marker,
+    /// The position of the newest purge record.
+    newest: u64,
+    is_versioned: bool,
+    bytes_per_second: u64,
+}
+
+impl Purger {
+    /// `None` if the backup, which ends at position `stored`, has no purge record.
+    pub(in crate::backup) async fn open(
+        folder: ShardFolder,
+        stored: u64,
+        bytes_per_second: u64,
+    ) -> Result<Option<Self>, BackupError> {
+        let positions = Purges::list(&folder).await?;
+        let Some(newest) = positions.into_iter().rfind(|position| *position <= stored) else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            marker: Marker::read(&folder).await?,
+            folder,
+            newest,
+            is_versioned: false,
+            bytes_per_second,
+        }))
+    }
+
+    pub(in crate::backup) fn needs_scan(&self) -> bool {
+        self.marker.scanned < self.newest
+    }
+
+    /// Finishes the scan that was begun, or else makes one up to the newest purge record. This node must not
+    /// merge segments meanwhile.
+    pub(in crate::backup) async fn scan(&mut self) -> Result<(), BackupError> {
+        if self.marker.goal <= self.marker.scanned {
+            (self.marker.goal, self.marker.cursor) = (self.newest, 0);
+        }
+        let (goal, resumed_at) = (self.marker.goal, self.marker.cursor);
+        self.folder.raise_format().await?;
+        self.is_versioned = self.marker.write(&self.folder).await?;
+        let purges = Arc::new(Purges::read(&self.folder, goal).await?);
+        let mut listed = self.folder.list_all(goal).await?;
+        let mut unsaved = 0;
+        for &object in &listed {
+            if object.is_passed_at(resumed_at) {
+                continue;
+            }
+            if unsaved >= CHECKPOINT_BYTES {
+                (self.marker.cursor, unsaved) = (object.first - 1, 0);
+                self.marker.write(&self.folder).await?;
+            }
+            Box::pin(self.purge(&purges, object)).await?;
+            unsaved += object.size;
+        }
+        // A former leader may still have been merging.
+        let mut has_changed = true;
+        while has_changed {
+            let before = std::mem::replace(&mut listed, self.folder.list_all(goal).await?);
+            has_changed = false;
+            for &object in &listed {
+                let known = before.binary_search_by_key(&object.range(), |it| it.range());
+                if known.is_err() {
+                    has_changed = true;
+                    Box::pin(self.purge(&purges, object)).await?;
+                }
+            }
+        }
+        self.folder.remove_partial_writes(goal).await?;
+        crash_point!("backup::purge_scanned");
+        (self.marker.scanned, self.marker.cursor) = (goal, 0);
+        self.marker.write(&self.folder).await.map(drop)
+    }
+
+    /// Declares what was scanned as purged, as far as its old versions are gone.
+    pub(in crate::backup) async fn confirm(&mut self) -> Result<(), BackupError> {
+        let Marker {
+            through, scanned, ..
+        } = self.marker;
+        if through >= scanned {
+            return Ok(());
+        }
+        let remaining = versions::clean_through(&self.folder, through).await?;
+        let confirmed = remaining.map_or(scanned, |position| position.min(scanned));
+        if confirmed > through {
+            self.marker.through = confirmed;
+            self.marker.write(&self.folder).await?;
+            let shard = self.folder.shard;
+            tracing::info!(shard, position = confirmed, "the backup is purged");
+        }
+        Ok(())
+    }
+
+    async fn purge(&mut self, purges: &Arc<Purges>, object: Object) -> Result<(), BackupError> {
+        let segment = match self.folder.read(object).await {
+            // It was merged, and the next listing has its pack.
+            Err(BackupError::Missing { .. }) => return Ok(()),
+            read => read?,
+        };
+        self.require_notes(purges, &segment).await?;
+        if let Some(redacted) = redact(purges, segment).await? {
+            let (name, scanned) = (redacted.name.clone(), self.marker.scanned);
+            versions::note(&self.folder, name, scanned, self.is_versioned).await?;
+            crash_point!("backup::purge_before_replace");
+            self.folder.replace(object, redacted).await?;
+            crash_point!("backup::purge_replaced");
+        }
+        let micros = object.size.saturating_mul(1_000_000) / self.bytes_per_second.max(1);
+        tokio::time::sleep(Duration::from_micros(micros)).await;
+        Ok(())
+    }
+
+    /// Fails if the scan has not applied a purge record of the segment. It writes the note again, so that the
+    /// next scan does.
+    async fn require_notes(
+        &mut self,
+        purges: &Purges,
+        segment: &Segment,
+    ) -> Result<(), BackupError> {
+        let goal = self.marker.goal;
+        let unnoted = segment.records.iter().find(|record| {
+            let position = record.first_position;
+            position <= goal && erasure::purge(record).is_some() && !purges.has_record_at(position)
+        });
+        let Some(position) = unnoted.map(|record| record.first_position) else {
+            return Ok(());
+        };
+        self.marker.cursor = 0;
+        self.marker.write(&self.folder).await?;
+        write_notes(&self.folder, &segment.records).await?;
+        let name = purge_note(&self.folder, position);
+        let object = self.folder.store.locate(&name);
+        Err(BackupError::Missing { object })
+    }
+}
+
+/// The content as the purges leave it; `None` if they do not change it.
+async fn redact(purges: &Arc<Purges>, mut segment: Segment) -> Result<Option<Segment>, CodecError> {
+    let purges = Arc::clone(purges);
+    let work = move || -> Result<Option<Segment>, CodecError> {
+        let mut has_changed = false;
+        for record in &mut segment.records {
+            if let Some(redacted) = purges.redact(record)? {
+                *record = redacted;
+                has_changed = true;
+            }
+        }
+        Ok(has_changed.then_some(segment))
+    };
+    blocking::run(work).await
+}
+
+/// Describes the first object that holds data which a finished scan should have removed, if there is one.
+pub(in crate::backup) async fn find_unpurged(
+    folder: &ShardFolder,
+) -> Result<Option<String>, BackupError> {
+    let scanned = Marker::read(folder).await?.scanned;
+    if scanned == 0 {
+        return Ok(None);
+    }
+    let purges = Arc::new(Purges::read(folder, scanned).await?);
+    for object in folder.list_all(scanned).await? {
+        let segment = match folder.read(object).await {
+            Err(error) if error.is_damage() => continue,
+            read => read?,
+        };
+        if let Some(found) = redact(&purges, segment).await? {
+            let store = &folder.store;
+            return Ok(Some(format!(
+                "{} holds data of a purged aggregate; delete {}, and the shard's leader purges again",
+                store.locate(&found.name),
+                store.locate(&Marker::name(folder))
+            )));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,64 @@
+//! The old versions that a purge leaves in a bucket with versioning. Only the bucket's owner removes them, so
+//! the purge notes each one and waits.
+//!
+//! A segment that was merged away became an old version before its pack did, so it expires no later.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::backup::error::BackupError;
+use crate::backup::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
+use crate::backup::store::NULL_VERSION;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Replaced {
+    object: String,
+    version: String,
+}
+
+fn notes(folder: &ShardFolder) -> String {
+    let (timeline, shard) = (folder.timeline, folder.shard);
+    format!("{TIMELINE_PREFIX}{timeline}/replaced/shard-{shard}")
+}
+
+/// Notes the version of an object that is about to be replaced, if the store will keep it. It holds nothing
+/// that the purge records up to position `clean_through` list.
+pub(super) async fn note(
+    folder: &ShardFolder,
+    object: String,
+    clean_through: u64,
+    is_versioned: bool,
+) -> Result<(), BackupError> {
+    let version = match folder.store.version(&object).await? {
+        Some(version) => version,
+        // It was written before versioning was turned on.
+        None if is_versioned => NULL_VERSION.to_owned(),
+        None => return Ok(()),
+    };
+    let hash = xxh3_128(format!("{object} {version}").as_bytes());
+    let name = format!("{}/{clean_through:020}-{hash:032x}", notes(folder));
+    let note = objects::seal(&Replaced { object, version });
+    folder.store.replace(&name, note).await
+}
+
+/// The position up to which no remaining version holds purged data, if one remains. It is known to be `from`
+/// or more.
+pub(super) async fn clean_through(
+    folder: &ShardFolder,
+    from: u64,
+) -> Result<Option<u64>, BackupError> {
+    let (store, notes) = (&folder.store, notes(folder));
+    let after = format!("{notes}/{from:020}");
+    for name in store.names(&notes, Some(&after)).await? {
+        let parts = name.rsplit('/').next().and_then(|it| it.split_once('-'));
+        let Some(position) = parts.and_then(|(position, _)| parse_position(position)) else {
+            continue;
+        };
+        if let Some(Replaced { object, version }) = objects::read(store, &name).await?
+            && store.has_version(&object, &version).await?
+        {
+            return Ok(Some(position));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,110 @@
+//! Purges a shard's backup while this node leads the shard, and tells how far that is.
+//!
+//! A purge that fails does not make the backup `failing`: it can still be restored, and points can be made.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::slot::Slot;
+use super::worker::{Worker, count_error};
+use crate::backup::erasure::{Marker, Purger};
+use crate::backup::error::BackupError;
+use crate::backup::history;
+use crate::util::Backoff;
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+/// Between two looks at the store, however often the status is asked for.
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+/// Between two looks of a shard that has a purge record, for expired versions or a deleted marker.
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+/// How far the backup of a shard is purged.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Purged {
+    /// This timeline's folder holds nothing that the purge records up to this position list. `u64::MAX`
+    /// without a backup.
+    pub(crate) through: u64,
+    /// The other timelines in the store. No node of this cluster purges them.
+    pub(crate) other_timelines: Vec<u64>,
+}
+
+/// Works for one term, until the future is dropped. It holds `merging` while no segment may be merged.
+pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
+    slot.wait_for(|progress| progress.stored.is_some()).await;
+    let (mut backoff, mut is_stale) = (BACKOFF, false);
+    loop {
+        let losses = slot.progress().losses;
+        let work = async {
+            if is_stale {
+                // The abandoned scan may have written the marker after the shipper reset it.
+                Marker::reset_beyond(&worker.folder(slot.shard), 0).await?;
+                is_stale = false;
+            }
+            purge(worker, slot, merging).await
+        };
+        let purged = tokio::select! {
+            biased;
+            () = slot.wait_for(|progress| progress.losses != losses) => None,
+            purged = Box::pin(work) => Some(purged),
+        };
+        match purged {
+            // What it has scanned is being copied again.
+            None => is_stale = true,
+            Some(Ok(has_purge_record)) => {
+                backoff.reset();
+                tokio::time::sleep(MIN_PAUSE).await;
+                tokio::select! {
+                    () = slot.purge.notified() => {}
+                    () = tokio::time::sleep(MAX_PAUSE), if has_purge_record => {}
+                }
+            }
+            Some(Err(error)) => {
+                // The shipper reports a store that is away.
+                if slot.progress().error.is_none() {
+                    tracing::warn!(shard = slot.shard, %error, "failed to purge the backup; retrying");
+                    count_error();
+                }
+                tokio::time::sleep(backoff.next_jittered()).await;
+            }
+        }
+    }
+}
+
+/// Returns whether the backup has a purge record.
+async fn purge(worker: &Worker, slot: &Slot, merging: &Mutex<()>) -> Result<bool, BackupError> {
+    let (folder, rate) = (worker.folder(slot.shard), worker.purge_bytes_per_second);
+    let stored = slot.progress().stored.unwrap_or(0);
+    let Some(mut purger) = Purger::open(folder, stored, rate).await? else {
+        return Ok(false);
+    };
+    purger.confirm().await?;
+    while purger.needs_scan() {
+        let _turn = worker.purge_turn.lock().await;
+        let _merging = merging.lock().await;
+        Box::pin(purger.scan()).await?;
+        purger.confirm().await?;
+    }
+    Ok(true)
+}
+
+/// Asks the store. If the purge record at position `needed` is not covered, the work on it starts at once.
+pub(super) async fn report(
+    worker: &Worker,
+    slot: &Slot,
+    needed: u64,
+) -> Result<Purged, BackupError> {
+    let folder = worker.folder(slot.shard);
+    let through = Marker::read(&folder).await?.through;
+    if through < needed {
+        if slot.progress().stored.is_some_and(|stored| stored < needed) {
+            slot.ship.notify_one();
+        }
+        slot.purge.notify_one();
+    }
+    Ok(Purged {
+        through,
+        other_timelines: history::other_timelines(&worker.store, folder.timeline).await?,
+    })
+}

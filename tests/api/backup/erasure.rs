@@ -1,0 +1,281 @@
+//! Erased aggregates in the backup: its purge, and what a restore and an export make of them.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use harness::backup::{point, restore, resume_effects, state, status_when};
+use harness::http::{Client, Request};
+use harness::node::NodeSetup;
+use harness::store::TestStore;
+use harness::{client, wait};
+use serde_json::{Value, json};
+
+use super::{Site, files, phalanx};
+
+const SOON: Duration = Duration::from_secs(90);
+const ADA: &str = "/v1/aggregates/customer/ada";
+
+fn small(setup: NodeSetup) -> NodeSetup {
+    let setup = setup.set("CLUSTER__SHARDS", 2);
+    setup.set("PROJECTIONS__ENABLED", false)
+}
+
+fn registration(id: &str, email: &str) -> Request {
+    let body = json!({"name": format!("name of {id}"), "email": email}).to_string();
+    Request::command("customer", id, "RegisterCustomer", body).key("register")
+}
+
+/// Returns the customer's status once the address is decided.
+fn register(http: &mut Client, id: &str, email: &str) -> String {
+    client::store(http, &registration(id, email));
+    wait::until("the address is decided", SOON, || {
+        let status = state(http, "customer", id)?["status"].as_str()?.to_owned();
+        (status != "pending").then_some(status)
+    })
+}
+
+/// Makes the points `empty`, `before` with Ada and Bob, and `after` with Ada erased.
+fn erase_ada(http: &mut Client) {
+    point(http, "empty");
+    for id in ["ada", "bob"] {
+        let status = register(http, id, &format!("{id}@example.com"));
+        assert_eq!(status, "registered");
+    }
+    point(http, "before");
+    let erase = Request::new("POST", &format!("{ADA}/erase?wait=9s"));
+    client::expect_success(http, &erase);
+    point(http, "after");
+}
+
+fn is_ada_erased(http: &mut Client) -> bool {
+    let read = Request::get(&format!("{ADA}?as_of=2200-01-01T00:00:00Z"));
+    let answer = http.send_until_answered(&read);
+    assert!(matches!(answer.status, 200 | 410), "{}", answer.text());
+    answer.status == 410
+}
+
+fn purge(http: &mut Client) {
+    let answer = http.send_until_answered(&Request::new("POST", "/v1/erasures/purge"));
+    assert_eq!(answer.status, 202, "{}", answer.text());
+}
+
+fn waiting_for(http: &mut Client) -> Value {
+    let answer = http.send_until_answered(&Request::get(&format!("{ADA}/erasure")));
+    answer.json()["waiting_for"].clone()
+}
+
+fn wait_for_only(http: &mut Client, obstacles: &[&str]) {
+    let mut last = Value::Null;
+    let found = wait::poll(SOON, || {
+        last = waiting_for(http);
+        (last == json!(obstacles)).then_some(())
+    });
+    assert!(found.is_some(), "the erasure waits for {last}");
+}
+
+fn holds(path: &Path, text: &str) -> bool {
+    if path.is_dir() {
+        return files(path).iter().any(|file| holds(file, text));
+    }
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(text)
+}
+
+/// Restores, and returns what it reports of erasures.
+fn restored(setup: &NodeSetup, site: &Site, more: &[&str]) -> Value {
+    let said = restore(setup, &site.url, &[more, &["--json"]].concat()).ok();
+    serde_json::from_str::<Value>(&said).unwrap()["erasures"].clone()
+}
+
+#[test]
+fn an_earlier_point_keeps_the_aggregate_erased_and_frees_its_claim() {
+    let site = Site::new();
+    let setup = small(site.node("a"));
+    let mut node = setup.start();
+    erase_ada(&mut node.client());
+    node.stop();
+
+    let data_dir = setup.data_dir.to_str().unwrap();
+    let sources: [&[&str]; 3] = [
+        &["--from", &site.url, "--point", "before"],
+        &["--from", &site.url],
+        &["--data-dir", data_dir],
+    ];
+    for source in sources {
+        let events = phalanx(&[&["export"], source].concat()).ok();
+        assert!(events.contains("name of bob"), "{events}");
+        assert!(!events.contains("customer/ada"), "{events}");
+        assert!(!events.contains("name of ada"), "{events}");
+    }
+
+    for (target, shards, claims) in [("before", "2", 1), ("before", "3", 1), ("empty", "2", 0)] {
+        let setup = small(site.plain(&format!("{target}-{shards}")));
+        let setup = setup.set("CLUSTER__SHARDS", shards);
+        let report = restored(&setup, &site, &["--point", target, "--shards", shards]);
+        assert_eq!(report["erased_later"], 1, "{report}");
+        assert_eq!(report["released_claims"], claims, "{report}");
+        let mut node = setup.start();
+        let mut http = node.client();
+        assert!(is_ada_erased(&mut http));
+        resume_effects(&mut http);
+        assert_eq!(register(&mut http, "eve", "ada@example.com"), "registered");
+        if target == "before" {
+            assert_eq!(register(&mut http, "max", "bob@example.com"), "rejected");
+        }
+        node.stop();
+        phalanx(&["verify", "--data-dir", setup.data_dir.to_str().unwrap()]).ok();
+    }
+}
+
+#[test]
+fn an_undone_erasure_keeps_its_claim_and_stays_undone() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    erase_ada(&mut node.client());
+    drop(node);
+
+    for target in ["before", "after"] {
+        let setup = small(site.node(target));
+        let arguments = ["--timeline", "0", "--point", target, "--undo-erasures"];
+        assert_eq!(restored(&setup, &site, &arguments)["undone"], 1);
+        let node = setup.start();
+        let mut http = node.client();
+        let ada = state(&mut http, "customer", "ada").unwrap();
+        assert_eq!(ada["name"], "name of ada");
+        resume_effects(&mut http);
+        assert_eq!(register(&mut http, "eve", "ada@example.com"), "rejected");
+        point(&mut http, &format!("undone-{target}"));
+    }
+
+    // Timeline 0 still has the tombstone.
+    let setup = small(site.plain("again"));
+    let report = restored(&setup, &site, &["--point", "undone-after"]);
+    assert_eq!(report["erased"], 0);
+    assert!(!is_ada_erased(&mut setup.start().client()));
+}
+
+#[test]
+fn a_purged_backup_goes_on_and_restores_everything_else() {
+    let site = Site::new();
+    let setup = small(site.node("a"));
+    let node = setup.start();
+    let mut http = node.client();
+    erase_ada(&mut http);
+    assert!(holds(&site.store, "name of ada"));
+    purge(&mut http);
+    wait_for_only(&mut http, &[]);
+    assert!(!holds(&site.store, "name of ada") && !holds(&site.store, "ada@example.com"));
+    assert!(holds(&site.store, "name of bob"));
+    drop(node);
+
+    let node = setup.start();
+    let mut http = node.client();
+    register(&mut http, "max", "max@example.com");
+    point(&mut http, "purged");
+    status_when(&mut http, |status| status["state"] == "running");
+    phalanx(&["backup", "verify", "--from", &site.url]).ok();
+    drop(node);
+
+    let setup = small(site.plain("b"));
+    let ran = restore(&setup, &site.url, &["--point", "before", "--undo-erasures"]);
+    assert!(ran.err.contains("cannot be brought back"), "{ran:?}");
+    ran.ok();
+    let node = setup.start();
+    let mut http = node.client();
+    assert!(is_ada_erased(&mut http));
+    let bob = state(&mut http, "customer", "bob").unwrap();
+    assert_eq!(bob["name"], "name of bob");
+    resume_effects(&mut http);
+    assert_eq!(register(&mut http, "eve", "ada@example.com"), "registered");
+}
+
+#[test]
+fn a_restored_cluster_purges_its_own_timeline_and_names_the_other() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    erase_ada(&mut node.client());
+    drop(node);
+
+    let setup = small(site.node("b"));
+    restored(&setup, &site, &["--point", "before"]);
+    let node = setup.start();
+    let mut http = node.client();
+    resume_effects(&mut http);
+    point(&mut http, "restored");
+    purge(&mut http);
+    wait_for_only(&mut http, &["timeline-0"]);
+    fs::remove_dir_all(site.store.join("timeline-0")).unwrap();
+    wait_for_only(&mut http, &[]);
+    assert!(!holds(&site.store, "name of ada") && holds(&site.store, "name of bob"));
+}
+
+#[test]
+fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired() {
+    let site = Site::new();
+    let store = TestStore::serve(&site.store);
+    let setup = store.reached_by(small(site.node("a")));
+    let node = setup.set("BACKUP__URL", store.url()).start();
+    let mut http = node.client();
+    store.keep_versions();
+    erase_ada(&mut http);
+    purge(&mut http);
+    wait_for_only(&mut http, &["backup"]);
+    wait::until("the leader asks for an old version", SOON, || {
+        assert_eq!(waiting_for(&mut http), json!(["backup"]));
+        (store.version_requests() > 1).then_some(())
+    });
+    assert!(!holds(&site.store, "name of ada"));
+    assert_eq!(waiting_for(&mut http), json!(["backup"]));
+    store.expire_versions();
+    wait_for_only(&mut http, &[]);
+}
+
+#[test]
+fn a_lost_or_damaged_note_of_a_tombstone_is_reported() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    erase_ada(&mut node.client());
+    drop(node);
+    let verify = || phalanx(&["backup", "verify", "--from", &site.url]);
+    verify().ok();
+
+    let folder = files(&site.store.join("timeline-0/erased")).remove(0);
+    let note = files(&folder).remove(0);
+    fs::write(&note, "damaged").unwrap();
+    verify().fails(1, "is damaged");
+    let setup = small(site.plain("b"));
+    restore(&setup, &site.url, &["--point", "before"]).fails(1, "aggregates again");
+    phalanx(&["export", "--from", &site.url]).fails(1, "is damaged");
+    let accepted = restore(&setup, &site.url, &["--point", "before", "--allow-loss"]);
+    accepted.fails(3, "erase them again");
+
+    fs::remove_file(note).unwrap();
+    verify().fails(1, "For customer/ada, move");
+}
+
+#[test]
+fn a_pending_claim_is_discarded_and_an_undo_reports_the_next_holder() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    let mut http = node.client();
+    client::expect_success(&mut http, &Request::new("POST", "/v1/effects/pause"));
+    client::store(&mut http, &registration("ada", "ada@example.com"));
+    point(&mut http, "pending");
+    resume_effects(&mut http);
+    erase_ada(&mut http);
+    assert_eq!(register(&mut http, "eve", "ada@example.com"), "registered");
+    point(&mut http, "taken");
+    drop(node);
+
+    let arguments = ["--point", "taken", "--undo-erasures", "--json"];
+    let undone = restore(&small(site.plain("b")), &site.url, &arguments);
+    undone.fails(3, "cause-undone");
+    undone.fails(3, "customer/eve");
+
+    let setup = small(site.plain("c"));
+    restored(&setup, &site, &["--point", "pending"]);
+    let node = setup.start();
+    let mut http = node.client();
+    resume_effects(&mut http);
+    assert_eq!(register(&mut http, "eve", "ada@example.com"), "registered");
+}
