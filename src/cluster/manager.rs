@@ -35,6 +35,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::Failure;
 use tokio::sync::watch;
 
 use self::bootstrap::Bootstrap;
@@ -55,6 +56,7 @@ use self::relay::Relay;
 use self::status::StatusReporter;
 use self::step_down::StepDown;
 use super::membership::cache::MembershipCache;
+use super::membership::members::MembersState;
 use super::protocol;
 use super::remote::feed::ReplicaState;
 use super::remote::queries::Roles;
@@ -238,6 +240,20 @@ impl ClusterManager {
     #[must_use]
     pub fn member_ids(&self) -> Vec<NodeId> {
         self.node.member_ids()
+    }
+
+    /// The members according to their shard's leader; `None` before they are recorded.
+    pub(crate) async fn current_members(
+        &self,
+        router: &Router,
+    ) -> Result<Option<MembersState>, Failure> {
+        self.members.look(router).await
+    }
+
+    /// The voters and learners of a shard, as this node's replica knows them.
+    pub(crate) fn group_members(&self, shard: ShardId) -> Vec<NodeId> {
+        let view = self.node.groups.shard(shard);
+        view.map_or_else(Vec::new, |view| [view.voters, view.learners].concat())
     }
 
     /// This node's `cluster.replication_factor`.

@@ -176,7 +176,7 @@ impl EffectsClient<'_> {
         self.call_all::<()>(&Call::Pause(paused)).await.map(drop)
     }
 
-    pub(super) async fn require_format_3(&self) -> Result<(), Failure> {
+    pub(crate) async fn require_format_3(&self) -> Result<(), Failure> {
         if self.router.accepts_format_3().await {
             return Ok(());
         }
@@ -202,10 +202,10 @@ impl EffectsClient<'_> {
     }
 }
 
-pub(super) fn internal(error: impl ToString) -> Failure {
+pub(crate) fn internal(error: impl ToString) -> Failure {
     Failure::new(FailureKind::Internal, error.to_string())
 }
 
-pub(super) fn unreadable(error: impl ToString) -> Failure {
+pub(crate) fn unreadable(error: impl ToString) -> Failure {
     Failure::new(FailureKind::NotReady, error.to_string())
 }

@@ -83,6 +83,16 @@ impl Undeliverable {
         }
     }
 
+    /// The reason without the text of a failure, which may quote a body or a state. No purge reaches a log.
+    pub(super) fn summary(&self) -> String {
+        match self {
+            Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
+            Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
+            Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
+            Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue => self.to_string(),
+        }
+    }
+
     pub(super) fn is_behind(reason: &str) -> bool {
         reason == Self::Behind.to_string()
     }
@@ -281,6 +291,9 @@ impl Deliverer {
             // The stored one: a deposed leader's handler may have returned another.
             let outcomes = Box::new(self.outcomes(effect, traceparent, &cause));
             let output = Box::pin(outcomes.output()).await;
+            if output.is_err() && Box::pin(self.is_erased(&id.source)).await {
+                return Ok(());
+            }
             reply.filled_with(&output.map_err(Undeliverable::Target)?)
         } else {
             filled(reply, outcome)
@@ -298,6 +311,12 @@ impl Deliverer {
             tracing::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
         }
         Ok(())
+    }
+
+    /// An erased source takes no reply, and a restore may have brought back its call without the output.
+    async fn is_erased(&self, source: &StreamName) -> bool {
+        let (answer, _) = self.router.read_fresh(source, ATTEMPT_TIMEOUT).await;
+        answer.is_err_and(|error| error.is_erased())
     }
 
     async fn send(
@@ -355,7 +374,8 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
         if hopeless_attempts >= ATTEMPTS_BEFORE_PARKING {
             return Err(failure);
         }
-        tracing::debug!(%target, %failure, "failed to deliver an effect; trying again");
+        let kind = failure.kind();
+        tracing::debug!(%target, ?kind, "failed to deliver an effect; trying again");
         tokio::time::sleep(backoff.next()).await;
     }
 }
@@ -381,7 +401,7 @@ fn still_waits(error: RequestError) -> Result<(), RequestError> {
 }
 
 /// Whether a failure ends without anybody changing code.
-fn passes(kind: FailureKind) -> bool {
+pub(super) fn passes(kind: FailureKind) -> bool {
     match kind {
         FailureKind::Overloaded
         | FailureKind::NoLeader
@@ -446,6 +466,18 @@ fn filled(reply: &Reply, outcome: &Outcome) -> JsonCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_gets_no_text_of_a_failure() {
+        let error = || RequestError::new(FailureKind::MalformedBody, "invalid type: \"Ada\"");
+        for parked in [
+            Undeliverable::Target(error()),
+            Undeliverable::Reply(error()),
+            Undeliverable::Unstorable("Ada".to_owned()),
+        ] {
+            assert!(parked.reason().contains("Ada") && !parked.summary().contains("Ada"));
+        }
+    }
 
     #[test]
     fn reasons_of_release_0_2_0_tell_what_waits_for_a_deployment() {

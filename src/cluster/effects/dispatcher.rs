@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use phalanx_actors::format::effects::{Change, EffectId, PendingEffect, Update, changes};
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
@@ -338,6 +339,7 @@ impl<'a> Dispatcher<'a> {
             let backlog = self.backlog_of(&entry);
             if let Err(reason) = result {
                 if !matches!(reason, Undeliverable::Behind) {
+                    let reason = reason.summary();
                     tracing::warn!(effect = %entry.id, %reason, "an effect is parked");
                 }
                 backlog.advance(&entry);
@@ -360,6 +362,10 @@ fn note(loops: &mut Loops, entry: &Entry, is_taken: bool) {
 fn new_commands(records: &[Record]) -> Option<Vec<PendingEffect>> {
     let mut commands = Vec::new();
     for record in records {
+        // Indexing either removes effects that the record does not name.
+        if erasure::is_tombstone(record) || erasure::purge(record).is_some() {
+            return None;
+        }
         for change in changes(record).ok()? {
             match change {
                 Change::Add(effect) if effect.delivery.timer.is_none() => commands.push(*effect),

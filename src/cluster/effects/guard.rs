@@ -16,10 +16,12 @@ pub(super) async fn apply(
 ) -> Result<(JsonCommand, Precondition), RequestError> {
     let read = |stream| async move {
         let (answer, _) = Box::pin(router.read_fresh(&stream, within)).await;
-        answer.map(|answer| match answer {
-            Answer::State(view) => Some(view.state),
-            _ => None,
-        })
+        match answer {
+            Ok(Answer::State(view)) => Ok(Some(view.state)),
+            Err(error) if !error.is_erased() => Err(error),
+            // An erased aggregate has the default state, like one without events.
+            Ok(_) | Err(_) => Ok(None),
+        }
     };
     let (source, delivery) = (&effect.id.source, &effect.delivery);
     router.types().apply_guard(source, delivery, read).await

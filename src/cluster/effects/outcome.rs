@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::{Record, hash_key};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _, JournalError};
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 
 use super::client::{Call, EffectsClient, internal, unreadable};
 use super::service::Effects;
+use crate::timeline::record_at;
 
 /// Records that one waiting request follows at the same time.
 const CONCURRENT_STEPS: usize = 16;
@@ -321,7 +323,7 @@ async fn report(
         return Ok(Report::Receipt(code));
     }
     let mut sent = Vec::new();
-    for change in effects::changes(&record).map_err(internal)? {
+    for change in changes_of(service, shard, &record).await? {
         let Change::Add(effect) = change else {
             continue;
         };
@@ -339,7 +341,9 @@ async fn report(
         sent.push(Sent::of(*effect));
     }
     let types = service.deliverer.router.types();
-    let is_named = names_events && types.get(record.stream.aggregate_type()).is_some();
+    let is_named = names_events
+        && !erasure::is_erased(&record)
+        && types.get(record.stream.aggregate_type()).is_some();
     let events = is_named
         .then(|| types.events(shard, &record).ok())
         .flatten();
@@ -349,6 +353,21 @@ async fn report(
         names: events.map(|all| all.iter().map(|it| it.event_type.to_string()).collect()),
         sent,
     })
+}
+
+/// The effects of an erased aggregate are still delivered, so they are read from behind its stub.
+async fn changes_of(
+    service: &Effects,
+    shard: ShardId,
+    record: &Record,
+) -> Result<Vec<Change>, Failure> {
+    let mut unhidden = None;
+    if erasure::is_erased(record) {
+        let feed = service.journal.unhidden_feed();
+        let read = Box::pin(record_at(&*feed, shard, record.first_position)).await;
+        unhidden = read.map_err(unreadable)?;
+    }
+    effects::changes(unhidden.as_ref().unwrap_or(record)).map_err(internal)
 }
 
 pub(super) async fn record_of(

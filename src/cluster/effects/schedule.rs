@@ -189,4 +189,9 @@ impl Aggregate for Schedule {
             (ScheduleEvent::Sent {} | ScheduleEvent::Finished { .. }, _) => {}
         }
     }
+
+    /// The purge of its target erases it.
+    fn erase(_: &ScheduleState, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
+        Ok(())
+    }
 }

@@ -36,6 +36,11 @@ impl RequestError {
         }
     }
 
+    /// See [`Failure::is_erased`].
+    pub(crate) fn is_erased(&self) -> bool {
+        matches!(self, Self::Plain(failure) if failure.is_erased())
+    }
+
     /// Takes the failure out of an answer. `Ok` never holds [`Answer::Failed`].
     pub(crate) fn check(answer: Answer) -> Result<Answer, Self> {
         match answer {

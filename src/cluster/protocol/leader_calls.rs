@@ -3,7 +3,7 @@
 //! They share `CallKind::Query` with forwarded view queries, whose first byte is the envelope's.
 //!
 //! ```text
-//! call    'L' | shard, service (bincode) | request
+//! call    'L' | shard, service (bincode) | request        with 'M', from protocol 8 on: to any member
 //! answer  0 | response        or        1 + the failure's index in KINDS | detail
 //! ```
 
@@ -13,6 +13,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Failure, FailureKind};
 
 const MARKER: u8 = b'L';
+const MEMBER_MARKER: u8 = b'M';
 
 /// Append only.
 const KINDS: [FailureKind; 12] = [
@@ -39,11 +40,24 @@ pub(crate) struct LeaderCall {
 }
 
 pub(crate) fn is_call(message: &[u8]) -> bool {
-    message.first() == Some(&MARKER)
+    message.first() == Some(&MARKER) || is_member_call(message)
+}
+
+/// Whether a call is for the receiver itself, whichever node leads the shard.
+pub(crate) fn is_member_call(message: &[u8]) -> bool {
+    message.first() == Some(&MEMBER_MARKER)
 }
 
 pub(crate) fn call(call: &LeaderCall) -> Result<Bytes, CodecError> {
-    let mut message = vec![MARKER];
+    marked(MARKER, call)
+}
+
+pub(crate) fn member_call(call: &LeaderCall) -> Result<Bytes, CodecError> {
+    marked(MEMBER_MARKER, call)
+}
+
+fn marked(marker: u8, call: &LeaderCall) -> Result<Bytes, CodecError> {
+    let mut message = vec![marker];
     codec::append(&mut message, &(call.shard, &call.service))?;
     message.extend_from_slice(&call.request);
     Ok(message.into())
@@ -96,6 +110,10 @@ mod tests {
         let message = call(&sent).unwrap();
         assert_eq!(&message[..], b"L\x03\x07effectsxy");
         assert_eq!(read_call(&message).unwrap(), sent);
+        let to_member = member_call(&sent).unwrap();
+        assert_eq!(&to_member[..], b"M\x03\x07effectsxy");
+        assert_eq!(read_call(&to_member).unwrap(), sent);
+        assert!(is_call(&to_member) && is_member_call(&to_member) && !is_member_call(&message));
         assert_eq!(read_answer(&answer(&Ok(sent.request))).unwrap(), "xy");
         let failed = answer(&Err(Failure::new(FailureKind::NoLeader, "no")));
         assert_eq!(&failed[..], b"\x06no");

@@ -254,6 +254,8 @@ impl Inner {
         let max_bytes = usize::try_from(max_bytes)
             .unwrap_or(usize::MAX)
             .min(PAGE_BYTES);
+        // Before the read, so that the records hide every aggregate that is erased up to it.
+        let committed = self.local.committed_position(shard);
         let mut cursor = FeedCursor::after(shard, after);
         let read = self.local.fetch_committed(&mut cursor, max_bytes);
         let mut records = read.await?;
@@ -264,7 +266,7 @@ impl Inner {
             bytes > max_bytes
         });
         records.truncate(too_many.map_or(records.len(), |kept| kept.max(1)));
-        let committed = self.local.committed_position(shard);
+        let committed = committed.max(records.last().map_or(0, Record::last_position));
         let answer = RecordsResponse { committed, records };
         Ok(protocol::records(&answer)?)
     }
@@ -381,11 +383,7 @@ impl Feed for ClusterFeed {
 
     fn hides_through(&self, shard: ShardId, position: u64) -> bool {
         if let Some(remote) = self.0.remote(shard) {
-            let mut state = remote.state.lock();
-            if position > state.floor {
-                state.floor = position;
-                state.pages.clear();
-            }
+            remote.state.lock().raise_floor(position);
         }
         self.0.copies.copy(shard) != ReplicaState::Full
             || self.0.local.hides_through(shard, position)

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 use super::forwarding::superseded;
 use super::{Cluster, Router};
 use crate::cluster::protocol::leader_calls::{self, LeaderCall};
-use crate::net::handshake::PROTOCOL_WITH_FORMAT_2;
+use crate::net::NodeId;
+use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
 use crate::net::rpc::transport::{CallError, CallKind, Lane};
 
 /// The pause between two attempts at a call.
@@ -40,6 +41,16 @@ pub(crate) trait LeaderService: Debug + Send + Sync + 'static {
         leadership: Leadership,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Failure>>;
+
+    /// Answers a call about a shard to this member, whether or not it leads the shard.
+    fn call_member(
+        self: Arc<Self>,
+        _shard: ShardId,
+        _request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        let failure = Failure::new(FailureKind::Internal, "only a leader answers this service");
+        Box::pin(std::future::ready(Err(failure)))
+    }
 
     /// Stores what the next leader should know, before this one transfers the shard. It may be cut short,
     /// and the transfer may fail.
@@ -145,9 +156,44 @@ impl Router {
         }
     }
 
+    /// Calls a service on one member, once. See [`LeaderService::call_member`].
+    ///
+    /// # Errors
+    /// The service's own failure, or [`FailureKind::NotReady`] when the member did not answer in time.
+    pub(crate) async fn call_member(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        service: &str,
+        request: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, Failure> {
+        let call = LeaderCall {
+            shard,
+            service: service.to_owned(),
+            request,
+        };
+        let unanswered =
+            || Failure::new(FailureKind::NotReady, format!("node {node} did not answer"));
+        if node == self.node_id() {
+            let answer = tokio::time::timeout(within, self.call_this_member(&call)).await;
+            return answer.unwrap_or_else(|_| Err(unanswered()));
+        }
+        let cluster = self.0.cluster.as_ref().filter(|it| it.reaches(node));
+        let peers = &cluster.ok_or_else(unanswered)?.peers;
+        if peers.protocol(node) < PROTOCOL_WITH_FORMAT_3 {
+            return Err(Failure::format_gate());
+        }
+        let message = leader_calls::member_call(&call)
+            .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+        let answer = peers.call(node, Lane::Bulk, CallKind::Query, message, within);
+        leader_calls::read_answer(&answer.await.map_err(|_| unanswered())?)
+    }
+
     /// Answers another member's call.
     pub(crate) async fn receive_leader_call(&self, message: &Bytes) -> Bytes {
         let answer = match leader_calls::read_call(message) {
+            Ok(call) if leader_calls::is_member_call(message) => self.call_this_member(&call).await,
             Ok(call) => self.call_here(&call).await,
             Err(error) => Err(Failure::new(FailureKind::Internal, error.to_string())),
         };
@@ -175,19 +221,30 @@ impl Router {
     async fn call_here(&self, call: &LeaderCall) -> Result<Bytes, Failure> {
         let not_led = || no_leader(format!("shard {} has no leader now", call.shard));
         let leadership = self.0.model.leadership(call.shard).ok_or_else(not_led)?;
-        let service = {
-            let services = self.0.leader_services.read();
-            services.get(call.service.as_str()).and_then(Weak::upgrade)
-        };
-        let service = service.ok_or_else(|| {
-            let detail = format!("node {} does not run `{}`", self.node_id(), call.service);
-            Failure::new(FailureKind::NotReady, detail)
-        })?;
+        let service = self.service(&call.service)?;
         tokio::select! {
             biased;
             answer = service.call(leadership.clone(), call.request.clone()) => answer,
             () = leadership.ended() => Err(not_led()),
         }
+    }
+
+    async fn call_this_member(&self, call: &LeaderCall) -> Result<Bytes, Failure> {
+        let service = self.service(&call.service)?;
+        service.call_member(call.shard, call.request.clone()).await
+    }
+
+    fn service(&self, name: &str) -> Result<Arc<dyn LeaderService>, Failure> {
+        let service = self
+            .0
+            .leader_services
+            .read()
+            .get(name)
+            .and_then(Weak::upgrade);
+        service.ok_or_else(|| {
+            let detail = format!("node {} does not run `{name}`", self.node_id());
+            Failure::new(FailureKind::NotReady, detail)
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each becomes the request's `traceparent`, so the events store that of `commit`. A request without
 //! one, as the node's own are, starts no trace.
 
+use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
@@ -71,6 +72,10 @@ pub(super) fn record(span: &mut Span, result: &OperationResult) {
         Ok(Reply::Answer(answer)) => of_command(span, answer),
         Ok(Reply::Transaction(answer)) => of_transaction(span, answer),
         Ok(Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. }) => None,
+        Err(error) if error.is_erased() => {
+            span.set("phalanx.rejection", ERASED_CODE);
+            Some("rejected")
+        }
         Err(error) => Some(failed(span, error.kind())),
     };
     if let Some(outcome) = outcome {

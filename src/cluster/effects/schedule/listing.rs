@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
@@ -16,12 +17,15 @@ use tokio::time::Instant;
 
 use super::Schedule;
 use crate::cluster::effects::client::{Call, Cursor, EffectsClient, unreadable};
+use crate::cluster::effects::delivery;
 use crate::journal::{EffectRange, Journal, queue_key};
 
 /// Rows that are read at once.
 const PAGE_ROWS: usize = 256;
 /// Bytes of bodies after which a leader answers with what it has found.
 const PAGE_BYTES: usize = 256 << 10;
+/// Targets that one listing reads at the same time.
+const CONCURRENT_READS: usize = 16;
 /// The time after which a leader answers with what it has found.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 
@@ -89,14 +93,33 @@ pub(crate) async fn list(
         merged.extend(next.map(|place| ((place, shard), None)));
     }
     merged.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    let mut page = Vec::new();
+    let (mut page, mut next) = (Vec::new(), None);
     for ((key, shard), scheduled) in merged {
-        match scheduled.filter(|_| page.len() < limit) {
-            Some(scheduled) => page.push(scheduled),
-            None => return Ok((page, Some(Cursor { shard, key }))),
-        }
+        let Some(scheduled) = scheduled.filter(|_| page.len() < limit) else {
+            next = Some(Cursor { shard, key });
+            break;
+        };
+        page.push(scheduled);
     }
-    Ok((page, None))
+    let checks = stream::iter(page).map(|scheduled| unless_erased(client, scheduled));
+    let page: Vec<Option<Scheduled>> = checks.buffered(CONCURRENT_READS).try_collect().await?;
+    Ok((page.into_iter().flatten().collect(), next))
+}
+
+/// Leaves out a schedule of format 2 whose target is erased. Its own leader cannot tell, unless they share a shard.
+async fn unless_erased(
+    client: EffectsClient<'_>,
+    scheduled: Scheduled,
+) -> Result<Option<Scheduled>, Failure> {
+    if schedule_id::group(&scheduled.schedule).is_some() {
+        return Ok(Some(scheduled));
+    }
+    let (answer, _) = Box::pin(client.router.read_fresh(&scheduled.target, client.within)).await;
+    match answer {
+        Err(error) if error.is_erased() => Ok(None),
+        Err(error) if delivery::passes(error.kind()) => Err(error.into()),
+        Ok(_) | Err(_) => Ok(Some(scheduled)),
+    }
 }
 
 /// Searches the queues of a shard that this node leads.
@@ -157,7 +180,11 @@ async fn matching(
         return Ok(None);
     }
     let loaded = fold::load::<Schedule>(journal, shard, schedule, Bound::NEWEST).await;
-    let state = loaded.map_err(unreadable)?.0.state;
+    let state = match loaded {
+        Ok((folded, _)) => folded.state,
+        Err(error) if error.is_erased() => return Ok(None),
+        Err(error) => return Err(unreadable(error)),
+    };
     // Its timer stays for a moment after its command is sent, and that after its end.
     if state.has_ended() || state.is_sent == effect.delivery.timer.is_some() {
         return Ok(None);
@@ -166,7 +193,12 @@ async fn matching(
         passes(&filter.aggregate_type, it.target.aggregate_type())
             && passes(&filter.aggregate_id, it.target.id())
     });
-    Ok(command.map(|command| Scheduled {
+    let Some(command) = command else {
+        return Ok(None);
+    };
+    let target = command.target.clone();
+    let is_erased = journal.read(move |it| it.is_erased(shard, &target)).await;
+    Ok((!is_erased.map_err(unreadable)?).then(|| Scheduled {
         schedule: schedule.clone(),
         target: command.target,
         command: command.command,

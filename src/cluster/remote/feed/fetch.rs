@@ -7,13 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
 use super::pages::fit;
 use super::{Inner, Remote, State};
-use crate::cluster::protocol::{self, RecordsRequest};
+use crate::cluster::protocol::{self, RecordsRequest, RecordsResponse};
 use crate::cluster::remote::error::RemoteError;
 use crate::net::NodeId;
 use crate::net::rpc::transport::{CallKind, Lane};
@@ -54,16 +55,21 @@ impl Inner {
         let Some(remote) = self.remote(shard) else {
             return;
         };
-        let floor = remote.state.lock().floor;
-        let records = self.fetch_from_somebody(shard, remote, after).await;
+        let answer = self.fetch_from_somebody(shard, remote, after).await;
         let mut state = remote.state.lock();
         // Their member may be below a floor that was raised meanwhile. The readers then ask again.
-        if let Some(records) = records.filter(|_| state.floor == floor) {
+        let answer = answer.filter(|answer| answer.committed >= state.floor);
+        if let Some(RecordsResponse { committed, records }) = answer {
+            if let Some(tombstone) = records.iter().rfind(|it| erasure::is_tombstone(it)) {
+                state.raise_floor(tombstone.last_position());
+            }
             self.metrics.fetched(&records);
             // They may go beyond what their member had told before.
             let last = records.last().map_or(after, Record::last_position);
             state.known = state.known.max(last);
-            state.pages.insert(after, records, self.shard_bytes);
+            state
+                .pages
+                .insert(after, records, committed, self.shard_bytes);
         }
         state.fetching.remove(&after);
         drop(state);
@@ -75,7 +81,7 @@ impl Inner {
         shard: ShardId,
         remote: &Remote,
         after: u64,
-    ) -> Option<Vec<Record>> {
+    ) -> Option<RecordsResponse> {
         loop {
             let choice = remote.state.lock().choose(shard, after);
             let member = match choice {
@@ -87,13 +93,13 @@ impl Inner {
                 Choice::Nobody => return None,
             };
             match self.fetch_from(member, shard, after).await {
-                Ok(records) => {
+                Ok(answer) => {
                     let mut state = remote.state.lock();
                     state.blamed.remove(&member);
                     if state.source.replace(member).is_some_and(|s| s != member) {
                         self.metrics.switched();
                     }
-                    return Some(records);
+                    return Some(answer);
                 }
                 Err(reason) => {
                     tracing::debug!(shard, after, member, %reason, "failed to fetch events from a member");
@@ -109,7 +115,7 @@ impl Inner {
         member: NodeId,
         shard: ShardId,
         after: u64,
-    ) -> Result<Vec<Record>, RemoteError> {
+    ) -> Result<RecordsResponse, RemoteError> {
         let question = RecordsRequest {
             shard,
             after,
@@ -123,7 +129,7 @@ impl Inner {
         // A member that has crashed since it told its head may be behind again.
         let floor = self.remote(shard).map_or(0, |it| it.state.lock().floor);
         if answer.committed >= floor && fit(after, &answer.records) {
-            Ok(answer.records)
+            Ok(answer)
         } else {
             let committed = answer.committed;
             Err(RemoteError::MissingRecords { committed })
@@ -132,6 +138,14 @@ impl Inner {
 }
 
 impl State {
+    /// From now on, every record that is read hides the aggregates that are erased up to `position`.
+    pub(super) fn raise_floor(&mut self, position: u64) {
+        if position > self.floor {
+            self.floor = position;
+            self.pages.retain_current(position);
+        }
+    }
+
     /// The position beyond which a replica must have committed, to serve a reader at `after`.
     pub(super) fn must_exceed(&self, after: u64) -> u64 {
         after.max(self.floor.saturating_sub(1))

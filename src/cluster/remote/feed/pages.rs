@@ -2,15 +2,22 @@
 //!
 //! Records with a gap between them are rejected. Invariant: a read after a position starts at the
 //! very next position.
+//!
+//! A page may hold an aggregate that has been erased since it was fetched. So it stays only while the
+//! records that were committed after it pass through here too, where a tombstone is noticed.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use phalanx_actors::format::record::Record;
+use tokio::time::Instant;
 
 /// Pages of one shard that are kept at most: at the end of the log they are short.
 const MAX_PAGES: usize = 64;
 /// What a record weighs besides its bytes.
 const RECORD_BYTES: usize = 160;
+/// The time that readers have to fetch newly committed records, before older pages expire.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The cached pages of one shard's remote records.
 #[derive(Debug, Default)]
@@ -20,6 +27,8 @@ pub(crate) struct Pages {
     bytes: usize,
     /// Of the next page.
     number: u64,
+    /// When pages last expired, and the position that was known to be committed then.
+    checked: Option<(Instant, u64)>,
 }
 
 #[derive(Debug)]
@@ -28,6 +37,8 @@ struct Page {
     last: u64,
     bytes: usize,
     number: u64,
+    /// The page hides every aggregate whose tombstone lies up to this position.
+    current_through: u64,
 }
 
 impl Pages {
@@ -59,10 +70,22 @@ impl Pages {
     }
 
     /// Keeps records that [`fit`] behind a position, and forgets the oldest ones beyond `most_bytes`.
-    pub(super) fn insert(&mut self, after: u64, records: Vec<Record>, most_bytes: usize) {
+    /// Their source had `committed` this much. For a tombstone among them, call [`Self::retain_current`] first.
+    pub(super) fn insert(
+        &mut self,
+        after: u64,
+        records: Vec<Record>,
+        committed: u64,
+        most_bytes: usize,
+    ) {
         let Some(last) = records.last().map(Record::last_position) else {
             return;
         };
+        for page in self.pages.values_mut() {
+            if (after..last).contains(&page.current_through) {
+                page.current_through = last;
+            }
+        }
         let weight = |record: &Record| record.bytes.len() + RECORD_BYTES;
         let bytes = records.iter().map(weight).sum();
         let page = Page {
@@ -70,6 +93,7 @@ impl Pages {
             last,
             bytes,
             number: self.number,
+            current_through: committed.max(last),
         };
         self.number += 1;
         self.bytes += bytes;
@@ -86,6 +110,23 @@ impl Pages {
             };
             self.bytes -= page.bytes;
         }
+    }
+
+    /// Forgets the pages that may have missed a tombstone. `known` is the newest committed position.
+    pub(super) fn expire(&mut self, known: u64) {
+        if let Some((at, position)) = self.checked {
+            if at.elapsed() < CHECK_INTERVAL {
+                return;
+            }
+            self.retain_current(position);
+        }
+        self.checked = Some((Instant::now(), known));
+    }
+
+    /// Forgets the pages that may show an aggregate whose tombstone lies up to `position`.
+    pub(super) fn retain_current(&mut self, position: u64) {
+        (self.pages).retain(|_, page| page.current_through >= position);
+        self.bytes = self.pages.values().map(|page| page.bytes).sum();
     }
 
     /// Forgets everything.

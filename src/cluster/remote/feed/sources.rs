@@ -148,6 +148,8 @@ impl Inner {
             if !state.is_followed(copy) || !state.heads.is_empty() {
                 state.informed = now;
             }
+            let known = state.known;
+            state.pages.expire(known);
             informed = informed.into_iter().chain(state.informed).min();
             drop(state);
             if before.get(copies.len()) != Some(&copy) {

@@ -1,5 +1,6 @@
 //! Readers of a feed while members die, lose their copies, fall behind, and tell nonsense.
 
+mod erasure;
 mod sources;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -234,7 +235,10 @@ impl World {
     }
 
     fn unstarted(records: usize, committed: usize, own: ReplicaState) -> Self {
-        let history = history(records);
+        Self::with_history(history(records), committed, own)
+    }
+
+    fn with_history(history: Arc<[Record]>, committed: usize, own: ReplicaState) -> Self {
         let member = |id| (id, Member::new(&history, committed, ReplicaState::Full));
         let net = Net(MEMBERS.map(member).into());
         let own = Member::new(&history, 0, own);
@@ -455,7 +459,7 @@ fn what_does_not_follow_is_refused_and_what_is_kept_is_bounded() {
         let after = at
             .checked_sub(1)
             .map_or(0, |at| history[at].last_position());
-        pages.insert(after, history[at..at + 10].to_vec(), 20_000);
+        pages.insert(after, history[at..at + 10].to_vec(), 0, 20_000);
         assert!(pages.bytes() <= 20_000 && pages.covers(after));
         let (one, last) = pages.read(after, 1).unwrap();
         assert_eq!((one.len(), last), (1, history[at].last_position()));
