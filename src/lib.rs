@@ -72,6 +72,8 @@ pub mod cluster;
 mod compat;
 pub mod domain;
 #[doc(hidden)]
+pub mod erasure;
+#[doc(hidden)]
 pub mod http;
 #[doc(hidden)]
 pub mod journal;
@@ -138,6 +140,11 @@ mod evolution {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/outbox.md")]
 mod public_events {}
+
+/// And the cascade in this one.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/erasure.md")]
+mod personal_data {}
 
 /// And the inbox in this one.
 #[cfg(doctest)]

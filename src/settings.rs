@@ -42,6 +42,7 @@ pub use self::sections::backup::BackupSettings;
 pub use self::sections::calls::CallSettings;
 pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode};
 pub use self::sections::effects::EffectSettings;
+pub use self::sections::erasure::ErasureSettings;
 pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};
 pub use self::sections::inboxes::InboxSettings;
 pub use self::sections::journal::JournalSettings;

@@ -222,6 +222,14 @@ groups:
           summary: "{{ $value }} effects of {{ $labels.job }} are pending."
           runbook: docs/runbook.md#effects
 
+      - alert: PhalanxPurgeStuck
+        expr: max by (job) (phalanx_purge_running_seconds) > 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A purge of {{ $labels.job }} has run for {{ $value | humanizeDuration }}: erased data is still stored."
+          runbook: docs/runbook.md#purges
+
       - alert: PhalanxSubscriptionLagging
         expr: max by (job, subscription) (phalanx_subscription_lag_seconds) > 300
         for: 5m

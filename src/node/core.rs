@@ -20,8 +20,8 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::care::copied;
 use super::care::snapshots::Snapshotter;
+use super::care::{copied, purge};
 use super::repair::Repair;
 use super::replicas::NodeReplicas;
 use super::routing::Routing;
@@ -38,6 +38,7 @@ use crate::cluster::remote::streams::ClusterStreams;
 use crate::cluster::routing::Router;
 #[doc(hidden)]
 pub use crate::compat::node::core::Ground;
+use crate::erasure::{self, ErasureDeps};
 use crate::journal::Journal;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
@@ -95,10 +96,24 @@ impl Core {
     /// # Errors
     /// When a shard's actor cannot be started.
     pub async fn start(settings: &Settings, deps: CoreDeps) -> Result<Self, NodeError> {
-        Self::start_guarded(settings, &ExtraSettings::default(), deps, None).await
+        let extra = ExtraSettings::default();
+        let (journal, clock) = (deps.journal.clone(), Arc::clone(&deps.clock));
+        let mut core = Box::pin(Self::start_guarded(settings, &extra, deps, None)).await?;
+        let deps = ErasureDeps {
+            router: core.router.clone(),
+            manager: Arc::clone(&core.steward),
+            journal,
+            clock,
+            backup: None,
+            views: None,
+            unused_views: None,
+        };
+        core.background.extend(erasure::start(&extra.erasure, deps));
+        Ok(core)
     }
 
-    /// As [`Self::start`]. It founds a cluster only if `guard` has no objection.
+    /// As [`Self::start`], but the caller starts the purges, which need its views and backup. It founds a cluster
+    /// only if `guard` has no objection.
     pub(super) async fn start_guarded(
         settings: &Settings,
         extra: &ExtraSettings,
@@ -233,6 +248,8 @@ impl Core {
         let interval = settings.actors.snapshot_every_events;
         let snapshotter = Snapshotter::new(deps.journal.clone(), model.clone(), interval);
         background.push(tasks.spawn("snapshots", snapshotter.run()));
+        let purging = purge::run(deps.journal.clone(), extra.erasure.bytes_per_second);
+        background.push(tasks.spawn("replica-purge", purging));
         background.push(tasks.spawn(
             "damage-watch",
             watch_health(

@@ -9,6 +9,7 @@ use crate::auth::audit::Audit;
 use crate::cluster::effects::calls::outcomes::CallLog;
 use crate::cluster::effects::schedule::Schedule;
 use crate::cluster::membership::members::Members;
+use crate::erasure::PurgeRequest;
 use crate::outbox::OutboxLog;
 
 pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError> {
@@ -20,5 +21,6 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<CallLog>()?;
     types.register_hidden::<OutboxLog>()?;
     types.register_hidden::<ShapeLog>()?;
+    types.register_hidden::<PurgeRequest>()?;
     Ok(())
 }

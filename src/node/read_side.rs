@@ -12,9 +12,11 @@ use phalanx_actors::replay::ports::{Feed, Streams};
 use super::NodeError;
 use super::core::Core;
 use super::shapes::Held;
+use crate::erasure::UnusedViews;
 use crate::journal::Journal;
 use crate::projection::{
-    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, discard_if_ahead,
+    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, Views,
+    discard_if_ahead,
 };
 use crate::settings::Settings;
 use crate::settings::values::roles::Role;
@@ -32,6 +34,14 @@ pub(super) fn remove_files(data_dir: &std::path::Path) -> std::io::Result<()> {
         crate::util::files::remove_if_present(&data_dir.join(format!("{FILE}{suffix}")))?;
     }
     Ok(())
+}
+
+/// The files that a purge must delete, unless `views` keep their rows there.
+pub(super) fn unused_files(settings: &Settings, views: Option<&Views>) -> Option<UnusedViews> {
+    views.is_none_or(Views::is_shared).then(|| UnusedViews {
+        data_dir: settings.node.data_dir.clone(),
+        remove: remove_files,
+    })
 }
 
 /// The committed events of all shards: of the journal alone where there are no other members.

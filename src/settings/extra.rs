@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use figment::value::{Dict, Value};
 use serde::{Deserialize, Serialize};
 
-use super::{AppSettings, CallSettings, ExtraHttpSettings, InboxSettings, Settings};
+use super::{
+    AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, InboxSettings, Settings,
+};
 
 /// The settings that [`Settings`] has no field for.
 ///
@@ -29,6 +31,8 @@ pub struct ExtraSettings {
     pub inboxes: BTreeMap<String, InboxSettings>,
     /// `[calls.NAME]`: the limits of calls, by name.
     pub calls: BTreeMap<String, CallSettings>,
+    /// `[erasure]`: the purge of erased aggregates.
+    pub erasure: ErasureSettings,
     #[cfg(test)]
     pub(crate) actors: tests::Section,
     #[cfg(test)]

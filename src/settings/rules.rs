@@ -112,6 +112,8 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("effects.max_per_command", 1, 100_000),
     ("effects.max_depth", 1, 1_000_000),
     ("effects.max_loop_width", 1, 40_000),
+    ("erasure.purge_interval_s", 1, 31_536_000),
+    ("erasure.bytes_per_second", 65_536, 10_737_418_240),
     ("projections.batch_bytes", 4096, 16_777_216),
     ("projections.commit_interval_ms", 0, 10_000),
     ("projections.unread_interval_ms", 0, 60_000),

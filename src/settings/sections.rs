@@ -6,6 +6,7 @@ pub(super) mod backup;
 pub(super) mod calls;
 pub(super) mod cluster;
 pub(super) mod effects;
+pub(super) mod erasure;
 pub(super) mod http;
 pub(super) mod inboxes;
 pub(super) mod journal;

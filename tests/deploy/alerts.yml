@@ -274,6 +274,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'phalanx_purge_running_seconds{job="phalanx-bad",shard="0"}', values: 86400+60x60 }
+      - { series: 'phalanx_purge_running_seconds{job="phalanx-ok",shard="0"}', values: 7200+60x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxPurgeStuck",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'phalanx_subscription_lag_seconds{job="phalanx-bad",subscription="billing"}', values: 0+60x60 }
       - { series: 'phalanx_subscription_lag_seconds{job="phalanx-ok",subscription="billing"}', values: 1x60 }
     promql_expr_test:

@@ -35,6 +35,8 @@ pub const ERASED_CODE: &str = "aggregate-erased";
 pub const REFUSED_CODE: &str = "erasure-refused";
 /// The rejection of an effect that would erase an aggregate without events.
 pub const NOT_FOUND_CODE: &str = "aggregate-not-found";
+/// The hidden type that holds a shard's running purge.
+pub const PURGE_REQUEST_TYPE: &str = "_purge";
 /// The most streams that one purge record lists.
 pub const MAX_PURGE_STREAMS: usize = 256;
 

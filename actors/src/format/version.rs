@@ -24,6 +24,7 @@ pub fn required(record: &Record) -> u32 {
         || is_new_sample
         || has_step_id
         || erasure::is_in(record)
+        || kind == erasure::PURGE_REQUEST_TYPE
         || calls::is_in(record)
         || schedule_id::group(&record.stream).is_some()
         || group::members(record) > 0

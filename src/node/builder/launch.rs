@@ -17,6 +17,7 @@ use crate::auth::Catalog;
 use crate::auth::usage::Pools;
 use crate::backup::{Backup, Store};
 use crate::client::Client;
+use crate::erasure::{self, ErasureDeps};
 use crate::http::{self, Callers, HttpApp, HttpLimits, Inboxes};
 use crate::journal::{Identity, Journal, JournalOptions, OpenError, Storage};
 use crate::net::handshake::PROTOCOL_MAX;
@@ -107,18 +108,36 @@ impl NodeBuilder {
                 feed: Arc::clone(&feed),
                 journal: Arc::new(journal.clone()),
                 streams: read_side::streams(&core),
-                clock,
+                clock: Arc::clone(&clock),
             };
             read_side::start(&settings, &projections, &journal, &timeline, missing, deps).await?
         };
         let outbox = outbox::start(&settings, &mut core, &journal, publications, sinks);
         let services = core.services();
         let mut background = core.background;
-        let (router, local) = (core.router.clone(), Arc::new(journal.clone()));
+        let (router, local) = (core.router.clone(), journal.unhidden_feed());
         let format = journal.shared_format_version();
-        let (backup, shippers) =
-            Backup::start(&settings, backup_store, router, local, timeline, format);
+        let (backup, shippers) = Backup::start(
+            &settings,
+            backup_store,
+            router,
+            local,
+            timeline,
+            format,
+            extra.erasure.bytes_per_second,
+        );
         background.extend(shippers);
+        let views = running.as_ref().map(|running| running.views().clone());
+        let deps = ErasureDeps {
+            router: core.router.clone(),
+            manager: Arc::clone(&core.steward),
+            journal: journal.clone(),
+            clock,
+            backup: Some(Arc::clone(&backup)),
+            unused_views: read_side::unused_files(&settings, views.as_ref()),
+            views,
+        };
+        background.extend(erasure::start(&extra.erasure, deps));
         background.extend(members.listen(services));
         let (refused, refusals) = mpsc::unbounded_channel();
         if core.router.has_peers() {

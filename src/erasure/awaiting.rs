@@ -1,0 +1,53 @@
+//! Reads the erased streams of a shard that no purge record lists, a page at a time.
+
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::request::Failure;
+
+use crate::cluster::effects::client::unreadable;
+use crate::journal::{EffectRange, ErasedStream, Journal};
+
+/// Streams that are read at once. Their names fit into a message between nodes.
+const PAGE_STREAMS: usize = 1024;
+
+/// One pass over those streams, in the order of their names.
+#[derive(Debug)]
+pub(super) struct Awaiting<'a> {
+    journal: &'a Journal,
+    shard: ShardId,
+    after: Option<StreamName>,
+}
+
+impl<'a> Awaiting<'a> {
+    pub(super) fn new(journal: &'a Journal, shard: ShardId) -> Self {
+        Self {
+            journal,
+            shard,
+            after: None,
+        }
+    }
+
+    /// `None` at the end.
+    pub(super) async fn next_page(&mut self) -> Result<Option<Vec<ErasedStream>>, Failure> {
+        let (shard, after) = (self.shard, self.after.clone());
+        let read =
+            move |journal: &Journal| journal.awaiting_purge(shard, after.as_ref(), PAGE_STREAMS);
+        let page = self.journal.read_blocking(read).await.map_err(unreadable)?;
+        let Some(last) = page.last() else {
+            return Ok(None);
+        };
+        self.after = Some(last.stream.clone());
+        Ok(Some(page))
+    }
+}
+
+/// Whether an effect of the stream is pending or parked. An erased stream gets no new one.
+pub(super) async fn has_effects(
+    journal: &Journal,
+    shard: ShardId,
+    stream: &StreamName,
+) -> Result<bool, Failure> {
+    let page = journal.fetch_effects(EffectRange::of_stream(shard, stream), 1);
+    let page = page.await.map_err(unreadable)?;
+    // The first may have been settled since the scan.
+    Ok(page.has_more || !page.effects.is_empty())
+}

@@ -1,0 +1,110 @@
+//! Reaches the purges of all shards from any node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, stream};
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::Failure;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::completion::ANSWER_TIMEOUT;
+use super::protocol::{CONCURRENT_SHARDS, Call, Located, ShardProgress, ask};
+use super::{Obstacle, Progress, Status};
+use crate::cluster::effects::client::EffectsClient;
+use crate::cluster::routing::Router;
+
+/// How far the purge of an aggregate is; `None` if it is not erased.
+///
+/// # Errors
+/// When the leader of its shard, or that of the membership, cannot be asked; and while a member may be unable to
+/// read data format 3.
+pub async fn status(
+    router: &Router,
+    stream: &StreamName,
+    within: Duration,
+) -> Result<Option<Status>, Failure> {
+    let deadline = Instant::now() + within;
+    EffectsClient { router, within }.require_format_3().await?;
+    let (shard, locate) = (stream.shard(router.shards()), Call::Locate(stream.clone()));
+    let records = match ask::<Located>(router, shard, &locate, left(deadline)).await? {
+        Located::NotErased => return Ok(None),
+        Located::Unlisted(waiting_for) => return Ok(Some(Status { waiting_for })),
+        Located::Listed(records) => records,
+    };
+    let check = |record: Position| async move {
+        let call = Call::Check {
+            position: record.number,
+            timeout: answer_timeout(deadline),
+        };
+        ask::<Vec<Obstacle>>(router, record.shard, &call, left(deadline)).await
+    };
+    let answers = try_join_all(records.into_iter().map(check)).await?;
+    let waiting_for = sorted(answers.into_iter().flatten());
+    Ok(Some(Status { waiting_for }))
+}
+
+/// Starts a purge of all aggregates that are erased now, and returns the number of those that waited for one. It
+/// goes on after a restart or a failover.
+///
+/// # Errors
+/// When a shard's leader cannot store the request; other shards may have started. Also while a member may be
+/// unable to read data format 3.
+pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
+    let deadline = Instant::now() + within;
+    EffectsClient { router, within }.require_format_3().await?;
+    let counts = ask_all::<u64>(router, &Call::Request, deadline).await?;
+    Ok(counts.into_iter().sum())
+}
+
+/// How far the purges of all shards are.
+///
+/// # Errors
+/// When a shard's leader cannot be asked, and while a member may be unable to read data format 3.
+pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
+    let deadline = Instant::now() + within;
+    EffectsClient { router, within }.require_format_3().await?;
+    // A member that hangs costs each group of shards its timeout.
+    let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
+    let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);
+    let shards = ask_all::<ShardProgress>(router, &Call::Progress { timeout }, deadline).await?;
+    let mut total = Progress {
+        shards: router.shards(),
+        ..Progress::default()
+    };
+    for shard in &shards {
+        total.erased += shard.erased;
+        total.due += shard.due;
+        total.blocked += shard.blocked;
+        total.shards_purged += u32::from(shard.waiting_for.is_empty());
+    }
+    total.waiting_for = sorted(shards.into_iter().flat_map(|shard| shard.waiting_for));
+    Ok(total)
+}
+
+/// The answers of all leaders, by shard. One shard's failure does not keep the call from the others.
+pub(super) async fn ask_all<T: DeserializeOwned>(
+    router: &Router,
+    call: &Call,
+    deadline: Instant,
+) -> Result<Vec<T>, Failure> {
+    let calls = stream::iter(0..router.shards());
+    let calls = calls.map(|shard| ask::<T>(router, shard, call, left(deadline)));
+    let answers: Vec<Result<T, Failure>> = calls.buffered(CONCURRENT_SHARDS).collect().await;
+    answers.into_iter().collect()
+}
+
+fn left(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
+/// Leaves the leader time to say that a member has not answered.
+fn answer_timeout(deadline: Instant) -> Duration {
+    ANSWER_TIMEOUT.min(left(deadline) / 2)
+}
+
+fn sorted(obstacles: impl Iterator<Item = Obstacle>) -> Vec<Obstacle> {
+    obstacles.collect::<BTreeSet<_>>().into_iter().collect()
+}

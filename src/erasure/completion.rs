@@ -1,0 +1,148 @@
+//! Finds out which members, and whether the backup, may still hold what a shard's purge records remove.
+//!
+//! Invariant: a member that has no log yet counts as purged only if it is outside the shard's Raft group after all
+//! have answered. Entries from before the purge may be on their way to it otherwise.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use phalanx_actors::names::ShardId;
+use phalanx_actors::request::Failure;
+
+use super::Obstacle;
+use super::protocol::{MemberState, SERVICE, decode, encode};
+use super::service::Service;
+use crate::net::NodeId;
+use crate::projection::Views;
+use crate::util::blocking;
+
+/// The longest time for the answer of a member or of the backup.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What the purge records up to `position` wait for, on the shard's leader. Asking also has members clean up what
+/// their discarded replicas have left, since they see no purge record.
+pub(super) async fn obstacles(
+    service: &Service,
+    shard: ShardId,
+    position: u64,
+    timeout: Duration,
+) -> Result<Vec<Obstacle>, Failure> {
+    let Some(last) = service.journal.last_purge(shard) else {
+        return Ok(Vec::new());
+    };
+    let position = position.min(last.position);
+    let members = Box::pin(members(service)).await?;
+    let ask = |node| ask(service, node, shard, position, timeout);
+    let answers = join_all(members.into_iter().map(ask));
+    let of_backup = Box::pin(backup_obstacles(service, shard, position, timeout));
+    let (answers, of_backup) = join(answers, of_backup).await;
+    let group = service.manager.group_members(shard);
+    let nodes = unpurged(&answers.into_iter().collect(), &group);
+    Ok(nodes.map(Obstacle::Node).chain(of_backup).collect())
+}
+
+/// The members that may hold data, those that are joining or leaving included.
+async fn members(service: &Service) -> Result<Vec<NodeId>, Failure> {
+    let (router, manager) = (&service.router, &service.manager);
+    if !router.has_peers() {
+        return Ok(vec![router.node_id()]);
+    }
+    let Some(members) = manager.current_members(router).await? else {
+        return Ok(manager.member_ids());
+    };
+    let has_started = |node: &NodeId| !members.is_silent(*node) || manager.reaches(*node);
+    Ok(members.nodes.keys().copied().filter(has_started).collect())
+}
+
+async fn ask(
+    service: &Service,
+    node: NodeId,
+    shard: ShardId,
+    position: u64,
+    timeout: Duration,
+) -> (NodeId, MemberState) {
+    let asked = async {
+        let request = encode(&position)?;
+        let answer = (service.router).call_member(node, shard, SERVICE, request, timeout);
+        decode::<MemberState>(&Box::pin(answer).await?)
+    };
+    (node, asked.await.unwrap_or(MemberState::Unpurged))
+}
+
+/// In ascending order.
+fn unpurged(
+    answers: &BTreeMap<NodeId, MemberState>,
+    group: &[NodeId],
+) -> impl Iterator<Item = NodeId> + use<> {
+    let mut nodes: BTreeSet<NodeId> = answers.keys().chain(group).copied().collect();
+    nodes.retain(|node| match answers.get(node) {
+        Some(MemberState::Purged) => false,
+        Some(MemberState::NoReplica) => group.contains(node),
+        Some(MemberState::Unpurged) | None => true,
+    });
+    nodes.into_iter()
+}
+
+async fn backup_obstacles(
+    service: &Service,
+    shard: ShardId,
+    position: u64,
+    timeout: Duration,
+) -> Vec<Obstacle> {
+    let Some(backup) = &service.backup else {
+        return Vec::new();
+    };
+    let Ok(purged) = backup.purged(shard, position, timeout).await else {
+        return vec![Obstacle::Backup];
+    };
+    let behind = (purged.through < position).then_some(Obstacle::Backup);
+    let timelines = purged.other_timelines.into_iter().map(Obstacle::Timeline);
+    behind.into_iter().chain(timelines).collect()
+}
+
+/// This member's answer about the purge records of a shard up to `position`.
+pub(super) async fn own_state(service: &Service, shard: ShardId, position: u64) -> MemberState {
+    // In this order: a log that begins in between must not pass for a purged one.
+    let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
+    let is_purged = service.journal.has_purged(shard, position)
+        && are_views_purged(service, shard, position).await;
+    match (is_purged, has_log) {
+        (false, _) => MemberState::Unpurged,
+        (true, true) => MemberState::Purged,
+        (true, false) => MemberState::NoReplica,
+    }
+}
+
+async fn are_views_purged(service: &Service, shard: ShardId, position: u64) -> bool {
+    if let Some(unused) = service.unused_views.clone()
+        && let Err(error) = blocking::run(move || unused.remove()).await
+    {
+        tracing::warn!(%error, "failed to delete the read models that this node no longer uses");
+        return false;
+    }
+    match &service.views {
+        Some(views) => purged_through(views, shard).await >= position,
+        None => true,
+    }
+}
+
+async fn purged_through(views: &Views, shard: ShardId) -> u64 {
+    let positions = views.purged_through().await;
+    let index = usize::try_from(shard).unwrap_or(usize::MAX);
+    positions.get(index).copied().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::MemberState::{NoReplica, Purged, Unpurged};
+    use super::*;
+
+    #[test]
+    fn a_member_of_the_group_is_purged_only_by_its_own_replica() {
+        let answers = [(1, Purged), (2, Unpurged), (3, NoReplica), (4, NoReplica)].into();
+        // Node 4 is a learner without an entry, and node 5 was added while the others answered.
+        let nodes: Vec<NodeId> = unpurged(&answers, &[1, 4, 5]).collect();
+        assert_eq!(nodes, [2, 4, 5]);
+    }
+}

@@ -1,0 +1,106 @@
+//! Writes the purge records of a shard.
+//!
+//! Invariant: an aggregate is listed only after its effects have settled, and not before its schedules.
+
+use phalanx_actors::format::erasure::MAX_PURGE_STREAMS;
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+
+use super::awaiting::{Awaiting, has_effects};
+use super::request::RequestState;
+use super::service::Service;
+use crate::outbox;
+use crate::util::failpoints::crash_point;
+
+/// Streams on their way into purge records.
+#[derive(Debug)]
+pub(super) struct Listing<'a> {
+    service: &'a Service,
+    leadership: &'a Leadership,
+    /// The purge records of other shards that list schedules of these streams.
+    dependencies: Vec<Position>,
+    streams: Vec<StreamName>,
+    /// Streams that are in records by now.
+    listed: usize,
+}
+
+impl<'a> Listing<'a> {
+    pub(super) fn new(
+        service: &'a Service,
+        leadership: &'a Leadership,
+        dependencies: Vec<Position>,
+    ) -> Self {
+        Self {
+            service,
+            leadership,
+            dependencies,
+            streams: Vec::new(),
+            listed: 0,
+        }
+    }
+
+    /// Adds all erased schedules. Their effects go to an erased target, and are dropped with them.
+    pub(super) async fn add_schedules(&mut self) -> Result<(), Failure> {
+        self.leadership.barrier().await?;
+        let mut awaiting = Awaiting::new(&self.service.journal, self.leadership.shard());
+        while let Some(page) = awaiting.next_page().await? {
+            for erased in page {
+                if erased.stream.aggregate_type() == SCHEDULE_TYPE {
+                    self.add(erased.stream).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the aggregates of a purge. Returns the number of those that still wait for their effects.
+    pub(super) async fn add_aggregates(&mut self, request: &RequestState) -> Result<u64, Failure> {
+        let (service, shard) = (self.service, self.leadership.shard());
+        let (mut awaiting, mut blocked) = (Awaiting::new(&service.journal, shard), 0);
+        while let Some(page) = awaiting.next_page().await? {
+            for erased in page {
+                if !request.includes(&erased) || erased.stream.aggregate_type() == SCHEDULE_TYPE {
+                    continue;
+                }
+                if has_effects(&service.journal, shard, &erased.stream).await? {
+                    blocked += 1;
+                } else {
+                    self.add(erased.stream).await?;
+                }
+            }
+        }
+        Ok(blocked)
+    }
+
+    /// Writes the rest, and returns the number of all streams.
+    pub(super) async fn finish(mut self) -> Result<usize, Failure> {
+        if !self.streams.is_empty() {
+            self.write().await?;
+        }
+        Ok(self.listed)
+    }
+
+    async fn add(&mut self, stream: StreamName) -> Result<(), Failure> {
+        self.streams.push(stream);
+        if self.streams.len() == MAX_PURGE_STREAMS {
+            self.write().await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self) -> Result<(), Failure> {
+        if self.listed == 0 {
+            let shard = self.leadership.shard();
+            Box::pin(outbox::prepare_purge(&self.service.router, shard)).await?;
+        }
+        let streams = std::mem::take(&mut self.streams);
+        let count = streams.len();
+        crash_point!("erasure::before_record");
+        (self.leadership.purge(streams, self.dependencies.clone())).await?;
+        crash_point!("erasure::after_record");
+        self.listed += count;
+        Ok(())
+    }
+}

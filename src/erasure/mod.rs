@@ -1,0 +1,89 @@
+//! Starts the purge of erased aggregates, and tells how far it is.
+//!
+//! A shard's leader decides what is purged, and writes that into its log. Replicas, views and the backup find
+//! those records by themselves.
+//!
+//! ```text
+//! tombstone --interval, or purge_now--> request --schedules erased, effects settled--> purge record
+//!                                       status: asks every member, and the backup <--------'
+//! ```
+//!
+//! Invariant: whether an aggregate is purged is asked and never stored, and no answer counts as "not yet".
+
+mod awaiting;
+mod client;
+mod completion;
+mod listing;
+mod metrics;
+mod protocol;
+mod purger;
+mod request;
+mod schedules;
+mod service;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::client::{progress, purge_now, status};
+pub(crate) use self::request::PurgeRequest;
+pub(crate) use self::service::{ErasureDeps, UnusedViews, start};
+use crate::net::NodeId;
+
+/// How far the purge of one erased aggregate is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// Sorted. The aggregate is purged if it is empty.
+    pub waiting_for: Vec<Obstacle>,
+}
+
+/// What a purge waits for.
+// It travels between nodes in bincode: never reorder its variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// No purge record lists the aggregate yet.
+    Purge,
+    /// An effect of the aggregate is pending or parked.
+    Effects,
+    /// This member may still hold data in its log or its views, or does not answer.
+    Node(NodeId),
+    /// The backup may still hold data, or cannot be reached.
+    Backup,
+    /// The backup has the folder of this other timeline, which only an operator deletes.
+    Timeline(u64),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Purge => f.write_str("purge"),
+            Self::Effects => f.write_str("effects"),
+            Self::Node(node) => write!(f, "node-{node}"),
+            Self::Backup => f.write_str("backup"),
+            Self::Timeline(timeline) => write!(f, "timeline-{timeline}"),
+        }
+    }
+}
+
+/// How far the purges of the whole cluster are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// Erased aggregates that wait for the next purge.
+    pub erased: u64,
+    /// Aggregates of the running purge that no purge record lists yet.
+    pub due: u64,
+    /// Aggregates of the running purge whose effects have not settled. They are not part of `due`.
+    pub blocked: u64,
+    /// The number of shards.
+    pub shards: u32,
+    /// Those in which no purge is running.
+    pub shards_purged: u32,
+    /// Sorted. Every purge that has started is complete if it is empty.
+    pub waiting_for: Vec<Obstacle>,
+}
+
+#[cfg(test)]
+mod tests;

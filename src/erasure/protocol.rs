@@ -1,0 +1,142 @@
+//! The messages about erasures between nodes, from protocol 8 on. They travel in bincode: never reorder variants
+//! or fields.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_actors::format::codec;
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::request::Failure;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Obstacle;
+use crate::cluster::effects::client::internal;
+use crate::cluster::routing::Router;
+
+pub(super) const SERVICE: &str = "erasure";
+
+/// Shards that are asked at the same time.
+pub(super) const CONCURRENT_SHARDS: usize = 16;
+
+/// What a shard's leader is asked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Call {
+    /// Start a purge. The answer is the number of aggregates that no purge record lists.
+    Request,
+    /// The answer is a [`Located`].
+    Locate(StreamName),
+    /// The answer lists the [`Obstacle`]s of the purge records up to `position`. Each member has `timeout`.
+    Check { position: u64, timeout: Duration },
+    /// The answer is a [`ShardProgress`].
+    Progress { timeout: Duration },
+    /// Erase and list the schedules of format 2 for these targets. `age` is the time for which the caller has
+    /// known of its purge. The answer is the position of a purge record that covers them, if there may be any.
+    PurgeSchedules {
+        targets: Vec<StreamName>,
+        age: Duration,
+    },
+}
+
+/// Where the purge of an aggregate stands in the log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Located {
+    NotErased,
+    /// No purge record lists it, for these reasons.
+    Unlisted(Vec<Obstacle>),
+    /// The purge record that lists it, and those of its schedules in other shards.
+    Listed(Vec<Position>),
+}
+
+/// One shard's part of a [`Progress`](super::Progress).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ShardProgress {
+    pub(super) erased: u64,
+    pub(super) due: u64,
+    pub(super) blocked: u64,
+    pub(super) waiting_for: Vec<Obstacle>,
+}
+
+/// A member's answer about the purge records of a shard up to a position, which is all that its request holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum MemberState {
+    /// It may hold what they remove.
+    Unpurged,
+    /// Its replica and its views are purged.
+    Purged,
+    /// It holds nothing of that, and has no log of the shard.
+    NoReplica,
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Result<Bytes, Failure> {
+    codec::to_bytes(message).map(Bytes::from).map_err(internal)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Failure> {
+    codec::from_bytes(message).map_err(internal)
+}
+
+/// Asks a shard's leader.
+pub(super) async fn ask<T: DeserializeOwned>(
+    router: &Router,
+    shard: ShardId,
+    call: &Call,
+    within: Duration,
+) -> Result<T, Failure> {
+    let answer = router.call_leader(shard, SERVICE, encode(call)?, within);
+    decode(&Box::pin(answer).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use super::*;
+
+    #[track_caller]
+    fn pinned<T: Serialize + DeserializeOwned + PartialEq + Debug>(message: &T, bytes: &[u8]) {
+        assert_eq!(&encode(message).unwrap()[..], bytes);
+        assert_eq!(&decode::<T>(bytes).unwrap(), message);
+    }
+
+    #[test]
+    fn calls_keep_their_bytes() {
+        let stream = StreamName::new("a", "b").unwrap();
+        let timeout = Duration::from_secs(2);
+        let check = Call::Check {
+            position: 7,
+            timeout,
+        };
+        let schedules = Call::PurgeSchedules {
+            targets: vec![stream.clone()],
+            age: timeout,
+        };
+        pinned(&Call::Request, b"\x00");
+        pinned(&Call::Locate(stream), b"\x01\x03a\0b");
+        pinned(&check, b"\x02\x07\x02\x00");
+        pinned(&Call::Progress { timeout }, b"\x03\x02\x00");
+        pinned(&schedules, b"\x04\x01\x03a\0b\x02\x00");
+    }
+
+    #[test]
+    fn answers_keep_their_bytes() {
+        let position = Position {
+            shard: 3,
+            number: 9,
+        };
+        let progress = ShardProgress {
+            erased: 1,
+            due: 2,
+            blocked: 3,
+            waiting_for: vec![Obstacle::Node(4), Obstacle::Backup, Obstacle::Timeline(5)],
+        };
+        let unlisted = Located::Unlisted(vec![Obstacle::Purge, Obstacle::Effects]);
+        pinned(&Located::NotErased, b"\x00");
+        pinned(&unlisted, b"\x01\x02\x00\x01");
+        pinned(&Located::Listed(vec![position]), b"\x02\x01\x03\x09");
+        pinned(&progress, b"\x01\x02\x03\x03\x02\x04\x03\x04\x05");
+        pinned(&MemberState::Unpurged, b"\x00");
+        pinned(&MemberState::Purged, b"\x01");
+        pinned(&MemberState::NoReplica, b"\x02");
+    }
+}

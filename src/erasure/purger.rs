@@ -1,0 +1,237 @@
+//! Carries out the purges of one shard, on its leader.
+//!
+//! Everything here is derived from the log, and every step can be repeated, so any leader goes on where another
+//! has stopped. It reads nothing while the shard has no erasure to purge.
+
+use std::time::Duration;
+
+use phalanx_actors::names::{Position, ShardId};
+use phalanx_actors::replay::ports::{Feed as _, Journal as _};
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+use tokio::time::Instant;
+
+use super::awaiting::Awaiting;
+use super::completion::{self, ANSWER_TIMEOUT};
+use super::listing::Listing;
+use super::metrics::ShardGauges;
+use super::request::{self, RequestCommand, RequestState};
+use super::service::{COMMAND_TIMEOUT, Service};
+use super::{client, schedules};
+use crate::cluster::effects::client::unreadable;
+use crate::journal::LastPurge;
+use crate::util::Backoff;
+use crate::util::failpoints::crash_point;
+use crate::util::log_throttle::LogThrottle;
+
+/// Between two attempts to list aggregates whose effects had not settled.
+const LISTING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
+/// Between two rounds of asking the members and the backup.
+const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+
+/// Spaces the attempts at one step.
+#[derive(Debug)]
+struct Attempts {
+    backoff: Backoff,
+    next: Instant,
+}
+
+impl Attempts {
+    fn new(backoff: Backoff) -> Self {
+        let next = Instant::now();
+        Self { backoff, next }
+    }
+
+    /// Whether it is time for one, which is then counted.
+    fn begin(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = now >= self.next;
+        if is_due {
+            self.next = now + self.backoff.next();
+        }
+        is_due
+    }
+}
+
+/// What this leader has done about one state of the shard's request.
+#[derive(Debug)]
+struct Run {
+    request: RequestState,
+    known_since: Instant,
+    /// See [`schedules::erase_all`]; `None` until that is done.
+    dependencies: Option<Vec<Position>>,
+    is_listed: bool,
+    listings: Attempts,
+    checks: Attempts,
+    oldest: Oldest,
+}
+
+/// The oldest erasure that is not part of the running purge.
+#[derive(Debug, Clone, Copy)]
+enum Oldest {
+    Unknown,
+    /// There was none while so many streams were unlisted.
+    NoneAmong(u64),
+    /// Its time, in microseconds since the Unix epoch.
+    At(i64),
+}
+
+impl Run {
+    fn new(request: RequestState) -> Self {
+        Self {
+            request,
+            known_since: Instant::now(),
+            dependencies: None,
+            is_listed: false,
+            listings: Attempts::new(LISTING_BACKOFF),
+            checks: Attempts::new(CHECK_BACKOFF),
+            oldest: Oldest::Unknown,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Purger<'a> {
+    service: &'a Service,
+    leadership: &'a Leadership,
+    shard: ShardId,
+    run: Run,
+    /// The shard's committed position and its last purge record when the request was read.
+    read_at: (u64, Option<LastPurge>),
+}
+
+/// Takes a step at each of the service's ticks, until it is dropped.
+pub(super) async fn run(service: &Service, leadership: &Leadership) {
+    let shard = leadership.shard();
+    let mut purger = Purger {
+        service,
+        leadership,
+        shard,
+        run: Run::new(RequestState::default()),
+        read_at: (0, None),
+    };
+    let (gauges, throttle) = (ShardGauges::new(shard), LogThrottle::default());
+    let mut ticks = service.ticks.subscribe();
+    while ticks.changed().await.is_ok() {
+        let awaiting = service.journal.purge_progress(shard).awaiting;
+        if !purger.is_idle(awaiting)
+            && let Err(failure) = Box::pin(purger.step(awaiting)).await
+            && throttle.is_news("failed")
+        {
+            tracing::warn!(shard, %failure, "a purge cannot go on; trying again");
+        }
+        let now_us = service.clock.now().as_microsecond();
+        let since_us = purger.run.request.since_us.unwrap_or(now_us);
+        gauges.set(awaiting, now_us.saturating_sub(since_us));
+        service.expire_scan(shard);
+    }
+}
+
+impl Purger<'_> {
+    /// A running purge has unlisted streams or a purge record, so its request need not be read otherwise.
+    fn is_idle(&self, awaiting: u64) -> bool {
+        awaiting == 0
+            && !self.run.request.is_running()
+            && self.service.journal.last_purge(self.shard) == self.read_at.1
+    }
+
+    async fn step(&mut self, awaiting: u64) -> Result<(), Failure> {
+        self.read_request().await?;
+        // A purge that is stuck must not keep the next one from starting.
+        let advanced = match self.run.request.is_running() {
+            true => self.advance().await,
+            false => Ok(()),
+        };
+        if awaiting > 0 && self.has_interval_passed(awaiting).await? {
+            // All shards at once, so that views are rebuilt once.
+            client::purge_now(&self.service.router, COMMAND_TIMEOUT).await?;
+        }
+        advanced
+    }
+
+    async fn read_request(&mut self) -> Result<(), Failure> {
+        let (journal, shard) = (&self.service.journal, self.shard);
+        // In this order, so that the position covers that record.
+        let last_purge = journal.last_purge(shard);
+        let now_at = (journal.committed_position(shard), last_purge);
+        if now_at == self.read_at {
+            return Ok(());
+        }
+        let indexed = journal.wait_indexed(shard, now_at.0);
+        indexed.await.map_err(unreadable)?;
+        let request = request::load(self.service, shard).await?;
+        if request != self.run.request {
+            self.run = Run::new(request);
+        }
+        self.read_at = now_at;
+        Ok(())
+    }
+
+    async fn advance(&mut self) -> Result<(), Failure> {
+        let (service, shard) = (self.service, self.shard);
+        if !self.run.is_listed && self.run.listings.begin() {
+            self.list().await?;
+        }
+        if !self.run.checks.begin() {
+            return Ok(());
+        }
+        let obstacles = completion::obstacles(service, shard, u64::MAX, ANSWER_TIMEOUT).await?;
+        if obstacles.is_empty() && self.run.is_listed {
+            let through = self.run.request.through;
+            request::send(service, shard, RequestCommand::End { through }).await?;
+            crash_point!("erasure::ended");
+            tracing::info!(shard, "the purge is complete");
+            // The same state may be requested again before the next step.
+            self.run = Run::new(self.run.request);
+        }
+        Ok(())
+    }
+
+    async fn list(&mut self) -> Result<(), Failure> {
+        let (service, leadership, run) = (self.service, self.leadership, &mut self.run);
+        if run.dependencies.is_none() {
+            let erased = schedules::erase_all(service, leadership, &run.request, run.known_since);
+            run.dependencies = Some(Box::pin(erased).await?);
+        }
+        let dependencies = run.dependencies.clone().unwrap_or_default();
+        let mut listing = Listing::new(service, leadership, dependencies);
+        listing.add_schedules().await?;
+        let blocked = listing.add_aggregates(&run.request).await?;
+        let listed = listing.finish().await?;
+        run.is_listed = blocked == 0;
+        if listed > 0 {
+            tracing::info!(
+                shard = self.shard,
+                listed,
+                blocked,
+                "purging erased aggregates"
+            );
+            (run.checks, run.oldest) = (Attempts::new(CHECK_BACKOFF), Oldest::Unknown);
+        }
+        Ok(())
+    }
+
+    async fn has_interval_passed(&mut self, awaiting: u64) -> Result<bool, Failure> {
+        match self.run.oldest {
+            Oldest::At(_) => {}
+            Oldest::NoneAmong(count) if count == awaiting => {}
+            Oldest::NoneAmong(_) | Oldest::Unknown => self.run.oldest = self.find_oldest().await?,
+        }
+        let Oldest::At(erased_us) = self.run.oldest else {
+            return Ok(false);
+        };
+        let now_us = self.service.clock.now().as_microsecond();
+        Ok(now_us.saturating_sub(erased_us) >= self.service.interval_us)
+    }
+
+    async fn find_oldest(&self) -> Result<Oldest, Failure> {
+        let mut awaiting = Awaiting::new(&self.service.journal, self.shard);
+        let (mut count, mut oldest_us) = (0, None);
+        while let Some(page) = awaiting.next_page().await? {
+            count += page.len() as u64;
+            let waiting = page.iter().filter(|it| !self.run.request.includes(it));
+            oldest_us = waiting.map(|it| it.time_us).chain(oldest_us).min();
+        }
+        Ok(oldest_us.map_or(Oldest::NoneAmong(count), Oldest::At))
+    }
+}

@@ -1,0 +1,231 @@
+//! Erases the schedules of erased aggregates, which hold the bodies of commands and their outcomes.
+//!
+//! A schedule of format 3 lies beside its target, and is found by the start of its id. One of format 2 lies in any
+//! shard, so every leader is asked. Those that have any name their purge record, which the target's then depends on.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::replay::fold::{self, Bound};
+use phalanx_actors::request::{Answer, Failure};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::runtime::leadership::Leadership;
+use tokio::time::Instant;
+
+use super::awaiting::Awaiting;
+use super::client::ask_all;
+use super::listing::Listing;
+use super::protocol::Call;
+use super::request::{self, RequestCommand, RequestState};
+use super::service::{COMMAND_TIMEOUT, Service};
+use crate::cluster::effects::client::{internal, unreadable};
+use crate::cluster::effects::schedule::Schedule;
+use crate::journal::Journal;
+use crate::util::failpoints::crash_point;
+
+/// Schedules that are listed at once.
+const PAGE_SCHEDULES: usize = 256;
+/// Schedules that are erased at the same time.
+const CONCURRENT_ERASURES: usize = 32;
+/// The time for all leaders together. A scan that is cut short goes on with the next call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after its last use for which a scan is kept.
+const SCAN_LIFETIME: Duration = Duration::from_secs(60);
+
+/// A shard's schedules of format 2. One scan serves the leaders of all shards during a purge.
+#[derive(Debug)]
+pub(super) struct Scan {
+    began: Instant,
+    used: Instant,
+    after: Option<StreamName>,
+    is_complete: bool,
+    by_target: BTreeMap<StreamName, Vec<StreamName>>,
+}
+
+impl Scan {
+    fn new() -> Self {
+        Self {
+            began: Instant::now(),
+            used: Instant::now(),
+            after: None,
+            is_complete: false,
+            by_target: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.used.elapsed() > SCAN_LIFETIME
+    }
+
+    /// Safe to cancel.
+    async fn complete(&mut self, journal: &Journal, shard: ShardId) -> Result<(), Failure> {
+        self.used = Instant::now();
+        while !self.is_complete {
+            let page = list(journal, shard, String::new(), self.after.clone()).await?;
+            let is_last = page.len() < PAGE_SCHEDULES;
+            for schedule in page {
+                if schedule_id::group(&schedule).is_none()
+                    && let Some(target) = target_of(journal, shard, &schedule).await?
+                {
+                    let schedules = self.by_target.entry(target).or_default();
+                    schedules.push(schedule.clone());
+                }
+                self.after = Some(schedule);
+            }
+            (self.is_complete, self.used) = (is_last, Instant::now());
+        }
+        Ok(())
+    }
+}
+
+/// Erases the schedules of the aggregates in a purge, of which this leader has known since `since`. Returns the
+/// purge records of other shards that list some of them.
+pub(super) async fn erase_all(
+    service: &Service,
+    leadership: &Leadership,
+    request: &RequestState,
+    since: Instant,
+) -> Result<Vec<Position>, Failure> {
+    leadership.barrier().await?;
+    let (shard, mut records) = (leadership.shard(), BTreeMap::new());
+    let mut awaiting = Awaiting::new(&service.journal, shard);
+    while let Some(mut page) = awaiting.next_page().await? {
+        page.retain(|it| request.includes(it) && it.stream.aggregate_type() != SCHEDULE_TYPE);
+        let targets: Vec<StreamName> = page.into_iter().map(|it| it.stream).collect();
+        if targets.is_empty() {
+            continue;
+        }
+        for target in &targets {
+            erase_beside(service, shard, target).await?;
+        }
+        let age = since.elapsed();
+        let call = Call::PurgeSchedules { targets, age };
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let answers = ask_all::<Option<u64>>(&service.router, &call, deadline).await?;
+        for (other, record) in (0..).zip(answers) {
+            if let Some(number) = record.filter(|_| other != shard) {
+                records.insert(other, number);
+            }
+        }
+    }
+    crash_point!("erasure::schedules_erased");
+    let position = |(shard, number)| Position { shard, number };
+    Ok(records.into_iter().map(position).collect())
+}
+
+/// Answers [`Call::PurgeSchedules`].
+pub(super) async fn purge_format_2(
+    service: &Service,
+    leadership: &Leadership,
+    targets: &[StreamName],
+    age: Duration,
+) -> Result<Option<u64>, Failure> {
+    let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
+    let schedules = {
+        let mut kept = service.scan(shard)?.lock().await;
+        // A node that has not seen the format gate open still creates such schedules.
+        kept.take_if(|scan| Some(scan.began) < requested);
+        let scan = kept.get_or_insert_with(Scan::new);
+        leadership.barrier().await?;
+        scan.complete(&service.journal, shard).await?;
+        let mut schedules = Vec::new();
+        for target in targets {
+            schedules.extend(scan.by_target.get(target).into_iter().flatten().cloned());
+        }
+        schedules
+    };
+    if !schedules.is_empty() {
+        // First, because the call that follows a failover no longer finds them.
+        let start = RequestCommand::Start {
+            through: 0,
+            has_foreign_schedules: true,
+        };
+        request::send(service, shard, start).await?;
+        erase_each(service, &schedules).await?;
+    } else if !request::load(service, shard).await?.has_foreign_schedules {
+        return Ok(None);
+    }
+    let mut listing = Listing::new(service, leadership, Vec::new());
+    listing.add_schedules().await?;
+    listing.finish().await?;
+    Ok(service.journal.last_purge(shard).map(|it| it.position))
+}
+
+async fn erase_beside(
+    service: &Service,
+    shard: ShardId,
+    target: &StreamName,
+) -> Result<(), Failure> {
+    let (journal, mut after) = (&service.journal, None);
+    loop {
+        let page = list(journal, shard, schedule_id::beside(target, ""), after).await?;
+        let mut schedules = Vec::new();
+        for schedule in &page {
+            // The id holds only a hash of the target.
+            if target_of(journal, shard, schedule).await?.as_ref() == Some(target) {
+                schedules.push(schedule.clone());
+            }
+        }
+        erase_each(service, &schedules).await?;
+        if page.len() < PAGE_SCHEDULES {
+            return Ok(());
+        }
+        after = page.last().cloned();
+    }
+}
+
+/// The schedules that are not erased and whose ids begin with `prefix`.
+async fn list(
+    journal: &Journal,
+    shard: ShardId,
+    prefix: String,
+    after: Option<StreamName>,
+) -> Result<Vec<StreamName>, Failure> {
+    let found = journal.read_blocking(move |journal| {
+        journal.list_streams(
+            shard,
+            SCHEDULE_TYPE,
+            &prefix,
+            after.as_ref(),
+            PAGE_SCHEDULES,
+        )
+    });
+    let found = found.await.map_err(unreadable)?;
+    Ok(found.into_iter().map(|(schedule, _)| schedule).collect())
+}
+
+/// `None` for a schedule that has been erased meanwhile.
+async fn target_of(
+    journal: &Journal,
+    shard: ShardId,
+    schedule: &StreamName,
+) -> Result<Option<StreamName>, Failure> {
+    let loading = fold::load::<Schedule>(journal, shard, schedule, Bound::NEWEST);
+    match Box::pin(loading).await {
+        Ok((folded, _)) => Ok(folded.state.command.map(|command| command.target)),
+        Err(error) if error.is_erased() => Ok(None),
+        Err(error) => Err(unreadable(error)),
+    }
+}
+
+async fn erase_each(service: &Service, schedules: &[StreamName]) -> Result<(), Failure> {
+    for some in schedules.chunks(CONCURRENT_ERASURES) {
+        let mut erasures = Vec::new();
+        for schedule in some {
+            erasures.push(erase(service, schedule));
+        }
+        try_join_all(erasures).await?;
+    }
+    Ok(())
+}
+
+async fn erase(service: &Service, schedule: &StreamName) -> Result<(), Failure> {
+    let command = CommandEnvelope::erase(request::command_request("", String::new()));
+    match Box::pin(service.router.submit(schedule, &command, COMMAND_TIMEOUT)).await? {
+        Answer::Accepted(_) => Ok(()),
+        _ => Err(internal(format!("{schedule} has refused its erasure"))),
+    }
+}

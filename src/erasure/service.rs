@@ -1,0 +1,247 @@
+//! Runs a purger for each shard that this node leads, and answers the calls of other nodes.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_actors::format::effects;
+use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::replay::ports::{BoxFuture, Clock};
+use phalanx_actors::request::Failure;
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::tasks::Tasks;
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinHandle;
+
+use super::awaiting::{Awaiting, has_effects};
+use super::metrics::NodeGauges;
+use super::protocol::{Call, Located, SERVICE, ShardProgress, decode, encode};
+use super::request::{self, RequestCommand};
+use super::schedules::{self, Scan};
+use super::{Obstacle, completion, purger};
+use crate::backup::Backup;
+use crate::cluster::effects::client::{internal, unreadable};
+use crate::cluster::manager::ClusterManager;
+use crate::cluster::routing::{LeaderService, Router};
+use crate::journal::{ErasedStream, Journal};
+use crate::projection::Views;
+use crate::settings::ErasureSettings;
+use crate::timeline::record_at;
+use crate::util::aligned_interval::AlignedInterval;
+use crate::util::failpoints::crash_point;
+
+/// The time for a command of the purge itself.
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the purge stands on.
+#[derive(Debug)]
+pub(crate) struct ErasureDeps {
+    pub(crate) router: Router,
+    pub(crate) manager: Arc<ClusterManager>,
+    pub(crate) journal: Journal,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) backup: Option<Arc<Backup>>,
+    pub(crate) views: Option<Views>,
+    pub(crate) unused_views: Option<UnusedViews>,
+}
+
+/// The SQLite files that a node may have kept from other settings. No rebuild reaches them.
+#[derive(Debug, Clone)]
+pub(crate) struct UnusedViews {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) remove: fn(&std::path::Path) -> io::Result<()>,
+}
+
+impl UnusedViews {
+    pub(super) fn remove(&self) -> io::Result<()> {
+        (self.remove)(&self.data_dir)
+    }
+}
+
+/// What all shards' purgers share.
+#[derive(Debug)]
+pub(super) struct Service {
+    pub(super) router: Router,
+    pub(super) manager: Arc<ClusterManager>,
+    pub(super) journal: Journal,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) backup: Option<Arc<Backup>>,
+    pub(super) views: Option<Views>,
+    pub(super) unused_views: Option<UnusedViews>,
+    pub(super) interval_us: i64,
+    /// Wakes the purgers, all with one timer.
+    pub(super) ticks: watch::Sender<()>,
+    scans: Vec<Mutex<Option<Scan>>>,
+}
+
+/// Starts one task for each shard, and their timer. They run until they are aborted.
+pub(crate) fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()>> {
+    let shards = deps.router.shards();
+    let interval_us = settings.purge_interval_s.saturating_mul(1_000_000);
+    let service = Arc::new(Service {
+        router: deps.router,
+        manager: deps.manager,
+        journal: deps.journal,
+        clock: deps.clock,
+        backup: deps.backup,
+        views: deps.views,
+        unused_views: deps.unused_views,
+        interval_us: i64::try_from(interval_us).unwrap_or(i64::MAX),
+        ticks: watch::Sender::new(()),
+        scans: (0..shards).map(|_| Mutex::new(None)).collect(),
+    });
+    (service.router).serve_leader_calls(SERVICE, Arc::<Service>::downgrade(&service));
+    let tasks = Tasks::current();
+    let mut handles = Vec::new();
+    for shard in 0..shards {
+        let service = Arc::clone(&service);
+        handles.push(tasks.spawn("erasure", async move {
+            let lead = |leadership| Arc::clone(&service).lead(leadership);
+            service.router.while_leading(shard, lead).await;
+        }));
+    }
+    let gauges = NodeGauges::new();
+    handles.push(tasks.spawn("erasure-timer", async move {
+        let mut rounds = AlignedInterval::every(TICK_INTERVAL);
+        loop {
+            rounds.next().await;
+            gauges.refresh(&service.journal, shards);
+            service.ticks.send_replace(());
+        }
+    }));
+    handles
+}
+
+impl Service {
+    async fn lead(self: Arc<Self>, leadership: Leadership) {
+        purger::run(&self, &leadership).await;
+    }
+
+    pub(super) fn scan(&self, shard: ShardId) -> Result<&Mutex<Option<Scan>>, Failure> {
+        let index = usize::try_from(shard).unwrap_or(usize::MAX);
+        (self.scans.get(index)).ok_or_else(|| internal("there is no such shard"))
+    }
+
+    /// Frees the memory of a scan that is no longer in use.
+    pub(super) fn expire_scan(&self, shard: ShardId) {
+        if let Ok(scan) = self.scan(shard)
+            && let Ok(mut scan) = scan.try_lock()
+        {
+            scan.take_if(|scan| scan.has_expired());
+        }
+    }
+
+    async fn answer(&self, leadership: &Leadership, call: Call) -> Result<Bytes, Failure> {
+        let shard = leadership.shard();
+        leadership.barrier().await?;
+        match call {
+            Call::Request => encode(&self.request(shard).await?),
+            Call::Locate(stream) => encode(&self.locate(shard, stream).await?),
+            Call::Check { position, timeout } => {
+                encode(&completion::obstacles(self, shard, position, timeout).await?)
+            }
+            Call::Progress { timeout } => encode(&self.progress(shard, timeout).await?),
+            Call::PurgeSchedules { targets, age } => {
+                let purged = schedules::purge_format_2(self, leadership, &targets, age);
+                encode(&Box::pin(purged).await?)
+            }
+        }
+    }
+
+    /// Stores nothing in a shard that has nothing to purge.
+    async fn request(&self, shard: ShardId) -> Result<u64, Failure> {
+        let mut awaiting = Awaiting::new(&self.journal, shard);
+        let (mut newest, mut aggregates) = (None, 0);
+        while let Some(page) = awaiting.next_page().await? {
+            for erased in page {
+                newest = newest.max(Some(erased.position));
+                aggregates += u64::from(erased.stream.aggregate_type() != SCHEDULE_TYPE);
+            }
+        }
+        if let Some(through) = newest {
+            let start = RequestCommand::Start {
+                through,
+                has_foreign_schedules: false,
+            };
+            request::send(self, shard, start).await?;
+            crash_point!("erasure::requested");
+        }
+        Ok(aggregates)
+    }
+
+    async fn locate(&self, shard: ShardId, stream: StreamName) -> Result<Located, Failure> {
+        let name = stream.clone();
+        let erasure = self.journal.read(move |it| it.erasure(shard, &name)).await;
+        let Some(erasure) = erasure.map_err(unreadable)? else {
+            return Ok(Located::NotErased);
+        };
+        if let Some(number) = erasure.purge {
+            let record = record_at(&self.journal, shard, number).await;
+            let record = record.map_err(unreadable)?;
+            let record =
+                record.ok_or_else(|| unreadable("the purge record is not readable yet"))?;
+            let mut records = effects::section(&record).map_err(internal)?.outcomes;
+            records.push(Position { shard, number });
+            return Ok(Located::Listed(records));
+        }
+        let is_blocked = has_effects(&self.journal, shard, &stream).await?;
+        let request = request::load(self, shard).await?;
+        let is_requested = request.includes(&ErasedStream {
+            stream,
+            position: erasure.tombstone.unwrap_or(0),
+            time_us: erasure.time_us,
+        });
+        Ok(Located::Unlisted(match (is_blocked, is_requested) {
+            (false, _) => vec![Obstacle::Purge],
+            (true, true) => vec![Obstacle::Effects],
+            (true, false) => vec![Obstacle::Purge, Obstacle::Effects],
+        }))
+    }
+
+    /// The purge records are checked last, so that a stream which is listed meanwhile is not missed.
+    async fn progress(&self, shard: ShardId, timeout: Duration) -> Result<ShardProgress, Failure> {
+        let request = request::load(self, shard).await?;
+        let mut progress = ShardProgress::default();
+        let mut awaiting = Awaiting::new(&self.journal, shard);
+        while let Some(page) = awaiting.next_page().await? {
+            for erased in page {
+                if !request.includes(&erased) {
+                    progress.erased += 1;
+                } else if has_effects(&self.journal, shard, &erased.stream).await? {
+                    progress.blocked += 1;
+                } else {
+                    progress.due += 1;
+                }
+            }
+        }
+        progress.waiting_for = completion::obstacles(self, shard, u64::MAX, timeout).await?;
+        (progress.waiting_for).extend((progress.due > 0).then_some(Obstacle::Purge));
+        (progress.waiting_for).extend((progress.blocked > 0).then_some(Obstacle::Effects));
+        Ok(progress)
+    }
+}
+
+impl LeaderService for Service {
+    fn call(
+        self: Arc<Self>,
+        leadership: Leadership,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        Box::pin(async move { self.answer(&leadership, decode(&request)?).await })
+    }
+
+    fn call_member(
+        self: Arc<Self>,
+        shard: ShardId,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            let position = decode(&request)?;
+            encode(&completion::own_state(&self, shard, position).await)
+        })
+    }
+}
