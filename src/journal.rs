@@ -15,12 +15,13 @@
 //! ```
 //!
 //! Where to look: `format::types` for inputs and outputs, `format::rows` for the stored bytes,
-//! `write::writer` for write ordering, `open` for startup checks, `disk::rocks_options` for RocksDB
-//! tuning.
+//! `write::writer` for write ordering, `open` for startup checks, `purge` for erasure,
+//! `disk::rocks_options` for RocksDB tuning.
 
 mod disk;
 mod format;
 mod open;
+mod purge;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,8 @@ use phalanx_actors::runtime::tasks::Tasks;
 use uuid::Uuid;
 
 pub use self::disk::memory::{MemoryDisk, Survivors};
+#[doc(hidden)]
+pub use self::format::disk::PurgeStep;
 pub use self::format::types::{
     Applied, AppliedRecord, Done, EXIT_STORAGE_FAILED, FatalHook, Identity, JournalOptions,
     LogBounds, LogEntry, LogPayload, OpenError, RetainedState, StorageFailure,
@@ -53,6 +56,7 @@ pub use crate::compat::journal::Kept;
 pub(crate) use self::disk::blocking::mark_runtime_thread;
 pub(crate) use self::format::disk::ReclaimStep;
 pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queue_key, queued_at_us};
+pub(crate) use self::format::erasure_rows::{ErasedStream, LastPurge};
 pub(crate) use self::open::maintenance::{
     check_unused, forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
     request_index_rebuild, wants_index_rebuild,
@@ -63,6 +67,7 @@ use self::format::disk::DiskError;
 use self::format::rows;
 use self::open::directory::Directory;
 use self::open::format_version::FormatVersion;
+use self::purge::Purger;
 use self::read::log::read_rows;
 use self::read::pool::ReadPool;
 use self::write::expiry_clock::ExpiryClock;
@@ -89,6 +94,7 @@ struct Inner {
     threads: Mutex<Vec<JoinHandle<()>>>,
     shared: Arc<Shared>,
     pool: ReadPool,
+    purger: Mutex<Purger>,
     incarnation: Uuid,
     format: FormatVersion,
     directory: Option<Directory>,
@@ -156,6 +162,7 @@ impl Journal {
             threads: Mutex::new(threads),
             shared,
             pool: ReadPool::default(),
+            purger: Mutex::default(),
             incarnation,
             format: FormatVersion::of(directory.as_ref()),
             directory,
@@ -371,6 +378,9 @@ impl Journal {
             return;
         }
         log.applied = Some(applied.clone());
+        if state.erasures.note(&records) {
+            shared.purge_wanted.notify_one();
+        }
         state.committed_by(&records);
         state.announce_effects(&records);
         let work = IndexWork::Apply(state.life(), records, applied);

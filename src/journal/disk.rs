@@ -2,6 +2,7 @@
 
 mod blob_files;
 pub(super) mod blocking;
+mod clean_up;
 pub(super) mod derived;
 mod expiry_filter;
 pub(super) mod memory;

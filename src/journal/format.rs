@@ -3,6 +3,7 @@
 pub(super) mod disk;
 pub(super) mod effect_rows;
 pub(super) mod entries;
+pub(super) mod erasure_rows;
 pub(super) mod mark;
 pub(super) mod rows;
 pub(super) mod run;

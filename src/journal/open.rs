@@ -21,6 +21,7 @@ use bytes::Bytes;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::{Clock, JournalError};
+use tokio::sync::Notify;
 use uuid::Uuid;
 
 use self::directory::{Directory, Format, io};
@@ -32,6 +33,7 @@ use super::format::entries::{Damage, Placed};
 use super::format::mark::{self, Marks, ShardMark};
 use super::format::rows::{self, AppliedRow, StreamRow, VoteRow};
 use super::format::types::{Applied, AppliedRecord, JournalOptions, LogPayload, OpenError};
+use super::read::erasures;
 use super::read::log::{ReadError, read_rows};
 use super::write::disk_monitor::Fullness;
 use super::write::due_snapshots::DueSnapshots;
@@ -168,6 +170,7 @@ pub(crate) fn build(
         builds: opened.builds,
         queue: Queue::default(),
         due_snapshots: DueSnapshots::default(),
+        purge_wanted: Notify::new(),
         fullness: Fullness::default(),
         reserve_bytes: options.reserve_free_bytes,
         fatal: options.fatal.clone(),
@@ -178,8 +181,13 @@ pub(crate) fn build(
 
 /// Reads one shard; when it is damaged, it is there but refused.
 fn load_shard(disk: &dyn Disk, id: ShardId, mark: ShardMark) -> Result<Shard, OpenError> {
-    let error = match check_shard(disk, id, mark) {
-        Ok((log, position)) => return Ok(Shard::new(id, log, position)),
+    let loaded = check_shard(disk, id, mark).and_then(|(log, position)| {
+        let shard = Shard::new(id, log, position);
+        shard.erasures.replace(erasures::load(disk, id)?);
+        Ok(shard)
+    });
+    let error = match loaded {
+        Ok(shard) => return Ok(shard),
         Err(error) => error,
     };
     let shard = Shard::new(id, LogState::default(), 0);

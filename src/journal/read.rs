@@ -1,6 +1,7 @@
 //! The read path: logs, streams and the feed of committed events.
 
 mod effects;
+pub(super) mod erasures;
 mod feed;
 mod listing;
 pub(super) mod log;

@@ -1,8 +1,9 @@
-//! Background care of the data directory: scrubbing, snapshots, spare space, copied directories and the
-//! restart that rebuilds an index.
+//! Background care of the data directory: scrubbing, purging, snapshots, spare space, copied directories and
+//! the restart that rebuilds an index.
 
 pub(super) mod ballast;
 pub(super) mod copied;
+pub(super) mod purge;
 pub(super) mod reclaim;
 pub(super) mod restart;
 pub(super) mod scrub;

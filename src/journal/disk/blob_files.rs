@@ -2,7 +2,7 @@
 //! call for the latter.
 //!
 //! A blob file is a header, records and a footer. A record is `key length u64, value length u64,
-//! expiry u64, masked crc32c of these u32, crc of the rest u32, key, value`, little-endian.
+//! expiry u64, masked crc32c of these u32, masked crc32c of the rest u32, key, value`, little-endian.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _};
@@ -22,6 +22,21 @@ pub(super) struct BlobFile {
     pub(super) bytes: u64,
     /// Of records that a compaction has dropped.
     pub(super) garbage_bytes: u64,
+}
+
+/// One value of a blob file, live or not.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BlobRecord {
+    pub(super) key: LogKey,
+    /// Of key and value, masked.
+    checksum: u32,
+}
+
+impl BlobRecord {
+    /// Whether this is the record's value, and not a later version of its row.
+    pub(super) fn holds(&self, value: &[u8]) -> bool {
+        masked(crc32c::crc32c_append(crc32c::crc32c(&self.key), value)) == self.checksum
+    }
 }
 
 impl BlobFile {
@@ -47,12 +62,12 @@ impl BlobFile {
         self.bytes.saturating_sub(self.garbage_bytes)
     }
 
-    /// The key of every record, live or not. Keys are not verified.
-    pub(super) fn keys(&self, database: &Path) -> io::Result<Vec<LogKey>> {
+    /// Every record, live or not. Keys are not verified.
+    pub(super) fn records(&self, database: &Path) -> io::Result<Vec<BlobRecord>> {
         let path = database.join(format!("{:06}.blob", self.number));
         let mut file = BufReader::with_capacity(256 << 10, File::open(path)?);
         file.seek_relative(FILE_HEADER_BYTES)?;
-        let mut keys = Vec::new();
+        let mut records = Vec::new();
         for _ in 0..self.records {
             let (mut header, mut key) = ([0; RECORD_HEADER_BYTES], LogKey::default());
             file.read_exact(&mut header)?;
@@ -60,9 +75,11 @@ impl BlobFile {
             let value_bytes = value_bytes(&header).ok_or_else(damaged)?;
             file.read_exact(&mut key)?;
             file.seek_relative(value_bytes.cast_signed())?;
-            keys.push(key);
+            let [.., a, b, c, d] = header;
+            let checksum = u32::from_le_bytes([a, b, c, d]);
+            records.push(BlobRecord { key, checksum });
         }
-        Ok(keys)
+        Ok(records)
     }
 }
 

@@ -115,9 +115,17 @@ impl State {
     /// Puts a logged batch on disk. What it removes does not come back with a lazy one from before it.
     fn make_durable(&mut self, batch: Vec<OwnedChange>) {
         for change in &batch {
-            if let OwnedChange::DeleteRange(range) = change {
+            let removes = |key: &Key| match change {
+                OwnedChange::Put(..) => false,
+                OwnedChange::Delete(deleted) => deleted == key,
+                OwnedChange::DeleteRange(range) => range.contains(key),
+            };
+            if matches!(
+                change,
+                OwnedChange::DeleteRange(_) | OwnedChange::Delete((Table::Snapshot, _))
+            ) {
                 let stays = |change: &OwnedChange| match change {
-                    OwnedChange::Put(key, _) | OwnedChange::Delete(key) => !range.contains(key),
+                    OwnedChange::Put(key, _) | OwnedChange::Delete(key) => !removes(key),
                     OwnedChange::DeleteRange(_) => true,
                 };
                 for lazy in &mut self.lazy {
@@ -242,6 +250,21 @@ impl MemoryDisk {
     #[doc(hidden)]
     pub fn flush_lazy_writes(&self) {
         self.shared.state.lock().flush();
+    }
+
+    /// Whether any value holds these bytes, or could again after a crash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contains(&self, bytes: &[u8]) -> bool {
+        let state = self.shared.state.lock();
+        let changes = state.unsynced.iter().chain(&state.lazy).flatten();
+        let written = changes.filter_map(|change| match change {
+            OwnedChange::Put(_, value) => Some(value),
+            OwnedChange::Delete(_) | OwnedChange::DeleteRange(_) => None,
+        });
+        let stored = state.visible.values().chain(state.durable.values());
+        let holds = |value: &Bytes| value.windows(bytes.len().max(1)).any(|at| at == bytes);
+        stored.chain(written).any(holds)
     }
 
     /// Whether a flipped bit is left in a shard. One in a snapshot does not count: it is a cache.

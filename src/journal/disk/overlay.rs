@@ -52,7 +52,9 @@ impl<D: Disk> Disk for Overlay<D> {
             Change::Delete(Table::Index, key) => Some((key, &[][..])),
             Change::Put(..) | Change::Delete(..) | Change::DeleteRange(..) => None,
         };
-        let rows: Option<Vec<_>> = batch.changes().map(rows).collect();
+        // The snapshots of an erased stream are hidden anyway.
+        let counts = |change: &Change<'_>| !matches!(change, Change::Delete(Table::Snapshot, _));
+        let rows: Option<Vec<_>> = batch.changes().filter(counts).map(rows).collect();
         let (Some(rows), Durability::Lazy) = (rows, durability) else {
             return refused();
         };

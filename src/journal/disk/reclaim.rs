@@ -8,8 +8,9 @@
 //! RocksDB's own blob garbage collection is not used: a damaged value that it meets stops the whole
 //! database, and the space that it needs is not known beforehand.
 //!
-//! Invariants: only rows that can no longer change are written again, and none after its shard's discard has
-//! begun. They bypass the write-ahead log, because an old version stays until the new one is flushed.
+//! Invariants: only rows that Raft can no longer change are written again, none while a purge overwrites rows,
+//! and none after its shard's discard has begun. They bypass the write-ahead log, because an old version stays
+//! until the new one is flushed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,10 +19,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
-use rocksdb::{ColumnFamily, DB, LiveFile, WriteBatch};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBPinnableSlice, LiveFile,
+    WriteBatch,
+};
 use serde::{Deserialize, Serialize};
 
-use super::blob_files::BlobFile;
+use super::blob_files::{BlobFile, BlobRecord};
 use super::wal;
 use crate::journal::format::disk::{DiskError, ReclaimStep, Table};
 use crate::journal::format::rows::{self, LogKey};
@@ -34,7 +38,8 @@ const GARBAGE_DIVISOR: u64 = 20;
 /// Of one write, which delays the journal's writer.
 const WRITE_BYTES: usize = 256 << 10;
 
-type KeysByShard = BTreeMap<ShardId, Vec<LogKey>>;
+/// The first and last of some log keys, for each shard.
+pub(super) type KeySpans = BTreeMap<ShardId, (LogKey, LogKey)>;
 
 /// What is left to do after the latest discard of a shard.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -101,6 +106,14 @@ impl Reclaimer {
         }
     }
 
+    pub(super) fn has_damaged_table(&self) -> bool {
+        self.has_damaged_table.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.state.lock().epoch
+    }
+
     /// Aborts the step under way and all other compactions.
     pub(super) fn stop(&self, db: &DB) {
         let mut state = self.state.lock();
@@ -119,7 +132,7 @@ impl Reclaimer {
         // In this order: a discard that began before the state was read still has its shard refused, or
         // is complete.
         let seen = self.state.lock().clone();
-        let is_unsafe = self.has_damaged_table.load(Ordering::Relaxed);
+        let is_unsafe = self.has_damaged_table();
         if seen.is_idle || seen.discards.is_empty() {
             return Ok(ReclaimStep::Idle);
         }
@@ -150,15 +163,16 @@ impl Reclaimer {
         });
         if let Some(file) = files.iter().min_by_key(|file| file.live_bytes()) {
             let attempt = || self.update(seen.epoch, |state| state.attempted.insert(file.number));
-            let keys = live_keys(db, file, &seen, &ends).inspect_err(|_| {
+            let mut records = self.records_of(db, file).inspect_err(|_| {
                 attempt();
             })?;
-            let log: Vec<&LiveFile> = files_of(&tables, Table::Log).collect();
-            let merges = key_ranges(&keys).map(|(from, to)| merge_bytes(&log, from, to));
-            let need = file.live_bytes() + merges.max().unwrap_or(0);
+            records.retain(|record| is_settled(record, &ends));
+            let mut spans = KeySpans::new();
+            widen(&mut spans, &records);
+            let need = copy_bytes(file, &spans, &tables);
             if need <= room_bytes {
                 attempt();
-                self.rewrite(db, seen.epoch, &keys)?;
+                self.rewrite(db, seen.epoch, &records, &spans)?;
                 return Ok(ReclaimStep::Progress);
             }
             needs.push(need);
@@ -179,7 +193,8 @@ impl Reclaimer {
         table: Table,
     ) -> Result<(), DiskError> {
         let (from, to) = rows::shard_range(shard);
-        compact(db, table, &from, &to)?;
+        let last_level = BottommostLevelCompaction::IfHaveCompactionFilter;
+        compact(db, table, &from, &to, last_level)?;
         self.update(epoch, |state| {
             if let Some(discard) = state.discards.get_mut(&shard) {
                 discard.uncompacted.remove(table.name());
@@ -190,26 +205,81 @@ impl Reclaimer {
     }
 
     /// Writes the live rows of a blob file again, so that RocksDB deletes it.
-    fn rewrite(&self, db: &DB, epoch: u64, by_shard: &KeysByShard) -> Result<(), DiskError> {
+    fn rewrite(
+        &self,
+        db: &DB,
+        epoch: u64,
+        mut records: &[BlobRecord],
+        spans: &KeySpans,
+    ) -> Result<(), DiskError> {
+        while !records.is_empty() {
+            let (count, _) = self.copy(db, epoch, records, WRITE_BYTES)?;
+            records = records.get(count..).unwrap_or_default();
+        }
+        if self.epoch() != epoch {
+            return Ok(());
+        }
+        let last_level = BottommostLevelCompaction::Skip;
+        let mut spans = spans.values();
+        spans.try_for_each(|(from, to)| compact(db, Table::Log, from, to, last_level))
+    }
+
+    /// The records of a blob file, but for those of discarded replicas.
+    pub(super) fn records_of(
+        &self,
+        db: &DB,
+        file: &BlobFile,
+    ) -> Result<Vec<BlobRecord>, DiskError> {
+        let discards = self.state.lock().discards.clone();
+        let mut records = file.records(db.path()).map_err(DiskError::io)?;
+        records.retain(|record| {
+            let place = rows::parse_log_key(&record.key);
+            let discard = place.and_then(|(shard, ..)| discards.get(&shard));
+            discard.is_none_or(|discard| file.number > discard.newest_blob)
+        });
+        Ok(records)
+    }
+
+    /// The value of a record, unless its row was deleted or overwritten. Copying a later version would make
+    /// garbage in the file that holds it.
+    pub(super) fn current<'a>(
+        &self,
+        db: &'a DB,
+        record: &BlobRecord,
+    ) -> Result<Option<DBPinnableSlice<'a>>, DiskError> {
+        let value = db.get_pinned_cf(handle(db, Table::Log)?, record.key);
+        let value = value.map_err(|error| {
+            self.note_damage(error.as_ref());
+            DiskError::io(error)
+        })?;
+        Ok(value.filter(|value| record.holds(value)))
+    }
+
+    /// Writes the first records again, in one batch of about `max_bytes`. Returns how many of them are dealt
+    /// with, which is all once the epoch has ended, and the bytes written.
+    pub(super) fn copy(
+        &self,
+        db: &DB,
+        epoch: u64,
+        records: &[BlobRecord],
+        max_bytes: usize,
+    ) -> Result<(usize, usize), DiskError> {
         let log = handle(db, Table::Log)?;
-        let mut keys = by_shard.values().flatten().peekable();
-        while keys.peek().is_some() {
-            let mut batch = WriteBatch::default();
-            while let Some(key) = keys.next_if(|_| batch.size_in_bytes() < WRITE_BYTES) {
-                let value = db.get_pinned_cf(log, key).map_err(|error| {
-                    self.note_damage(error.as_ref());
-                    DiskError::io(error)
-                })?;
-                if let Some(value) = value {
-                    batch.put_cf(log, key, value);
-                }
+        let (mut batch, mut count) = (WriteBatch::default(), 0);
+        for record in records {
+            if let Some(value) = self.current(db, record)? {
+                batch.put_cf(log, record.key, value);
             }
-            match self.update(epoch, |_| db.write_without_wal(batch)) {
-                Some(written) => written.map_err(DiskError::io)?,
-                None => return Ok(()),
+            count += 1;
+            if batch.size_in_bytes() >= max_bytes {
+                break;
             }
         }
-        key_ranges(by_shard).try_for_each(|(from, to)| compact(db, Table::Log, from, to))
+        let bytes = batch.size_in_bytes();
+        match self.update(epoch, |_| db.write_without_wal(batch)) {
+            Some(written) => written.map(|()| (count, bytes)).map_err(DiskError::io),
+            None => Ok((records.len(), 0)),
+        }
     }
 
     /// Runs `change` unless the epoch has ended. No discard begins meanwhile.
@@ -231,18 +301,26 @@ fn handle(db: &DB, table: Table) -> Result<&ColumnFamily, DiskError> {
     db.cf_handle(table.name()).ok_or_else(missing)
 }
 
-fn blob_files(db: &DB) -> Result<Vec<BlobFile>, DiskError> {
+pub(super) fn blob_files(db: &DB) -> Result<Vec<BlobFile>, DiskError> {
     let listing = db.property_value_cf(handle(db, Table::Log)?, "rocksdb.sstables");
     let listing = listing.map_err(DiskError::io)?.unwrap_or_default();
     Ok(BlobFile::listed_in(&listing))
 }
 
 /// Flushes a range and merges it down to the last level.
-fn compact(db: &DB, table: Table, from: &[u8], to: &[u8]) -> Result<(), DiskError> {
+pub(super) fn compact(
+    db: &DB,
+    table: Table,
+    from: &[u8],
+    to: &[u8],
+    last_level: BottommostLevelCompaction,
+) -> Result<(), DiskError> {
     // The call itself reports nothing.
     let errors = || db.property_int_value("rocksdb.background-errors");
     let before = errors();
-    db.compact_range_cf(handle(db, table)?, Some(from), Some(to));
+    let mut options = CompactOptions::default();
+    options.set_bottommost_level_compaction(last_level);
+    db.compact_range_cf_opt(handle(db, table)?, Some(from), Some(to), &options);
     if errors() == before {
         return Ok(());
     }
@@ -250,42 +328,37 @@ fn compact(db: &DB, table: Table, from: &[u8], to: &[u8]) -> Result<(), DiskErro
     Err(DiskError::io(failed))
 }
 
-/// The keys in a blob file whose rows may still be there and never change.
-fn live_keys(
-    db: &DB,
-    file: &BlobFile,
-    state: &State,
-    settled_ends: &[u64],
-) -> Result<KeysByShard, DiskError> {
-    let mut by_shard = KeysByShard::new();
-    for key in file.keys(db.path()).map_err(DiskError::io)? {
-        let Some((shard, index, _)) = rows::parse_log_key(&key) else {
-            continue;
-        };
-        let discard = state.discards.get(&shard);
-        let is_dead = discard.is_some_and(|discard| file.number <= discard.newest_blob);
-        let end = usize::try_from(shard)
-            .ok()
-            .and_then(|at| settled_ends.get(at));
-        if !is_dead && end.is_some_and(|end| index < *end) {
-            by_shard.entry(shard).or_default().push(key);
+/// Whether Raft can no longer change a record's row.
+pub(super) fn is_settled(record: &BlobRecord, settled_ends: &[u64]) -> bool {
+    rows::parse_log_key(&record.key).is_some_and(|(shard, index, _)| {
+        let at = usize::try_from(shard).unwrap_or(usize::MAX);
+        settled_ends.get(at).is_some_and(|end| index < *end)
+    })
+}
+
+/// Makes the spans cover these records.
+pub(super) fn widen(spans: &mut KeySpans, records: &[BlobRecord]) {
+    for &BlobRecord { key, .. } in records {
+        if let Some((shard, ..)) = rows::parse_log_key(&key) {
+            let (first, last) = spans.entry(shard).or_insert((key, key));
+            (*first, *last) = (key.min(*first), key.max(*last));
         }
     }
-    Ok(by_shard)
 }
 
-/// The first and last key of each shard.
-fn key_ranges(by_shard: &KeysByShard) -> impl Iterator<Item = (&LogKey, &LogKey)> {
-    let shards = by_shard.values();
-    shards.filter_map(|keys| Some((keys.iter().min()?, keys.iter().max()?)))
+/// Estimates the space that copying a blob file and compacting these keys takes.
+pub(super) fn copy_bytes(file: &BlobFile, spans: &KeySpans, tables: &[LiveFile]) -> u64 {
+    let log: Vec<&LiveFile> = files_of(tables, Table::Log).collect();
+    let merges = spans.values().map(|(from, to)| merge_bytes(&log, from, to));
+    file.live_bytes() + merges.max().unwrap_or(0)
 }
 
-fn files_of(files: &[LiveFile], table: Table) -> impl Iterator<Item = &LiveFile> {
+pub(super) fn files_of(files: &[LiveFile], table: Table) -> impl Iterator<Item = &LiveFile> {
     let is_of_table = move |file: &&LiveFile| file.column_family_name == table.name();
     files.iter().filter(is_of_table)
 }
 
-fn key_range(file: &LiveFile) -> (&[u8], &[u8]) {
+pub(super) fn key_range(file: &LiveFile) -> (&[u8], &[u8]) {
     let (start, end) = (file.start_key.as_deref(), file.end_key.as_deref());
     (start.unwrap_or_default(), end.unwrap_or_default())
 }
@@ -295,13 +368,13 @@ fn lies_within(file: &LiveFile, from: &[u8], to: &[u8]) -> bool {
     from <= start && end < to
 }
 
-fn overlaps(file: &LiveFile, from: &[u8], to: &[u8]) -> bool {
+pub(super) fn overlaps(file: &LiveFile, from: &[u8], to: &[u8]) -> bool {
     let (start, end) = key_range(file);
     start <= to && from <= end
 }
 
 /// Estimates the output of the largest merge that compacting a range takes, from the files whose rows stay.
-fn merge_bytes(files: &[&LiveFile], from: &[u8], to: &[u8]) -> u64 {
+pub(super) fn merge_bytes(files: &[&LiveFile], from: &[u8], to: &[u8]) -> u64 {
     // Files of level 0 overlap each other and, at worst, all of level 1.
     let top = files.iter().filter(|file| file.level <= 1);
     let inputs = files

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Clock;
 use rocksdb::{
@@ -19,10 +20,11 @@ use rocksdb::{
     ReadTier, WriteBatch, WriteOptions,
 };
 
+use super::clean_up::{self, CleanUp};
 use super::reclaim::Reclaimer;
 use super::{blocking, derived, rocks_options, wal};
 use crate::journal::format::disk::{
-    Batch, Change, Disk, DiskError, Durability, ReclaimStep, Row, Scan, Table, Visit,
+    Batch, Change, Disk, DiskError, Durability, PurgeStep, ReclaimStep, Row, Scan, Table, Visit,
 };
 use crate::journal::format::mark;
 use crate::journal::format::rows::LogKey;
@@ -36,6 +38,7 @@ const BAD_CHECKSUM: &str = "checksum mismatch";
 pub(crate) struct RocksDisk {
     db: DB,
     reclaimer: Reclaimer,
+    clean_up: Mutex<Option<CleanUp>>,
     dir: PathBuf,
     mark: File,
     logged: WriteOptions,
@@ -97,6 +100,7 @@ impl RocksDisk {
         Ok(Self {
             db,
             reclaimer: Reclaimer::open(&dir),
+            clean_up: Mutex::default(),
             dir,
             mark,
             logged,
@@ -137,6 +141,7 @@ impl RocksDisk {
         Ok(Self {
             db,
             reclaimer: Reclaimer::open(&dir),
+            clean_up: Mutex::default(),
             dir,
             mark,
             logged: WriteOptions::default(),
@@ -337,6 +342,22 @@ impl Disk for RocksDisk {
         settled_ends: &dyn Fn() -> Option<Vec<u64>>,
     ) -> Result<ReclaimStep, DiskError> {
         self.reclaimer.step(&self.db, room_bytes, settled_ends)
+    }
+
+    fn clean_up(
+        &self,
+        room_bytes: u64,
+        max_bytes: usize,
+        settled_ends: &dyn Fn() -> Option<Vec<u64>>,
+    ) -> Result<PurgeStep, DiskError> {
+        let context = clean_up::Context {
+            disk: self,
+            db: &self.db,
+            reclaimer: &self.reclaimer,
+            room_bytes,
+            max_bytes,
+        };
+        clean_up::step(&mut self.clean_up.lock(), &context, settled_ends)
     }
 
     fn stop_background_work(&self) {

@@ -4,7 +4,7 @@
 //! table), and none weakens the durability of a synced write.
 //!
 //! - Log values go to blob files, and tables hold only keys. An event is written to the write-ahead
-//!   log and once more on flush; only `reclaim` moves it again.
+//!   log and once more on flush; only `reclaim` and `clean_up` move it again.
 //! - Compaction is leveled, with file and level sizes derived from the reserve, so that the merges
 //!   under way fit into it whatever the size of the database.
 //! - Whole-key filters of the index answer lookups of a new idempotency key from memory, and

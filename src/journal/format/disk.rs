@@ -181,6 +181,17 @@ impl Batch {
         });
     }
 
+    /// Adds the changes of another batch.
+    pub(crate) fn extend(&mut self, other: &Self) {
+        for change in other.changes() {
+            match change {
+                Change::Put(table, key, value) => self.put(table, key, [value]),
+                Change::Delete(table, key) => self.delete(table, key),
+                Change::DeleteRange(table, from, to) => self.delete_range(table, from, to),
+            }
+        }
+    }
+
     /// The changes, in order.
     pub(crate) fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         self.changes.iter().map(move |extent| {
@@ -258,6 +269,31 @@ pub(crate) enum ReclaimStep {
     NoRoom { missing_bytes: u64 },
 }
 
+/// What one step of a purge came to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PurgeStep {
+    /// There is nothing left to do.
+    Idle,
+    /// Something was done, and more may follow.
+    Progress {
+        /// About how much was read and written.
+        bytes: u64,
+    },
+    /// The last step's write is not synced yet.
+    Writing,
+    /// Nothing can be done at the moment.
+    Waiting {
+        /// Why not.
+        reason: &'static str,
+    },
+    /// The next step needs more free space.
+    NoRoom {
+        /// How much more.
+        missing_bytes: u64,
+    },
+}
+
 /// The storage under the journal: four ordered tables and a mark file.
 pub(crate) trait Disk: Debug + Send + Sync {
     /// Makes a batch take effect for readers.
@@ -303,6 +339,18 @@ pub(crate) trait Disk: Debug + Send + Sync {
         _settled_ends: &dyn Fn() -> Option<Vec<u64>>,
     ) -> Result<ReclaimStep, DiskError> {
         Ok(ReclaimStep::Idle)
+    }
+
+    /// Takes one step towards removing from all files every version of a row that was overwritten or deleted
+    /// before the first step. It copies about `max_bytes`; the other arguments are those of [`Disk::reclaim`].
+    /// `Idle` says that they are gone, and the next step is a first one again.
+    fn clean_up(
+        &self,
+        _room_bytes: u64,
+        _max_bytes: usize,
+        _settled_ends: &dyn Fn() -> Option<Vec<u64>>,
+    ) -> Result<PurgeStep, DiskError> {
+        self.flush().map(|()| PurgeStep::Idle)
     }
 
     /// Aborts reclaiming and compaction for good. Nothing is written afterwards.

@@ -66,6 +66,7 @@ impl Journal {
             threads: Mutex::default(),
             shared,
             pool: ReadPool::default(),
+            purger: Mutex::default(),
             incarnation,
             format: FormatVersion::of(Some(&directory)),
             directory: Some(directory),
@@ -142,6 +143,7 @@ impl Shared {
             }
         }
         let behind = last.index + 1;
+        shard.erasures.note(&records);
         let work = [IndexWork::Apply(shard.life(), records, mark)];
         let mut batch = Batch::default();
         let indexed = index::fill(&mut batch, self, &work)

@@ -1,10 +1,12 @@
 //! Reads a shard's committed events in position order, for projectors and event streams.
 //!
 //! Only applied entries are read, so no reader, on a leader or a follower, sees an event that could
-//! still be truncated.
+//! still be truncated. The records of erased streams come as stubs.
 //!
 //! Invariant: records are returned in order without gaps, and a reader that resumes where it
 //! stopped reads the log sequentially, without a search.
+
+use std::sync::Arc;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
@@ -50,12 +52,7 @@ impl Feed for Journal {
         cursor: &mut FeedCursor,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
-        let (records, moved) = blocking::in_place(|| {
-            let mut moved = cursor.clone();
-            (self.0.shared.read_committed(&mut moved, max_bytes), moved)
-        });
-        *cursor = moved;
-        records
+        self.read_feed(cursor, max_bytes, Shared::read_hidden)
     }
 
     fn fetch_committed<'a>(
@@ -63,17 +60,7 @@ impl Feed for Journal {
         cursor: &'a mut FeedCursor,
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
-        let start = cursor.clone();
-        let read = self.read(move |journal| {
-            let mut moved = start.clone();
-            let records = journal.0.shared.read_committed(&mut moved, max_bytes);
-            (records, moved)
-        });
-        Box::pin(async move {
-            let (records, moved) = read.await;
-            *cursor = moved;
-            records
-        })
+        self.fetch_feed(cursor, max_bytes, Shared::read_hidden)
     }
 
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
@@ -88,7 +75,100 @@ impl Feed for Journal {
     }
 }
 
+/// The feed with the records of erased streams as they are stored.
+#[derive(Debug)]
+struct UnhiddenFeed(Journal);
+
+impl Feed for UnhiddenFeed {
+    fn committed_position(&self, shard: ShardId) -> u64 {
+        self.0.committed_position(shard)
+    }
+
+    fn logged_position(&self, shard: ShardId) -> u64 {
+        self.0.logged_position(shard)
+    }
+
+    fn read_committed(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        self.0.read_feed(cursor, max_bytes, Shared::read_committed)
+    }
+
+    fn fetch_committed<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        self.0.fetch_feed(cursor, max_bytes, Shared::read_committed)
+    }
+
+    fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
+        self.0.wait_committed(shard, beyond)
+    }
+}
+
+type ReadPage = fn(&Shared, &mut FeedCursor, usize) -> Result<Vec<Record>, JournalError>;
+
+impl Journal {
+    /// The feed without hiding: an erased stream's records keep their content until the purge. For readers
+    /// that copy the log, which would otherwise lose pending effects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unhidden_feed(&self) -> Arc<dyn Feed> {
+        Arc::new(UnhiddenFeed(self.clone()))
+    }
+
+    fn read_feed(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+        read_page: ReadPage,
+    ) -> Result<Vec<Record>, JournalError> {
+        let (records, moved) = blocking::in_place(|| {
+            let mut moved = cursor.clone();
+            (read_page(&self.0.shared, &mut moved, max_bytes), moved)
+        });
+        *cursor = moved;
+        records
+    }
+
+    fn fetch_feed<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        max_bytes: usize,
+        read_page: ReadPage,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        let start = cursor.clone();
+        let read = self.read(move |journal| {
+            let mut moved = start.clone();
+            let records = read_page(&journal.0.shared, &mut moved, max_bytes);
+            (records, moved)
+        });
+        Box::pin(async move {
+            let (records, moved) = read.await;
+            *cursor = moved;
+            records
+        })
+    }
+}
+
 impl Shared {
+    fn read_hidden(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        let mut moved = cursor.clone();
+        let records = self.hiding(cursor.shard(), || {
+            moved = cursor.clone();
+            self.read_committed(&mut moved, max_bytes)
+        })?;
+        *cursor = moved;
+        Ok(records)
+    }
+
     fn read_committed(
         &self,
         cursor: &mut FeedCursor,

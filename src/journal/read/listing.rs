@@ -14,7 +14,8 @@ const WHAT: &str = "the index";
 
 impl Journal {
     /// At most `limit` streams of a type whose ids begin with `prefix` and sort behind `after`, in the
-    /// byte order of their ids, each with its last sequence number. Each costs two seeks.
+    /// byte order of their ids, each with its last sequence number. Each costs two seeks. Erased streams
+    /// are left out.
     pub(crate) fn list_streams(
         &self,
         shard: ShardId,
@@ -50,6 +51,9 @@ impl Journal {
                 break;
             };
             from = rows::behind_stream(shard.id, &stream);
+            if self.is_erased(shard.id, &stream)? {
+                continue;
+            }
             let last = self.last_indexed_sequence(shard, &stream)?;
             found.push((stream, last));
         }

@@ -15,6 +15,7 @@ use crate::journal::disk::derived;
 use crate::journal::format::disk::{DiskError, Scan};
 use crate::journal::format::rows;
 use crate::journal::format::types::LogEntry;
+use crate::journal::write::shard::Shard;
 
 /// How far a shard's derived tables have been read.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +26,14 @@ pub(crate) struct DerivedCursor {
 }
 
 impl ReadError {
+    /// Refuses the shard only while other replicas can stand in for it.
+    pub(crate) fn report_if_replaceable(self, shard: &Shard) -> JournalError {
+        match shard.is_replaceable.load(Ordering::Relaxed) {
+            true => self.report(shard),
+            false => self.describe(shard.id),
+        }
+    }
+
     /// The error, without refusing the shard.
     fn describe(&self, shard: ShardId) -> JournalError {
         let (what, reason) = match self {
@@ -69,8 +78,7 @@ impl Journal {
         let range = {
             let log = state.log.lock();
             // Later entries may be truncated while they are read.
-            let applied_end = log.applied.as_ref().map_or(0, |applied| applied.index + 1);
-            log.first_index.unwrap_or(0).max(*next)..applied_end.min(log.written_end)
+            log.first_index.unwrap_or(0).max(*next)..log.settled_end()
         };
         if range.is_empty() {
             return Ok(None);
@@ -81,8 +89,7 @@ impl Journal {
                 read.iter().map(|placed| placed.entry.weight()).sum()
             })),
             Err(_) if state.goes_on(life).is_err() => Ok(None),
-            Err(error) if state.is_replaceable.load(Ordering::Relaxed) => Err(error.report(state)),
-            Err(error) => Err(error.describe(shard)),
+            Err(error) => Err(error.report_if_replaceable(state)),
         }
     }
 

@@ -94,7 +94,9 @@ impl Shared {
         stream: &StreamName,
         until: u64,
     ) -> Result<Option<(u64, Vec<u8>)>, JournalError> {
-        self.readable(shard)?;
+        if self.readable(shard)?.erasures.is_hidden(stream) {
+            return Ok(None);
+        }
         let (mut from, mut to) = (Vec::new(), Vec::new());
         rows::past_snapshot_key(&mut from, shard, stream, 0);
         rows::past_snapshot_key(&mut to, shard, stream, until.saturating_add(1));

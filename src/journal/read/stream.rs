@@ -74,8 +74,20 @@ impl Shared {
         self.read_records(self.readable(shard)?, stream, from_sequence, limit)
     }
 
-    /// Damage refuses the `shard` that is passed.
+    /// Damage refuses the `shard` that is passed. An erased stream's records come as stubs.
     pub(super) fn read_records(
+        &self,
+        shard: &Shard,
+        stream: &StreamName,
+        from_sequence: u64,
+        limit: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        self.hiding(shard.id, || {
+            self.read_stored(shard, stream, from_sequence, limit)
+        })
+    }
+
+    fn read_stored(
         &self,
         shard: &Shard,
         stream: &StreamName,
@@ -261,6 +273,17 @@ impl Shared {
         key_hash: u128,
         now: Timestamp,
     ) -> Result<Option<Record>, JournalError> {
+        let find = || self.find_stored(shard, stream, key_hash, now);
+        Ok(self.hiding(shard, || find().map(Vec::from_iter))?.pop())
+    }
+
+    fn find_stored(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+        key_hash: u128,
+        now: Timestamp,
+    ) -> Result<Option<Record>, JournalError> {
         let shard = self.readable(shard)?;
         let what = || format!("an idempotency key of {stream}");
         let mut key = Vec::new();
@@ -292,6 +315,9 @@ impl Shared {
         stream: &StreamName,
     ) -> Result<Option<Vec<u8>>, JournalError> {
         let shard = self.readable(shard)?;
+        if shard.erasures.is_hidden(stream) {
+            return Ok(None);
+        }
         let mut key = Vec::new();
         rows::snapshot_key(&mut key, shard.id, stream);
         let damage = match self.disk.get(Table::Snapshot, &key) {

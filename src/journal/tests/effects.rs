@@ -24,7 +24,13 @@ use crate::journal::{EffectCounts, EffectRange, Journal, LogEntry, MemoryDisk, S
 const TIME_US: i64 = 1_000_000;
 
 /// A record of one event with this section.
-fn record(of: &StreamName, sequence: u64, position: u64, key: &str, section: &Section) -> Record {
+pub(super) fn record(
+    of: &StreamName,
+    sequence: u64,
+    position: u64,
+    key: &str,
+    section: &Section,
+) -> Record {
     /// A section is framed like one more event.
     #[derive(Serialize)]
     #[serde(untagged)]
@@ -54,11 +60,11 @@ fn command(name: &str) -> JsonCommand {
     }
 }
 
-fn send(target: &str) -> Action {
+pub(super) fn send(target: &str) -> Action {
     Action::Deliver(Box::new(Delivery::new(stream(target), command("Do"))))
 }
 
-fn timer(name: &str, due_us: i64) -> Action {
+pub(super) fn timer(name: &str, due_us: i64) -> Action {
     let name = name.to_owned();
     Action::Deliver(Box::new(Delivery {
         timer: Some(Timer { name, due_us }),
@@ -74,7 +80,7 @@ fn id(sequence: u64, number: u32) -> EffectId {
     }
 }
 
-fn section(actions: Vec<Action>) -> Section {
+pub(super) fn section(actions: Vec<Action>) -> Section {
     let effects = actions
         .into_iter()
         .map(|action| StoredEffect { event: 0, action });

@@ -7,7 +7,7 @@ use super::kit::stream;
 use crate::journal::format::mark::{Marks, ShardMark};
 use crate::journal::format::rows::{self, AppliedRow, DedupRow, EntryHeader, StreamRow, VoteRow};
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -1,5 +1,6 @@
 //! Builds records, opens journals on either disk and crashes them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -94,7 +95,7 @@ impl Bench {
             }
             None => {
                 let image = self.dir.path().join("image");
-                copy_dir(&self.path(), &image);
+                copy_at_rest(&self.path(), &image);
                 journal.shutdown();
                 drop(journal);
                 std::fs::remove_dir_all(self.path()).unwrap();
@@ -103,11 +104,48 @@ impl Bench {
         }
     }
 
+    /// Whether any file holds these bytes, uncompressed.
+    pub(crate) fn holds(&self, bytes: &[u8]) -> bool {
+        if let Some(disk) = &self.memory {
+            return disk.contains(bytes);
+        }
+        let mut contents = files(&self.path()).into_keys().flat_map(std::fs::read);
+        contents.any(|content| content.windows(bytes.len()).any(|at| at == bytes))
+    }
+
     pub(crate) fn reopen(&self, journal: Journal) -> Journal {
         journal.shutdown();
         drop(journal);
         self.open()
     }
+}
+
+/// The files below a directory, with their lengths.
+fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(dir).unwrap().flatten() {
+        match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => found.extend(files(&entry.path())),
+            Ok(metadata) => found.extend([(entry.path(), metadata.len())]),
+            Err(_deleted) => {}
+        }
+    }
+    found
+}
+
+/// Copies a directory that is in use, again and again until no flush or compaction has changed it meanwhile.
+fn copy_at_rest(from: &Path, to: &Path) {
+    let attempt = || {
+        let before = files(from);
+        drop(std::fs::remove_dir_all(to));
+        for file in before.keys() {
+            let target = to.join(file.strip_prefix(from).unwrap());
+            std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+            std::fs::copy(file, target).ok()?;
+        }
+        (files(from) == before).then_some(())
+    };
+    harness::wait::poll(Duration::from_secs(20), attempt).expect("a pause in the background work");
 }
 
 pub(crate) fn copy_dir(from: &Path, to: &Path) {

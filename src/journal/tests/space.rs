@@ -39,7 +39,7 @@ fn filled(bench: &Bench) -> Journal {
     bench.reopen(journal)
 }
 
-fn blob_files(bench: &Bench) -> Vec<PathBuf> {
+pub(super) fn blob_files(bench: &Bench) -> Vec<PathBuf> {
     let files = fs::read_dir(bench.path().join("db")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let is_blob = |path: &PathBuf| path.extension().is_some_and(|end| end == "blob");
@@ -53,7 +53,7 @@ fn blob_bytes(bench: &Bench) -> u64 {
     blob_files(bench).iter().map(size).sum()
 }
 
-fn discard(journal: &Journal, shard: u32) {
+pub(super) fn discard(journal: &Journal, shard: u32) {
     journal.release(shard);
     assert!(journal.fault(shard).is_none());
     let kept = RetainedState {

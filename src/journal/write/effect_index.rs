@@ -3,7 +3,8 @@
 //! Unlike other index rows, these are read before they are changed. That is repeatable because the
 //! table comes back from a crash as of one applied mark.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::effects::{self, Change, EffectId, PendingEffect, Update};
@@ -12,8 +13,8 @@ use phalanx_actors::names::{ShardId, StreamName};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::journal::format::disk::{Batch, Disk, DiskError, Table};
-use crate::journal::format::effect_rows::{self, EffectCounts};
+use crate::journal::format::disk::{Batch, Disk, DiskError, Scan, Table};
+use crate::journal::format::effect_rows::{self, EffectCounts, EffectRange};
 
 /// Why a shard's effect rows cannot be derived.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +27,7 @@ pub(super) enum EffectIndexError {
 
 type Result<T> = std::result::Result<T, EffectIndexError>;
 
-/// The changes to one shard's effect rows that go into one batch.
+/// The changes to one shard's rows of effects and erasures that go into one batch.
 pub(super) struct EffectIndex<'a> {
     disk: &'a dyn Disk,
     shard: ShardId,
@@ -101,6 +102,33 @@ impl<'a> EffectIndex<'a> {
         Ok(Some(effect))
     }
 
+    /// Removes those of a stream's effects that `picks` names.
+    pub(super) fn remove_all(
+        &mut self,
+        source: &StreamName,
+        picks: fn(&PendingEffect) -> bool,
+    ) -> Result<()> {
+        let EffectRange { from, to, .. } = EffectRange::of_stream(self.shard, source);
+        let unwritten = self.changed.range(from.clone()..to.clone());
+        let mut keys: BTreeSet<Vec<u8>> = unwritten.map(|(key, _)| key.clone()).collect();
+        let scan = Scan {
+            table: Table::Index,
+            from: &from,
+            to: &to,
+            within_stream: true,
+        };
+        self.disk.scan(scan, &mut |key, _| {
+            keys.insert(key.to_vec());
+            ControlFlow::Continue(())
+        })?;
+        for key in keys {
+            if let Some(effect) = self.get::<PendingEffect>(&key)?.filter(picks) {
+                self.remove(&effect.id)?;
+            }
+        }
+        Ok(())
+    }
+
     fn cancel(&mut self, source: &StreamName, name: &str) -> Result<()> {
         match self.get(&effect_rows::timer_name_key(self.shard, source, name))? {
             Some(id) => self.remove(&id).map(drop),
@@ -128,12 +156,16 @@ impl<'a> EffectIndex<'a> {
         [queue].into_iter().chain(name).collect()
     }
 
-    fn put<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<()> {
+    pub(super) fn delete(&mut self, key: Vec<u8>) {
+        self.changed.insert(key, None);
+    }
+
+    pub(super) fn put<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<()> {
         self.changed.insert(key, Some(effect_rows::seal(value)?));
         Ok(())
     }
 
-    fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
         let value = match self.changed.get(key) {
             Some(changed) => changed.as_deref().map(effect_rows::open),
             None => {

@@ -7,15 +7,17 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::effects;
 use phalanx_actors::format::record::{FLAG_EFFECTS, FLAG_GENERATED_KEY, FLAG_LASTING_KEY};
-use phalanx_actors::names::ShardId;
+use phalanx_actors::format::{effects, erasure};
+use phalanx_actors::names::{ShardId, StreamName};
 
 use super::effect_index::{EffectIndex, EffectIndexError};
+use super::erasure_index;
 use super::queue::IndexWork;
 use super::shard::Shard;
 use super::shared::Shared;
 use crate::journal::format::disk::{Batch, DiskError, Table};
+use crate::journal::format::erasure_rows::Marker;
 use crate::journal::format::rows::{self, AppliedRow, DedupRow, StreamRow};
 use crate::journal::format::run::{self, leading_run};
 use crate::journal::format::types::AppliedRecord;
@@ -52,6 +54,7 @@ pub(crate) fn fill(
                     continue;
                 }
                 put_runs(batch, &mut key, shared.retention_us, *shard, records)?;
+                delete_erased_snapshots(batch, shared, *shard, records);
                 let row = AppliedRow {
                     index: mark.index,
                     position,
@@ -59,6 +62,8 @@ pub(crate) fn fill(
                 };
                 applied.insert(*shard, row);
             }
+            IndexWork::Snapshot(_, stream, _) | IndexWork::PastSnapshot(_, stream, _, Some(_))
+                if may_be_erased(shared, *shard, stream) => {}
             IndexWork::Snapshot(_, stream, snapshot) => {
                 rows::snapshot_key(&mut key, *shard, stream);
                 batch.put(Table::Snapshot, &key, [&rows::seal_snapshot(snapshot)?[..]]);
@@ -85,7 +90,30 @@ pub(crate) fn fill(
         .collect())
 }
 
-/// Applies the records behind position number `indexed` to the shard's effects.
+/// A snapshot is a cache, so one that is in doubt is dropped.
+fn may_be_erased(shared: &Shared, shard: ShardId, stream: &StreamName) -> bool {
+    let is_erased = |shard: &Shard| erasure_index::is_erased(&*shared.disk, shard, stream);
+    !matches!(shared.shard(shard).map(is_erased), Some(Ok(false)))
+}
+
+/// Deletes the snapshots of the streams whose tombstones are among the records.
+fn delete_erased_snapshots(
+    batch: &mut Batch,
+    shared: &Shared,
+    shard: ShardId,
+    records: &[AppliedRecord],
+) {
+    let records = records.iter().map(|applied| &applied.record);
+    for record in records.filter(|record| erasure::is_tombstone(record)) {
+        let stream = &record.stream;
+        // They are hidden already, and the purge tries again.
+        if let Err(error) = erasure_index::delete_snapshots(batch, &*shared.disk, shard, stream) {
+            tracing::warn!(shard, %stream, %error, "failed to delete an erased stream's snapshots");
+        }
+    }
+}
+
+/// Applies the records behind position number `indexed` to the shard's effects and erasures.
 fn index_effects<'a>(
     all: &mut BTreeMap<ShardId, EffectIndex<'a>>,
     shared: &'a Shared,
@@ -93,14 +121,20 @@ fn index_effects<'a>(
     indexed: u64,
     records: &[AppliedRecord],
 ) -> Result<(), EffectIndexError> {
-    for AppliedRecord { record, .. } in records {
-        if record.flags & FLAG_EFFECTS == 0 || record.first_position <= indexed {
+    for applied in records {
+        let record = &applied.record;
+        let marker = Marker::of(record);
+        let is_plain = record.flags & FLAG_EFFECTS == 0 && marker.is_none();
+        if is_plain || record.first_position <= indexed {
             continue;
         }
         let index = match all.entry(shard) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(EffectIndex::new(&*shared.disk, shard)?),
         };
+        if let Some(marker) = marker {
+            erasure_index::apply(index, shard, applied, marker)?;
+        }
         index.apply(record)?;
     }
     Ok(())

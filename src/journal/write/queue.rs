@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 use phalanx_actors::names::{ShardId, StreamName};
 
 use super::shard::LogEnd;
+use crate::journal::format::disk::Batch;
 use crate::journal::format::entries::Placed;
 use crate::journal::format::types::{Applied, AppliedRecord, Done, RetainedState};
 
@@ -46,6 +47,8 @@ pub(crate) enum LogWorkKind {
     },
     /// Removes everything of a damaged shard and puts this in its place.
     Discard(RetainedState),
+    /// Rows that a purge has redacted, and its progress. Refused if that replica is no longer served.
+    Overwrite(Life, Batch),
 }
 
 /// A shard's rows, until they are thrown away: what was meant for those before is none of theirs.

@@ -5,6 +5,7 @@ use phalanx_actors::replay::ports::JournalError;
 
 use super::queue::{LogWork, LogWorkKind};
 use super::shard::Shard;
+use super::shared::Shared;
 use crate::journal::Journal;
 use crate::journal::format::disk::{DiskError, ReclaimStep};
 use crate::journal::format::types::{Done, RetainedState, StorageFailure};
@@ -61,21 +62,33 @@ impl Journal {
     }
 
     /// Takes one step towards freeing the space of discarded replicas, which blocks. Does nothing while a
-    /// shard is refused. An error refuses no shard.
+    /// shard is refused or a purge overwrites rows. An error refuses no shard.
     pub(crate) fn reclaim(&self) -> Result<ReclaimStep, JournalError> {
         let shared = &self.0.shared;
+        let purger = self.0.purger.lock();
+        if purger.is_writing() {
+            return Ok(ReclaimStep::Blocked);
+        }
         let failed = |error: DiskError| JournalError::Io(error.into_source());
-        let free = shared.disk.free_bytes().map_err(failed)?;
-        let room = free.saturating_sub(shared.reserve_bytes / HEADROOM_DIVISOR);
-        let ends = || -> Option<Vec<u64>> { shared.shards.iter().map(settled_end).collect() };
+        let room = shared.room_bytes().map_err(failed)?;
+        let ends = || shared.settled_ends();
         shared.disk.reclaim(room, &ends).map_err(failed)
     }
 }
 
-/// Entries below this index are committed and on disk.
-fn settled_end(shard: &Shard) -> Option<u64> {
-    shard.health().ok()?;
-    let log = shard.log.lock();
-    let applied_end = log.applied.as_ref().map_or(0, |applied| applied.index + 1);
-    Some(applied_end.min(log.written_end))
+impl Shared {
+    /// The space that rewriting files may take.
+    pub(crate) fn room_bytes(&self) -> Result<u64, DiskError> {
+        let free = self.disk.free_bytes()?;
+        Ok(free.saturating_sub(self.reserve_bytes / HEADROOM_DIVISOR))
+    }
+
+    /// The index below which each shard's entries are committed and on disk; `None` while a shard is refused.
+    pub(crate) fn settled_ends(&self) -> Option<Vec<u64>> {
+        let end = |shard: &Shard| {
+            shard.health().ok()?;
+            Some(shard.log.lock().settled_end())
+        };
+        self.shards.iter().map(end).collect()
+    }
 }

@@ -15,8 +15,10 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::watch;
 
+use super::erasures::{ErasureState, Erasures};
 use super::queue::Life;
 use crate::journal::format::entries::Placed;
+use crate::journal::format::erasure_rows::ProgressRow;
 use crate::journal::format::types::{Applied, LogBounds, LogEntry, LogPayload, StorageFailure};
 
 /// One shard.
@@ -32,6 +34,7 @@ pub(crate) struct Shard {
     pub(crate) committed: watch::Sender<u64>,
     /// Of the committed records that concern effects.
     pub(crate) effect_news: watch::Sender<EffectNews>,
+    pub(crate) erasures: Erasures,
     /// Counts how often everything of the shard was thrown away.
     lives: AtomicU64,
     /// Why the shard must not be served.
@@ -57,6 +60,7 @@ impl Shard {
             indexed: watch::Sender::new(indexed),
             committed: watch::Sender::new(indexed),
             effect_news: watch::Sender::new(EffectNews::NONE),
+            erasures: Erasures::default(),
             lives: AtomicU64::new(0),
             refused: RwLock::new(None),
             is_released: AtomicBool::new(false),
@@ -99,6 +103,11 @@ impl Shard {
         let truncations = log.truncations + 1;
         *log = blank;
         log.truncations = truncations;
+        let progress = ProgressRow {
+            has_leftovers: true,
+            ..ProgressRow::default()
+        };
+        self.erasures.replace(ErasureState::new(progress, None));
         self.lives.fetch_add(1, Ordering::AcqRel);
         self.indexed.send_replace(0);
         self.committed.send_replace(0);
@@ -300,10 +309,24 @@ impl LogState {
         self.cache_bytes
     }
 
+    /// Entries below this index are committed and on disk.
+    pub(crate) fn settled_end(&self) -> u64 {
+        let applied_end = self.applied.as_ref().map_or(0, |applied| applied.index + 1);
+        applied_end.min(self.written_end)
+    }
+
     /// Drops old entries while the cache is larger than `limit` bytes.
     pub(crate) fn evict(&mut self, limit: usize) {
-        let applied_end = self.applied.as_ref().map_or(0, |applied| applied.index + 1);
-        let safe_end = self.written_end.min(applied_end);
+        self.evict_down_to(limit, u64::MAX);
+    }
+
+    /// Drops the entries below an index, so that readers get their rows from the disk.
+    pub(crate) fn evict_below(&mut self, end: u64) {
+        self.evict_down_to(0, end);
+    }
+
+    fn evict_down_to(&mut self, limit: usize, end: u64) {
+        let safe_end = self.settled_end().min(end);
         while self.cache_bytes > limit {
             let old = |first: &mut Placed| first.entry.index < safe_end;
             let Some(dropped) = self.cache.pop_front_if(old) else {

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::JournalError;
+use tokio::sync::Notify;
 
 use super::disk_monitor::Fullness;
 use super::due_snapshots::DueSnapshots;
@@ -29,6 +30,8 @@ pub(crate) struct Shared {
     pub(crate) queue: Queue,
     pub(crate) builds: Builds,
     pub(crate) due_snapshots: DueSnapshots,
+    /// Wakes the task that purges.
+    pub(crate) purge_wanted: Notify,
     pub(crate) fullness: Fullness,
     /// What commands leave free on the disk.
     pub(crate) reserve_bytes: u64,

@@ -241,6 +241,12 @@ impl Writer {
         if let LogWorkKind::Discard(kept) = work.kind {
             return self.discard(shared, writing, work.shard, &kept, work.done);
         }
+        if let LogWorkKind::Overwrite(life, _) = &work.kind
+            && let Some(Err(reason)) = shared.shard(work.shard).map(|shard| shard.goes_on(*life))
+        {
+            let (shard, reason) = (work.shard, reason.to_string());
+            return (work.done)(Err(StorageFailure::Refused { shard, reason }));
+        }
         let mut pending = Pending {
             shard: usize::try_from(work.shard).unwrap_or(usize::MAX),
             truncations: work.truncations,
@@ -270,6 +276,10 @@ impl Writer {
             LogWorkKind::Truncate { from, until, kept } => {
                 pending.end = Some(kept.map_or(0, |kept| kept.index + 1));
                 self.truncate(shared, writing, work.shard, from, until)
+            }
+            LogWorkKind::Overwrite(_, rows) => {
+                batch.extend(&rows);
+                Ok(())
             }
             LogWorkKind::Discard(_) => Ok(()),
         };

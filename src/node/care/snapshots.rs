@@ -108,6 +108,11 @@ impl Snapshotter {
         if self.failed.contains(&stream) {
             return;
         }
+        let name = stream.clone();
+        let is_erased = move |journal: &Journal| journal.is_erased(shard, &name);
+        if matches!(self.journal.read(is_erased).await, Ok(true)) {
+            return;
+        }
         let types = self.model.types();
         let Some(mut refresh) = types.refresh_snapshots(shard, &stream, sequence, self.interval)
         else {

@@ -15,6 +15,7 @@ use phalanx_actors::names::ShardId;
 
 use super::{Pending, Writer, Writing};
 use crate::journal::format::disk::{Batch, Disk, DiskError, Durability, Scan, Table};
+use crate::journal::format::erasure_rows;
 use crate::journal::format::mark::ShardMark;
 use crate::journal::format::rows::{self, VoteRow};
 use crate::journal::format::types::{Done, RetainedState, StorageFailure};
@@ -83,6 +84,7 @@ impl Writer {
             batch.delete_range(table, &from, &to);
         }
         batch.delete(Table::Meta, &rows::purged_key(shard));
+        batch.delete(Table::Meta, &erasure_rows::progress_key(shard));
         let row = VoteRow {
             number: votes,
             vote: kept.vote.clone(),

@@ -1,0 +1,378 @@
+//! Removes overwritten and deleted versions of rows from every file of the database.
+//!
+//! 1. A flush moves everything out of the write-ahead logs.
+//! 2. All three tables are compacted down to their last level, range by range. That drops the old versions,
+//!    and makes RocksDB count those of log rows as garbage of their blob files.
+//! 3. The live rows of each blob file that has any garbage are copied, as in `reclaim`.
+//! 4. The directory is listed until the old files are gone: a reader can keep one for a while.
+//!
+//! Nothing here knows what was erased. So the rows of truncated entries and of discarded replicas go too.
+//!
+//! Invariant: a manual compaction reports no outcome, so each stage checks that its files are gone. Nothing is
+//! stored. After a restart the tables are compacted again, but a blob file is copied only once.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rocksdb::{BottommostLevelCompaction, DB, LiveFile};
+
+use super::blob_files::{BlobFile, BlobRecord};
+use super::reclaim::{self, KeySpans, Reclaimer, files_of, key_range, merge_bytes, overlaps};
+use crate::journal::format::disk::{Batch, Disk, DiskError, Durability, PurgeStep, Table};
+use crate::journal::format::rows;
+use crate::util::failpoints::crash_point;
+
+/// No row has this key.
+const UNUSED_KEY: &[u8] = b"none";
+/// Behind every key that begins with a shard.
+const LAST_KEY: [u8; 5] = [u8::MAX; 5];
+/// Several blob files share their compactions, while the room is so many times their live bytes.
+const ROOM_PER_COPY: u64 = 16;
+/// The most bytes that are copied before their old files are deleted.
+const MAX_COPIED_BYTES: u64 = 1 << 30;
+
+/// What a step works with.
+pub(super) struct Context<'a> {
+    pub(super) disk: &'a dyn Disk,
+    pub(super) db: &'a DB,
+    pub(super) reclaimer: &'a Reclaimer,
+    pub(super) room_bytes: u64,
+    pub(super) max_bytes: usize,
+}
+
+/// Keys `from <= key <= to` that are compacted in one step.
+#[derive(Debug)]
+struct KeyRange {
+    table: Table,
+    from: Vec<u8>,
+    to: Vec<u8>,
+    last_level: BottommostLevelCompaction,
+}
+
+/// What follows once the queued ranges are compacted.
+#[derive(Debug)]
+enum Stage {
+    /// With the table files from before.
+    Tables(BTreeSet<String>),
+    Blobs(Blobs),
+    /// With the number of the newest file that may hold old versions.
+    Deletion(u64),
+}
+
+/// The blob files that have garbage.
+#[derive(Debug, Default)]
+struct Blobs {
+    pending: VecDeque<u64>,
+    /// What is left to copy of the file that was begun last.
+    records: VecDeque<BlobRecord>,
+    /// Files that were begun, and that the next compactions must delete.
+    copied: Vec<u64>,
+    copied_bytes: u64,
+    /// Their keys, until those compactions are queued.
+    spans: KeySpans,
+}
+
+/// A file that should be gone is still part of the database.
+#[derive(Debug, thiserror::Error)]
+#[error("a compaction has left the file {0} in place; db/LOG has the cause")]
+struct Survivor(String);
+
+/// One clean-up that is under way.
+#[derive(Debug)]
+pub(super) struct CleanUp {
+    /// Of the reclaimer. A discard makes new garbage, and a shutdown cuts compactions short.
+    epoch: u64,
+    /// Number of the newest write-ahead log from before.
+    last_log: u64,
+    ranges: VecDeque<KeyRange>,
+    stage: Stage,
+}
+
+/// See [`Disk::clean_up`].
+pub(super) fn step(
+    under_way: &mut Option<CleanUp>,
+    context: &Context<'_>,
+    settled_ends: &dyn Fn() -> Option<Vec<u64>>,
+) -> Result<PurgeStep, DiskError> {
+    // In this order, as in `Reclaimer::step`.
+    let epoch = context.reclaimer.epoch();
+    let Some(ends) = settled_ends().filter(|_| !context.reclaimer.has_damaged_table()) else {
+        let reason = "a replica or a table file is damaged";
+        return Ok(PurgeStep::Waiting { reason });
+    };
+    under_way.take_if(|begun| begun.epoch != epoch);
+    let Some(begun) = under_way.as_mut() else {
+        if let Some(no_room) = context.lacks_room(1) {
+            return Ok(no_room);
+        }
+        *under_way = Some(CleanUp::begin(context, epoch)?);
+        crash_point!("journal::purge_flushed");
+        return Ok(PurgeStep::Progress { bytes: 0 });
+    };
+    let step = begun.step(context, &ends);
+    let must_restart = matches!(&step, Err(DiskError::Io(source)) if source.is::<Survivor>());
+    if must_restart || matches!(step, Ok(PurgeStep::Idle)) {
+        *under_way = None;
+    }
+    step
+}
+
+impl CleanUp {
+    fn begin(context: &Context<'_>, epoch: u64) -> Result<Self, DiskError> {
+        let files = context.files()?;
+        let last_log = files.iter().filter_map(|path| number(path, "log")).max();
+        context.flush()?;
+        let tables = context.db.live_files().map_err(DiskError::io)?;
+        let (mut ranges, mut old) = (VecDeque::new(), BTreeSet::new());
+        for table in Table::BY_SHARD {
+            let files: Vec<&LiveFile> = files_of(&tables, table).collect();
+            old.extend(files.iter().map(|file| file.name.clone()));
+            ranges.extend(split(table, &files));
+        }
+        Ok(Self {
+            epoch,
+            last_log: last_log.unwrap_or(0),
+            ranges,
+            stage: Stage::Tables(old),
+        })
+    }
+
+    fn step(&mut self, context: &Context<'_>, ends: &[u64]) -> Result<PurgeStep, DiskError> {
+        if let Some(range) = self.ranges.front() {
+            let step = context.compact(range)?;
+            if matches!(step, PurgeStep::Progress { .. }) {
+                self.ranges.pop_front();
+            }
+            return Ok(step);
+        }
+        self.stage = match &mut self.stage {
+            Stage::Tables(old) => {
+                let tables = context.db.live_files().map_err(DiskError::io)?;
+                if let Some(file) = tables.into_iter().find(|file| old.contains(&file.name)) {
+                    return Err(DiskError::io(Survivor(file.name)));
+                }
+                crash_point!("journal::purge_compacted");
+                let files = reclaim::blob_files(context.db)?.into_iter();
+                let dirty = files.filter(|file| file.garbage_bytes > 0);
+                Stage::Blobs(Blobs {
+                    pending: dirty.map(|file| file.number).collect(),
+                    ..Blobs::default()
+                })
+            }
+            Stage::Blobs(blobs) => {
+                if let Some(step) = blobs.step(context, self.epoch, ends, &mut self.ranges)? {
+                    return Ok(step);
+                }
+                let files = context.files()?;
+                Stage::Deletion(files.iter().filter_map(|f| data_file(f)).max().unwrap_or(0))
+            }
+            Stage::Deletion(newest) => return context.await_deletion(*newest, self.last_log),
+        };
+        Ok(PurgeStep::Progress { bytes: 0 })
+    }
+}
+
+impl Blobs {
+    /// `None` once all files are deleted. The ranges that it queues are compacted before its next step.
+    fn step(
+        &mut self,
+        context: &Context<'_>,
+        epoch: u64,
+        ends: &[u64],
+        ranges: &mut VecDeque<KeyRange>,
+    ) -> Result<Option<PurgeStep>, DiskError> {
+        if !self.records.is_empty() {
+            return self.copy(context, epoch).map(Some);
+        }
+        let files = reclaim::blob_files(context.db)?;
+        let find = |number: &u64| files.iter().find(|file| file.number == *number);
+        if self.spans.is_empty() {
+            if let Some(file) = self.copied.iter().find_map(find) {
+                return Err(DiskError::io(Survivor(format!("{:06}.blob", file.number))));
+            }
+            (self.copied, self.copied_bytes) = (Vec::new(), 0);
+        }
+        // Reclaiming may have deleted some.
+        let live: BTreeSet<u64> = files.iter().map(|file| file.number).collect();
+        self.pending.retain(|number| live.contains(number));
+        let next = self.pending.front().and_then(find);
+        let limit = (context.room_bytes / ROOM_PER_COPY).min(MAX_COPIED_BYTES);
+        let fits = next.is_some_and(|file| self.copied_bytes + file.live_bytes() <= limit);
+        if !self.spans.is_empty() && !fits {
+            return Ok(Some(self.queue_compactions(ranges)));
+        }
+        let Some(file) = next else {
+            return Ok(None);
+        };
+        Ok(Some(match self.begin(context, file, ends)? {
+            None => PurgeStep::Progress { bytes: 0 },
+            // Files that are copied already need not wait for this one, and deleting them makes room.
+            Some(_) if !self.spans.is_empty() => self.queue_compactions(ranges),
+            Some(obstacle) => {
+                self.pending.rotate_left(1);
+                obstacle
+            }
+        }))
+    }
+
+    /// Begins to copy the first pending file, or says what keeps it from that.
+    fn begin(
+        &mut self,
+        context: &Context<'_>,
+        file: &BlobFile,
+        ends: &[u64],
+    ) -> Result<Option<PurgeStep>, DiskError> {
+        let records = context.reclaimer.records_of(context.db, file)?;
+        let mut spans = self.spans.clone();
+        reclaim::widen(&mut spans, &records);
+        let tables = context.db.live_files().map_err(DiskError::io)?;
+        if let Some(no_room) = context.lacks_room(reclaim::copy_bytes(file, &spans, &tables)) {
+            return Ok(Some(no_room));
+        }
+        let is_settled = |record: &BlobRecord| reclaim::is_settled(record, ends);
+        let (settled, unsettled): (Vec<_>, Vec<_>) = records.into_iter().partition(is_settled);
+        for record in &unsettled {
+            // A row that may still be truncated cannot be copied, and keeps its file.
+            if context.reclaimer.current(context.db, record)?.is_some() {
+                let reason = "a replica has entries that are not applied";
+                return Ok(Some(PurgeStep::Waiting { reason }));
+            }
+        }
+        self.pending.pop_front();
+        self.records = settled.into();
+        self.copied.push(file.number);
+        self.copied_bytes += file.live_bytes();
+        self.spans = spans;
+        Ok(None)
+    }
+
+    fn queue_compactions(&mut self, ranges: &mut VecDeque<KeyRange>) -> PurgeStep {
+        crash_point!("journal::purge_blob_rewritten");
+        let spans = std::mem::take(&mut self.spans).into_values();
+        ranges.extend(spans.map(|(from, to)| KeyRange {
+            table: Table::Log,
+            from: from.to_vec(),
+            to: to.to_vec(),
+            last_level: BottommostLevelCompaction::Skip,
+        }));
+        PurgeStep::Progress { bytes: 0 }
+    }
+
+    fn copy(&mut self, context: &Context<'_>, epoch: u64) -> Result<PurgeStep, DiskError> {
+        if let Some(no_room) = context.lacks_room(context.max_bytes as u64) {
+            return Ok(no_room);
+        }
+        let (reclaimer, records) = (context.reclaimer, self.records.make_contiguous());
+        let (count, bytes) = reclaimer.copy(context.db, epoch, records, context.max_bytes)?;
+        self.records.drain(..count);
+        // Each byte is read and written.
+        let bytes = 2 * bytes as u64;
+        Ok(PurgeStep::Progress { bytes })
+    }
+}
+
+impl Context<'_> {
+    fn lacks_room(&self, need: u64) -> Option<PurgeStep> {
+        let missing_bytes = need.saturating_sub(self.room_bytes);
+        (missing_bytes > 0).then_some(PurgeStep::NoRoom { missing_bytes })
+    }
+
+    fn files(&self) -> Result<Vec<PathBuf>, DiskError> {
+        let entries = fs::read_dir(self.db.path()).map_err(DiskError::io)?;
+        let paths: io::Result<_> = entries.map(|entry| Ok(entry?.path())).collect();
+        paths.map_err(DiskError::io)
+    }
+
+    /// Flushes all tables. RocksDB releases its write-ahead logs only if that opens a new one, which it does
+    /// not while the current one is empty.
+    fn flush(&self) -> Result<(), DiskError> {
+        let mut batch = Batch::default();
+        batch.delete(Table::Meta, UNUSED_KEY);
+        self.disk.write(&batch, Durability::Logged)?;
+        self.disk.flush()
+    }
+
+    fn compact(&self, range: &KeyRange) -> Result<PurgeStep, DiskError> {
+        let (from, to) = (&range.from[..], &range.to[..]);
+        let tables = self.db.live_files().map_err(DiskError::io)?;
+        let files: Vec<&LiveFile> = files_of(&tables, range.table).collect();
+        if let Some(no_room) = self.lacks_room(merge_bytes(&files, from, to)) {
+            return Ok(no_room);
+        }
+        reclaim::compact(self.db, range.table, from, to, range.last_level)?;
+        let inputs = files.iter().filter(|file| overlaps(file, from, to));
+        let bytes = inputs.map(|file| file.size as u64).sum();
+        Ok(PurgeStep::Progress { bytes })
+    }
+
+    /// Says `Idle` once the directory holds no obsolete file up to these numbers, and no torn write.
+    fn await_deletion(&self, newest: u64, last_log: u64) -> Result<PurgeStep, DiskError> {
+        let files = self.files()?;
+        let tables = self.db.live_files().map_err(DiskError::io)?;
+        let tables = tables.iter().filter_map(|f| data_file(Path::new(&f.name)));
+        let blobs = reclaim::blob_files(self.db)?;
+        let live: BTreeSet<u64> = tables.chain(blobs.iter().map(|f| f.number)).collect();
+        let mut logs = files.iter().filter_map(|path| number(path, "log"));
+        let has_old_log = logs.any(|number| number <= last_log);
+        if has_old_log {
+            self.flush()?;
+        }
+        let mut numbers = files.iter().filter_map(|path| data_file(path));
+        if has_old_log || numbers.any(|number| number <= newest && !live.contains(&number)) {
+            let reason = "obsolete files are still in use";
+            return Ok(PurgeStep::Waiting { reason });
+        }
+        // Only a refused shard could need them, and none is.
+        for torn in files.iter().filter(|path| has_extension(path, "torn")) {
+            fs::remove_file(torn).map_err(DiskError::io)?;
+            tracing::info!(file = %torn.display(), "the purge deleted the rest of a torn write");
+        }
+        let synced = File::open(self.db.path()).and_then(|dir| dir.sync_all());
+        synced.map_err(DiskError::io)?;
+        Ok(PurgeStep::Idle)
+    }
+}
+
+/// Covers all keys of a table with ranges, about one for each file of its largest level.
+fn split(table: Table, files: &[&LiveFile]) -> Vec<KeyRange> {
+    let mut level_bytes: BTreeMap<i32, usize> = BTreeMap::new();
+    for file in files {
+        *level_bytes.entry(file.level).or_default() += file.size;
+    }
+    let Some((largest, _)) = level_bytes.into_iter().max_by_key(|(_, bytes)| *bytes) else {
+        return Vec::new();
+    };
+    let of_level = files.iter().filter(|file| file.level == largest);
+    let mut ends: BTreeSet<&[u8]> = of_level.map(|file| key_range(file).1).collect();
+    ends.pop_last();
+    let mut from = rows::shard_start(0).to_vec();
+    let mut ranges = Vec::new();
+    for to in ends.into_iter().chain([&LAST_KEY[..]]) {
+        ranges.push(KeyRange {
+            table,
+            from: std::mem::replace(&mut from, [to, &[0]].concat()),
+            to: to.to_vec(),
+            last_level: BottommostLevelCompaction::ForceOptimized,
+        });
+    }
+    ranges
+}
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|found| found == extension)
+}
+
+/// The number of a file of this kind. RocksDB numbers all kinds from one counter.
+fn number(path: &Path, extension: &str) -> Option<u64> {
+    let stem = path
+        .file_stem()
+        .filter(|_| has_extension(path, extension))?;
+    stem.to_str()?.parse().ok()
+}
+
+/// The number of a table file or a blob file.
+fn data_file(path: &Path) -> Option<u64> {
+    number(path, "sst").or_else(|| number(path, "blob"))
+}

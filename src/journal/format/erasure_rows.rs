@@ -1,0 +1,151 @@
+//! The rows of erased streams and of a replica's purge. Format 3.
+//!
+//! ```text
+//! table  key (numbers BE)         value
+//! index  shard, type 0 id 0, 5    the stream's erasure, kept for ever
+//! index  shard, 5, type 0 id      position and time: erased, and not yet listed by a purge record
+//! index  shard, 6, position u64   a purge record
+//! meta   "eras", shard            this replica's progress
+//! ```
+//!
+//! The index rows are derived from records. The progress is not, so it survives a rebuild of the index.
+//! Values are sealed like those of `effect_rows`, in bincode: never reorder their fields.
+
+use phalanx_actors::format::calls::CALL_TYPE;
+use phalanx_actors::format::erasure;
+use phalanx_actors::format::record::{FLAG_EFFECTS, Record};
+use phalanx_actors::names::{ShardId, StreamName};
+use serde::{Deserialize, Serialize};
+
+use super::rows::{self, index_prefix};
+
+const KIND_ERASURE: u8 = 5;
+
+const AWAITING: u8 = 5;
+const PURGES: u8 = 6;
+
+/// What a record says about erasure.
+#[derive(Debug)]
+pub(crate) enum Marker {
+    Tombstone,
+    /// A replica that catches up meets stubs before their tombstone, and a restored one may have none.
+    Stub,
+    Purge(Vec<StreamName>),
+}
+
+impl Marker {
+    pub(crate) fn of(record: &Record) -> Option<Self> {
+        if erasure::is_tombstone(record) {
+            return Some(Self::Tombstone);
+        }
+        if erasure::is_stub(record) {
+            // A call is redacted along with its source, and no purge record lists it.
+            return (record.stream.aggregate_type() != CALL_TYPE).then_some(Self::Stub);
+        }
+        if record.flags & FLAG_EFFECTS == 0 {
+            return None;
+        }
+        erasure::purge(record).map(|purge| Self::Purge(purge.streams))
+    }
+}
+
+/// What the index knows of an erased stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Erasure {
+    /// Position number; `None` if the stream has only stubs, or was only listed.
+    pub(crate) tombstone: Option<u64>,
+    /// Of the tombstone. Without one, of the purge record or else the first stub.
+    pub(crate) time_us: i64,
+    /// Position number of the newest purge record that lists the stream.
+    pub(crate) purge: Option<u64>,
+}
+
+/// An erased stream, with the position number and time of its tombstone, or else its first stub.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ErasedStream {
+    pub(crate) stream: StreamName,
+    pub(crate) position: u64,
+    pub(crate) time_us: i64,
+}
+
+/// The place and time of a shard's newest purge record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastPurge {
+    pub(crate) position: u64,
+    /// Of its log entry.
+    pub(crate) index: u64,
+    pub(crate) time_us: i64,
+}
+
+/// A purge record, as the index holds it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PurgeRow {
+    pub(crate) record: LastPurge,
+    pub(crate) streams: Vec<StreamName>,
+}
+
+/// How far a replica has carried out its shard's purge records. `purged <= redacted`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProgressRow {
+    /// No file holds what the purge records up to this position remove.
+    pub(crate) purged: u64,
+    /// No row holds it, but older versions of rows may.
+    pub(crate) redacted: u64,
+    pub(crate) scan: Option<ScanCursor>,
+    /// Whether files may hold rows of a discarded replica of the shard. A discard deletes this row, so a
+    /// shard that has a discard's note and no progress has leftovers, whichever release discarded it.
+    pub(crate) has_leftovers: bool,
+}
+
+/// A scan of the log that is under way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScanCursor {
+    /// The purge record with whose entry it ends.
+    pub(crate) until: LastPurge,
+    /// Index of the first entry that is not scanned yet.
+    pub(crate) next: u64,
+}
+
+pub(crate) fn erasure_key(shard: ShardId, stream: &StreamName) -> Vec<u8> {
+    let mut key = Vec::new();
+    index_prefix(&mut key, shard, KIND_ERASURE, stream);
+    key
+}
+
+fn key_in(shard: ShardId, list: u8, rest: &[u8]) -> Vec<u8> {
+    [&rows::shard_start(shard)[..], &[list], rest].concat()
+}
+
+pub(crate) fn awaiting_key(shard: ShardId, stream: &StreamName) -> Vec<u8> {
+    key_in(shard, AWAITING, stream.as_str().as_bytes())
+}
+
+pub(crate) fn parse_awaiting_key(key: &[u8]) -> Option<StreamName> {
+    let name = key.get(size_of::<ShardId>() + 1..)?;
+    StreamName::from_stored(std::str::from_utf8(name).ok()?)
+}
+
+/// The rows of the streams that await a purge record and sort behind `after`: `from <= key < to`.
+pub(crate) fn awaiting_range(shard: ShardId, after: Option<&StreamName>) -> (Vec<u8>, Vec<u8>) {
+    let mut from = key_in(shard, AWAITING, &[]);
+    if let Some(after) = after {
+        from = awaiting_key(shard, after);
+        from.push(0);
+    }
+    (from, key_in(shard, AWAITING + 1, &[]))
+}
+
+pub(crate) fn purge_key(shard: ShardId, position: u64) -> Vec<u8> {
+    key_in(shard, PURGES, &position.to_be_bytes())
+}
+
+/// The rows of the purge records at `after < position <= through`: `from <= key < to`.
+pub(crate) fn purge_range(shard: ShardId, after: u64, through: u64) -> (Vec<u8>, Vec<u8>) {
+    let behind = |position| [purge_key(shard, position), vec![0]].concat();
+    (behind(after), behind(through.max(after)))
+}
+
+pub(crate) fn progress_key(shard: ShardId) -> [u8; 8] {
+    let [a, b, c, d] = shard.to_be_bytes();
+    [b'e', b'r', b'a', b's', a, b, c, d]
+}

@@ -1,0 +1,314 @@
+//! Carries out purge records on this node's replicas, one bounded step at a time.
+//!
+//! ```text
+//! scan each shard's log, overwriting rows -> one clean-up of the disk for all -> store "purged through"
+//! ```
+//!
+//! Invariants: only entries that are committed, indexed and on disk are overwritten, so Raft never touches them
+//! again. Overwrites pass through the writer, in one batch with the progress that covers them. Progress in
+//! memory that depends on a write moves only after its fsync.
+
+mod scan;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::JournalError;
+
+use self::scan::{Chunk, ScanError, Scanner};
+use super::Journal;
+use super::format::disk::{Batch, DiskError, PurgeStep, Table};
+use super::format::effect_rows;
+use super::format::erasure_rows::{self, ProgressRow, ScanCursor};
+use super::format::types::StorageFailure;
+use super::write::queue::{Life, LogWork, LogWorkKind};
+use super::write::shard::Shard;
+use super::write::shared::Shared;
+use crate::util::failpoints::crash_point;
+
+/// A scan that changes nothing stores its place after reading so much.
+const SAVE_INTERVAL_BYTES: usize = 64 << 20;
+
+impl Journal {
+    /// Takes one step of this node's purge, which reads about `max_bytes` or compacts one range of keys. It
+    /// blocks, but never waits for the writer.
+    ///
+    /// # Errors
+    /// When a log or a file cannot be read or rewritten. A later step tries again.
+    #[doc(hidden)]
+    pub fn purge_step(&self, max_bytes: usize) -> Result<PurgeStep, JournalError> {
+        self.0.purger.lock().step(&self.0.shared, max_bytes)
+    }
+
+    /// Waits until [`Journal::purge_step`] may have new work. For one waiter.
+    pub(crate) async fn purge_wanted(&self) {
+        self.0.shared.purge_wanted.notified().await;
+    }
+
+    /// Whether no file of this journal holds what the shard's purge records up to `position` remove.
+    ///
+    /// That is so for a shard without a log, unless a discarded replica has left rows in the files. Asking
+    /// starts their clean-up, because a node without a replica sees no purge record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_purged(&self, shard: ShardId, position: u64) -> bool {
+        let shared = &self.0.shared;
+        let Ok(shard) = shared.readable(shard) else {
+            return false;
+        };
+        let (is_blank, progress) = {
+            let log = shard.log.lock();
+            (log.end.is_none(), shard.erasures.progress())
+        };
+        let is_purged = progress.purged >= position || (is_blank && !progress.has_leftovers);
+        if is_blank && !is_purged {
+            shard.erasures.wants_clean_up.store(true, Ordering::SeqCst);
+            shared.purge_wanted.notify_one();
+        }
+        is_purged && !self.has_set_aside()
+    }
+}
+
+/// The purge of one journal. Reclaiming holds its lock too, or it could copy an old row over a stub.
+#[derive(Debug, Default)]
+pub(crate) struct Purger {
+    /// Writes that are queued and not yet synced.
+    writes: Arc<AtomicUsize>,
+    /// With the replica and the purge record that it was made for.
+    scanner: Option<((Life, u64), Scanner)>,
+    unsaved_bytes: usize,
+    /// Shards whose scan has failed. They are passed over until the others are done.
+    failed: BTreeSet<ShardId>,
+    /// Whether the files hold no garbage from overwrites. Unknown after a start.
+    is_tidy: bool,
+    /// While the disk is cleaned up: each replica, and the position that it is purged through afterwards.
+    cleaning: Option<Vec<(Life, u64)>>,
+}
+
+impl Purger {
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writes.load(Ordering::SeqCst) > 0
+    }
+
+    fn step(&mut self, shared: &Arc<Shared>, max_bytes: usize) -> Result<PurgeStep, JournalError> {
+        if shared.queue.is_closed() {
+            return Ok(PurgeStep::Idle);
+        }
+        if self.is_writing() {
+            return Ok(PurgeStep::Writing);
+        }
+        if self.cleaning.is_some() {
+            return self.clean_up(shared, max_bytes);
+        }
+        let (mut outcome, mut is_due) = (PurgeStep::Idle, false);
+        let mut replicas = Vec::new();
+        for shard in &shared.shards {
+            // In this order: a discard changes the life while the shard is still refused.
+            let (life, progress) = (shard.life(), shard.erasures.progress());
+            if shard.goes_on(life).is_err() {
+                continue;
+            }
+            let indexed = *shard.indexed.borrow();
+            let mut through = progress.purged;
+            let mut wait = |reason| outcome = PurgeStep::Waiting { reason };
+            match due_scan(shard, progress) {
+                Some(_) if self.failed.contains(&shard.id) => wait("a scan has failed"),
+                Some(cursor) if !is_settled(shard, cursor) => wait("the replica is behind"),
+                Some(_) if shared.is_full() => {
+                    wait("the disk is full");
+                    // The scan itself may have filled it, with rows whose old versions are still there.
+                    is_due |= !self.is_tidy && progress.scan.is_some();
+                }
+                Some(cursor) => return self.scan(shared, life, progress, cursor, max_bytes),
+                // An index that a crash has set back still holds effects that the purge record removes.
+                None if indexed < progress.redacted && progress.redacted > progress.purged => {
+                    wait("the replica is behind");
+                }
+                None => through = progress.redacted,
+            }
+            let is_asked = shard.erasures.wants_clean_up.load(Ordering::SeqCst);
+            is_due |= through > progress.purged || (is_asked && progress.has_leftovers);
+            replicas.push((life, through));
+        }
+        self.failed.clear();
+        self.scanner = None;
+        if !is_due {
+            return Ok(outcome);
+        }
+        self.cleaning = Some(replicas);
+        self.clean_up(shared, max_bytes)
+    }
+
+    fn scan(
+        &mut self,
+        shared: &Arc<Shared>,
+        life: Life,
+        mut progress: ProgressRow,
+        cursor: ScanCursor,
+        max_bytes: usize,
+    ) -> Result<PurgeStep, JournalError> {
+        let shard = shared.readable(life.shard)?;
+        let chunk = match self.read_chunk(shared, life, progress.purged, cursor, max_bytes) {
+            Ok(chunk) => chunk,
+            Err(_) if shard.goes_on(life).is_err() => return Ok(PurgeStep::Progress { bytes: 0 }),
+            Err(error) => {
+                self.failed.insert(life.shard);
+                return Err(match error {
+                    ScanError::Read(error) => error.report_if_replaceable(shard),
+                    ScanError::Redact(error) => JournalError::Io(Arc::new(error)),
+                });
+            }
+        };
+        let next = chunk.next;
+        progress.scan = (next <= cursor.until.index).then_some(ScanCursor { next, ..cursor });
+        if progress.scan.is_none() {
+            progress.redacted = cursor.until.position;
+        }
+        let bytes = (chunk.read_bytes + chunk.batch.bytes()) as u64;
+        self.unsaved_bytes += chunk.read_bytes;
+        self.is_tidy &= chunk.batch.is_empty();
+        if chunk.batch.is_empty()
+            && progress.scan.is_some()
+            && self.unsaved_bytes < SAVE_INTERVAL_BYTES
+        {
+            advance(shard, life, progress, next);
+        } else {
+            self.unsaved_bytes = 0;
+            crash_point!("journal::purge_before_overwrite");
+            self.store(shared, life, chunk.batch, progress, next, after_scan)?;
+        }
+        Ok(PurgeStep::Progress { bytes })
+    }
+
+    fn read_chunk(
+        &mut self,
+        shared: &Shared,
+        life: Life,
+        purged: u64,
+        cursor: ScanCursor,
+        max_bytes: usize,
+    ) -> Result<Chunk, ScanError> {
+        let (disk, through) = (&*shared.disk, cursor.until.position);
+        let scanner = match self.scanner.take() {
+            Some((made_for, scanner)) if made_for == (life, through) => scanner,
+            _ => Scanner::new(disk, life.shard, purged, through)?,
+        };
+        let chunk = scanner.chunk(disk, cursor, max_bytes);
+        self.scanner = Some(((life, through), scanner));
+        chunk
+    }
+
+    fn clean_up(
+        &mut self,
+        shared: &Arc<Shared>,
+        max_bytes: usize,
+    ) -> Result<PurgeStep, JournalError> {
+        let room = shared.room_bytes().map_err(disk_failed)?;
+        let ends = || shared.settled_ends();
+        let step = shared.disk.clean_up(room, max_bytes, &ends);
+        match step.map_err(disk_failed)? {
+            PurgeStep::Idle => {}
+            unfinished => return Ok(unfinished),
+        }
+        let replicas = self.cleaning.take().unwrap_or_default();
+        self.is_tidy = true;
+        crash_point!("journal::purge_cleaned");
+        for (life, purged) in replicas {
+            let Some(shard) = shared.shard(life.shard) else {
+                continue;
+            };
+            let before = shard.erasures.progress();
+            let progress = ProgressRow {
+                purged,
+                has_leftovers: false,
+                ..before
+            };
+            if progress != before && shard.goes_on(life).is_ok() {
+                shard.erasures.wants_clean_up.store(false, Ordering::SeqCst);
+                self.store(shared, life, Batch::default(), progress, 0, after_clean_up)?;
+            }
+        }
+        Ok(PurgeStep::Progress { bytes: 0 })
+    }
+
+    /// Queues a batch together with the progress that it makes, and [advances](advance) once both are synced.
+    fn store(
+        &self,
+        shared: &Arc<Shared>,
+        life: Life,
+        mut batch: Batch,
+        progress: ProgressRow,
+        scanned_end: u64,
+        synced: fn(ProgressRow),
+    ) -> Result<(), JournalError> {
+        let row = effect_rows::seal(&progress).map_err(|error| disk_failed(error.into()))?;
+        let key = erasure_rows::progress_key(life.shard);
+        batch.put(Table::Meta, &key, [&row[..]]);
+        let (journal, writes) = (Arc::downgrade(shared), Arc::clone(&self.writes));
+        // A refused write changes nothing, and the writer reports a failed one.
+        let done = move |written: Result<(), StorageFailure>| {
+            if written.is_ok()
+                && let Some(shared) = journal.upgrade()
+                && let Some(shard) = shared.shard(life.shard)
+            {
+                synced(progress);
+                advance(shard, life, progress, scanned_end);
+            }
+            writes.fetch_sub(1, Ordering::SeqCst);
+        };
+        self.writes.fetch_add(1, Ordering::SeqCst);
+        let queued = shared.queue.push_log(LogWork {
+            shard: life.shard,
+            truncations: 0,
+            kind: LogWorkKind::Overwrite(life, batch),
+            done: Box::new(done),
+        });
+        if let Err(work) = queued {
+            (work.done)(Err(StorageFailure::Closed));
+        }
+        shared.drain_inline();
+        Ok(())
+    }
+}
+
+/// The scan that a shard needs. A new one waits for the clean-up after the last, which could otherwise starve.
+fn due_scan(shard: &Shard, progress: ProgressRow) -> Option<ScanCursor> {
+    progress.scan.or_else(|| {
+        let until = shard.erasures.last_purge()?;
+        let is_due = until.position > progress.redacted && progress.redacted == progress.purged;
+        is_due.then_some(ScanCursor { until, next: 0 })
+    })
+}
+
+/// Whether the scan's purge record is indexed and on disk.
+fn is_settled(shard: &Shard, cursor: ScanCursor) -> bool {
+    let indexed = *shard.indexed.borrow();
+    indexed >= cursor.until.position && shard.log.lock().settled_end() > cursor.until.index
+}
+
+/// Takes over a replica's progress, unless it was discarded meanwhile. Cached entries below `scanned_end` may
+/// differ from their rows by now.
+fn advance(shard: &Shard, life: Life, progress: ProgressRow, scanned_end: u64) {
+    let mut log = shard.log.lock();
+    if shard.life() == life {
+        log.evict_below(scanned_end);
+        shard.erasures.set_progress(progress);
+    }
+}
+
+fn after_scan(progress: ProgressRow) {
+    crash_point!("journal::purge_overwritten");
+    if progress.scan.is_none() {
+        crash_point!("journal::purge_scanned");
+    }
+}
+
+fn after_clean_up(_: ProgressRow) {
+    crash_point!("journal::purge_done");
+}
+
+fn disk_failed(error: DiskError) -> JournalError {
+    JournalError::Io(error.into_source())
+}

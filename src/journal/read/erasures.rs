@@ -1,0 +1,211 @@
+//! Answers which streams are erased, and loads a shard's erasures at the start.
+
+use std::ops::ControlFlow;
+
+use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::replay::ports::JournalError;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+
+use super::log::ReadError;
+use crate::journal::Journal;
+use crate::journal::format::disk::{Disk, Scan, Table};
+use crate::journal::format::entries::Damage;
+use crate::journal::format::erasure_rows::{
+    self, ErasedStream, Erasure, LastPurge, ProgressRow, PurgeRow,
+};
+use crate::journal::format::{effect_rows, rows};
+use crate::journal::write::erasure_index;
+use crate::journal::write::erasures::{ErasureState, PurgeProgress};
+use crate::journal::write::shared::Shared;
+
+const WHAT: &str = "the index of erasures";
+
+impl Journal {
+    /// Whether a stream is erased. Unlike [`Journal::erasure`], it does not lag behind the applied records.
+    pub(crate) fn is_erased(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+    ) -> Result<bool, JournalError> {
+        let shared = &self.0.shared;
+        let shard = shared.readable(shard)?;
+        let is_erased = erasure_index::is_erased(&*shared.disk, shard, stream);
+        is_erased.map_err(|error| shard.read_failed(WHAT, error))
+    }
+
+    /// Whether a stream is erased and not yet purged here. Reads only memory.
+    pub(crate) fn is_hidden(&self, shard: ShardId, stream: &StreamName) -> bool {
+        let shard = self.0.shared.shard(shard);
+        shard.is_some_and(|shard| shard.erasures.is_hidden(stream))
+    }
+
+    /// Changes with each applied record that concerns erasure, after its streams are hidden.
+    pub(crate) fn watch_erasures(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
+        Some(self.0.shared.shard(shard)?.erasures.newest.subscribe())
+    }
+
+    /// The newest purge record that this replica has applied.
+    pub(crate) fn last_purge(&self, shard: ShardId) -> Option<LastPurge> {
+        self.0.shared.shard(shard)?.erasures.last_purge()
+    }
+
+    pub(crate) fn purge_progress(&self, shard: ShardId) -> PurgeProgress {
+        let shard = self.0.shared.shard(shard);
+        shard.map_or_else(PurgeProgress::default, |shard| shard.erasures.summary())
+    }
+
+    /// What the index says of a stream's erasure; `None` if it is not erased.
+    pub(crate) fn erasure(
+        &self,
+        shard: ShardId,
+        stream: &StreamName,
+    ) -> Result<Option<Erasure>, JournalError> {
+        let shared = &self.0.shared;
+        let shard = shared.readable(shard)?;
+        if !shard.erasures.has_any() {
+            return Ok(None);
+        }
+        let key = erasure_rows::erasure_key(shard.id, stream);
+        let value = shared.disk.get(Table::Index, &key);
+        let value = value.map_err(|error| shard.read_failed(WHAT, error))?;
+        let row = value.as_deref().map(effect_rows::open).transpose();
+        row.map_err(|error| shard.corrupt(WHAT, error))
+    }
+
+    /// At most `limit` erased streams that no purge record lists yet, by name, from behind `after`.
+    pub(crate) fn awaiting_purge(
+        &self,
+        shard: ShardId,
+        after: Option<&StreamName>,
+        limit: usize,
+    ) -> Result<Vec<ErasedStream>, JournalError> {
+        let shared = &self.0.shared;
+        let state = shared.readable(shard)?;
+        let mut found = Vec::new();
+        if limit == 0 || !state.erasures.has_any() {
+            return Ok(found);
+        }
+        let visited = visit_awaiting(&*shared.disk, shard, after, |erased| {
+            found.push(erased);
+            found.len() < limit
+        });
+        visited.map_err(|error| error.report(state))?;
+        Ok(found)
+    }
+}
+
+impl Shared {
+    /// Gives what `read` gives, with stubs for the records of the shard's hidden streams.
+    pub(super) fn hiding(
+        &self,
+        shard: ShardId,
+        mut read: impl FnMut() -> Result<Vec<Record>, JournalError>,
+    ) -> Result<Vec<Record>, JournalError> {
+        match self.shard(shard) {
+            Some(shard) => shard.erasures.hiding(read),
+            None => read(),
+        }
+    }
+}
+
+/// Reads what a shard keeps in memory.
+pub(crate) fn load(disk: &dyn Disk, shard: ShardId) -> Result<ErasureState, ReadError> {
+    let progress = read_progress(disk, shard)?;
+    let (from, to) = erasure_rows::purge_range(shard, 0, u64::MAX);
+    let last = disk.last(index_scan(&from, &to)).map_err(ReadError::Disk)?;
+    let last = last.map(|(_, value)| effect_rows::open::<PurgeRow>(&value));
+    let last = last.transpose().map_err(damaged)?;
+    let mut state = ErasureState::new(progress, last.map(|purge| purge.record));
+    visit_purges(disk, shard, progress.purged, u64::MAX, |purge| {
+        for stream in &purge.streams {
+            state.list(stream, purge.record.position);
+        }
+        true
+    })?;
+    visit_awaiting(disk, shard, None, |erased| {
+        state.erase(&erased.stream);
+        true
+    })?;
+    Ok(state)
+}
+
+/// Progress that does not read back counts as none: every step of a purge can be repeated.
+fn read_progress(disk: &dyn Disk, shard: ShardId) -> Result<ProgressRow, ReadError> {
+    let get = |key: &[u8]| disk.get(Table::Meta, key).map_err(ReadError::Disk);
+    let stored = get(&erasure_rows::progress_key(shard))?;
+    if let Some(progress) = stored.and_then(|row| effect_rows::open(&row).ok()) {
+        return Ok(progress);
+    }
+    Ok(ProgressRow {
+        has_leftovers: get(&rows::note_key(shard))?.is_some(),
+        ..ProgressRow::default()
+    })
+}
+
+/// Visits the purge records at `after < position <= through`, for as long as `visit` returns `true`.
+pub(crate) fn visit_purges(
+    disk: &dyn Disk,
+    shard: ShardId,
+    after: u64,
+    through: u64,
+    mut visit: impl FnMut(PurgeRow) -> bool,
+) -> Result<(), ReadError> {
+    let (from, to) = erasure_rows::purge_range(shard, after, through);
+    visit_rows(disk, &from, &to, |_, purge: PurgeRow| Ok(visit(purge)))
+}
+
+fn visit_awaiting(
+    disk: &dyn Disk,
+    shard: ShardId,
+    after: Option<&StreamName>,
+    mut visit: impl FnMut(ErasedStream) -> bool,
+) -> Result<(), ReadError> {
+    let (from, to) = erasure_rows::awaiting_range(shard, after);
+    visit_rows(disk, &from, &to, |key, (position, time_us): (u64, i64)| {
+        let stream = erasure_rows::parse_awaiting_key(key);
+        let unnamed = || ReadError::Damage(Damage::new(WHAT, "a key names no stream"));
+        Ok(visit(ErasedStream {
+            stream: stream.ok_or_else(unnamed)?,
+            position,
+            time_us,
+        }))
+    })
+}
+
+fn visit_rows<T: DeserializeOwned>(
+    disk: &dyn Disk,
+    from: &[u8],
+    to: &[u8],
+    mut visit: impl FnMut(&[u8], T) -> Result<bool, ReadError>,
+) -> Result<(), ReadError> {
+    if from >= to {
+        return Ok(());
+    }
+    let mut outcome = Ok(true);
+    let scanned = disk.scan(index_scan(from, to), &mut |key, value| {
+        let row = effect_rows::open(value).map_err(damaged);
+        outcome = row.and_then(|row| visit(key, row));
+        match outcome {
+            Ok(true) => ControlFlow::Continue(()),
+            Ok(false) | Err(_) => ControlFlow::Break(()),
+        }
+    });
+    scanned.map_err(ReadError::Disk)?;
+    outcome.map(drop)
+}
+
+fn index_scan<'a>(from: &'a [u8], to: &'a [u8]) -> Scan<'a> {
+    Scan {
+        table: Table::Index,
+        from,
+        to,
+        within_stream: false,
+    }
+}
+
+fn damaged(error: CodecError) -> ReadError {
+    ReadError::Damage(Damage::new(WHAT, error))
+}

@@ -1,0 +1,412 @@
+//! The purge of a replica: what leaves the files, what stays, and crashes, damage and a full disk meanwhile.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use phalanx_actors::format::effects::{Action, Delivery, JsonCommand};
+use phalanx_actors::replay::ports::Journal as _;
+
+use super::erasure::{Log, SHARD, records_of, whole_feed};
+use super::kit::{self, Bench, read_all, stream, wait};
+use super::space::{blob_files, discard};
+use crate::journal::format::disk::{Batch, Durability, Table};
+use crate::journal::format::rows;
+use crate::journal::{
+    Journal, JournalOptions, MemoryDisk, PurgeStep, ReclaimStep, RetainedState, Survivors,
+    request_index_rebuild,
+};
+
+// No four bytes of these occur elsewhere, so LZ4 stores each as it is, at least once in a block.
+const IN_EVENT: &str = "Qx7ZkW9vRb3TyPm2";
+const IN_EFFECT: &str = "Hj4NcL8sGd5VuFa6";
+const IN_SNAPSHOT: &str = "Ez1XoK0wBi7MrYt9";
+const IN_TRUNCATED: &str = "Ug2DlS6qCn8JhAp3";
+const SECRETS: [&str; 4] = [IN_EVENT, IN_EFFECT, IN_SNAPSHOT, IN_TRUNCATED];
+
+const STEP_BYTES: usize = 4 << 10;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Takes steps until one is `wanted`.
+fn step_until(journal: &Journal, wanted: impl Fn(PurgeStep) -> bool) -> PurgeStep {
+    let began = Instant::now();
+    loop {
+        let step = journal.purge_step(STEP_BYTES).unwrap();
+        if wanted(step) {
+            return step;
+        }
+        assert!(began.elapsed() < TIMEOUT, "the purge stays at {step:?}");
+        if !matches!(step, PurgeStep::Progress { .. }) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+pub(super) fn finish(journal: &Journal) {
+    step_until(journal, |step| step == PurgeStep::Idle);
+}
+
+fn one_step(journal: &Journal) -> PurgeStep {
+    step_until(journal, |step| {
+        matches!(step, PurgeStep::Progress { .. } | PurgeStep::Idle)
+    })
+}
+
+fn found(bench: &Bench) -> Vec<&'static str> {
+    let is_stored = |secret: &&str| bench.holds(secret.as_bytes());
+    SECRETS.into_iter().filter(is_stored).collect()
+}
+
+fn padding() -> String {
+    "x".repeat(400)
+}
+
+/// Two shards whose rows share files. In the first, `a` is erased and listed, and `later` only erased.
+struct Scene {
+    log: Log,
+    other: Log,
+    /// Position of the purge record.
+    purge: u64,
+}
+
+impl Scene {
+    fn write(bench: &Bench) -> (Self, Journal) {
+        let journal = bench.open();
+        let (mut log, mut other) = (Log::of(SHARD), Log::of(2));
+        for round in 0..12 {
+            log.append(&journal, |log| {
+                // Runs of two records, in the header's row and in one of their own.
+                let mut ids = [["a", "a"], ["b", "later"]];
+                ids.rotate_left(round % 2);
+                let event = |id: &&str| match *id {
+                    "a" => log.event(id, IN_EVENT),
+                    _ => log.event(id, &padding()),
+                };
+                ids.as_flattened().iter().map(event).collect()
+            });
+            other.append(&journal, |log| vec![log.event("a", &padding())]);
+        }
+        let command = JsonCommand {
+            name: "Do".to_owned(),
+            body: IN_EFFECT.to_owned(),
+        };
+        let send = Action::Deliver(Box::new(Delivery::new(stream("b"), command)));
+        log.commit(&journal, |log| vec![log.effects("a", vec![send])]);
+        other.apply(&journal);
+        journal.save_snapshot(SHARD, &stream("a"), IN_SNAPSHOT.into());
+        journal.save_past_snapshot(SHARD, &stream("a"), 2, IN_SNAPSHOT.into());
+        let mut lost = log.clone();
+        lost.append(&journal, |log| vec![log.event("a", IN_TRUNCATED)]);
+        let journal = bench.reopen(journal);
+        assert_eq!(found(bench), SECRETS);
+
+        let kept = log.entries.last().unwrap().index;
+        wait(|done| journal.truncate_after(SHARD, Some(kept), done)).unwrap();
+        // These stay in the write-ahead log and in the log's cache.
+        log.commit(&journal, |log| {
+            vec![
+                log.event("a", IN_EVENT),
+                log.tombstone("a", Vec::new()),
+                log.tombstone("later", Vec::new()),
+            ]
+        });
+        log.commit(&journal, |log| vec![log.purge(&["a"])]);
+        let purge = log.position;
+        log.commit(&journal, |log| vec![log.event("b", "afterwards")]);
+        (Self { log, other, purge }, journal)
+    }
+
+    fn restart(&self, bench: &Bench) -> Journal {
+        let journal = bench.open();
+        self.log.apply(&journal);
+        self.other.apply(&journal);
+        journal
+    }
+
+    /// What holds at every step.
+    fn assert_sound(&self, bench: &Bench, journal: &Journal) {
+        let hidden = records_of(&self.log.without(&["a", "later"]));
+        assert_eq!(whole_feed(journal, SHARD), hidden);
+        for id in ["a", "b", "later"] {
+            let mut own = hidden.clone();
+            own.retain(|record| record.stream == stream(id));
+            assert_eq!(journal.read_stream(SHARD, &stream(id), 1, 99).unwrap(), own);
+        }
+        assert_eq!(read_all(journal, 2), self.other.entries);
+        if journal.has_purged(SHARD, self.purge) {
+            assert_eq!(found(bench), [""; 0]);
+        }
+    }
+
+    fn assert_purged(&self, bench: &Bench, journal: &Journal) {
+        assert!(journal.has_purged(SHARD, self.purge));
+        self.assert_sound(bench, journal);
+        assert_eq!(read_all(journal, SHARD), self.log.without(&["a"]));
+        let progress = journal.purge_progress(SHARD);
+        assert_eq!((progress.awaiting, progress.purging), (1, 0));
+        assert_eq!(progress.purged_through, self.purge);
+    }
+}
+
+#[test]
+fn a_purge_removes_a_stream_from_every_file_and_changes_nothing_else() {
+    for bench in Bench::all() {
+        let (scene, journal) = Scene::write(&bench);
+        assert!(!journal.has_purged(SHARD, scene.purge));
+        while one_step(&journal) != PurgeStep::Idle {
+            scene.assert_sound(&bench, &journal);
+        }
+        scene.assert_purged(&bench, &journal);
+        assert!(!journal.has_purged(SHARD, scene.purge + 1));
+        let journal = bench.reopen(journal);
+        assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Idle);
+        scene.assert_purged(&bench, &journal);
+    }
+}
+
+#[test]
+fn a_power_cut_after_any_step_loses_nothing_and_the_purge_ends() {
+    let all = Survivors {
+        unsynced_writes: usize::MAX,
+        lazy_writes: usize::MAX,
+    };
+    for survivors in [Survivors::default(), all] {
+        for steps in 0.. {
+            let disk = MemoryDisk::inline();
+            let bench = Bench::memory(disk.clone());
+            let (scene, journal) = Scene::write(&bench);
+            let is_done = (0..steps).any(|_| one_step(&journal) == PurgeStep::Idle);
+            // Within the next step's write, or else after that step.
+            disk.crash_in_sync(survivors);
+            journal.purge_step(STEP_BYTES).unwrap();
+            disk.crash(survivors);
+            drop(journal);
+            let journal = scene.restart(&bench);
+            scene.assert_sound(&bench, &journal);
+            finish(&journal);
+            scene.assert_purged(&bench, &journal);
+            if is_done {
+                assert!(steps > 4, "only {steps} steps");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_purge_on_rocksdb_ends_although_it_is_killed_ever_later() {
+    let bench = Bench::rocks();
+    let (scene, mut journal) = Scene::write(&bench);
+    let mut steps = 1;
+    while !(0..steps).any(|_| one_step(&journal) == PurgeStep::Idle) {
+        bench.crash(journal);
+        journal = scene.restart(&bench);
+        scene.assert_sound(&bench, &journal);
+        steps += 1;
+        assert!(steps < 100, "the purge does not end");
+    }
+    scene.assert_purged(&bench, &journal);
+}
+
+#[test]
+fn progress_survives_a_rebuild_of_the_index() {
+    let bench = Bench::rocks();
+    let (scene, journal) = Scene::write(&bench);
+    let rebuild = |journal: Journal| {
+        drop(journal);
+        request_index_rebuild(&bench.path()).unwrap();
+        bench.open()
+    };
+    one_step(&journal);
+    let journal = rebuild(journal);
+    assert!(journal.purge_progress(SHARD).scanned_entries > 0);
+    let step = journal.purge_step(STEP_BYTES).unwrap();
+    assert!(matches!(step, PurgeStep::Waiting { .. }), "{step:?}");
+    scene.log.apply(&journal);
+    scene.other.apply(&journal);
+    finish(&journal);
+
+    drop(rebuild(journal));
+    let journal = scene.restart(&bench);
+    assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Idle);
+    scene.assert_purged(&bench, &journal);
+}
+
+#[test]
+fn a_purge_waits_for_space_before_it_overwrites_and_before_it_compacts() {
+    let bench = Bench::rocks();
+    let (scene, journal) = Scene::write(&bench);
+    let fill = |journal: Journal| {
+        drop(journal);
+        let full = JournalOptions {
+            reserve_free_bytes: u64::MAX / 2,
+            ..kit::options(&bench.path())
+        };
+        let journal = bench.try_open(&full).unwrap();
+        journal.look_for_space();
+        journal
+    };
+    let journal = fill(journal);
+    let reason = "the disk is full";
+    assert_eq!(
+        journal.purge_step(STEP_BYTES).unwrap(),
+        PurgeStep::Waiting { reason }
+    );
+    assert_eq!(read_all(&journal, SHARD), scene.log.entries);
+
+    let journal = bench.reopen(journal);
+    journal.purge_step(usize::MAX).unwrap();
+    let journal = fill(journal);
+    let step = journal.purge_step(STEP_BYTES).unwrap();
+    assert!(matches!(step, PurgeStep::NoRoom { .. }), "{step:?}");
+    assert!(!journal.has_purged(SHARD, scene.purge));
+
+    let journal = bench.reopen(journal);
+    finish(&journal);
+    scene.assert_purged(&bench, &journal);
+}
+
+#[test]
+fn a_torn_write_and_a_snapshot_that_a_crash_has_brought_back_go_too() {
+    let bench = Bench::rocks();
+    let (scene, journal) = Scene::write(&bench);
+    fs::write(bench.path().join("db/000004.from-9.torn"), IN_EVENT).unwrap();
+    let (mut batch, mut key) = (Batch::default(), Vec::new());
+    rows::snapshot_key(&mut key, SHARD, &stream("a"));
+    let row = rows::seal_snapshot(IN_SNAPSHOT.as_bytes()).unwrap();
+    batch.put(Table::Snapshot, &key, [&row[..]]);
+    journal
+        .0
+        .shared
+        .disk
+        .write(&batch, Durability::Lazy)
+        .unwrap();
+    assert_eq!(journal.read_snapshot(SHARD, &stream("a")).unwrap(), None);
+    finish(&journal);
+    scene.assert_purged(&bench, &journal);
+
+    fs::create_dir_all(bench.path().join("damaged/db")).unwrap();
+    assert!(!journal.has_purged(SHARD, scene.purge));
+}
+
+#[test]
+fn an_entry_that_may_be_truncated_keeps_its_file_until_it_is_applied() {
+    let bench = Bench::rocks();
+    let (journal, mut log, mut other) = (bench.open(), Log::of(SHARD), Log::of(2));
+    log.commit(&journal, |log| vec![log.event("a", IN_EVENT)]);
+    other.append(&journal, |log| vec![log.event("b", &padding())]);
+    let journal = bench.reopen(journal);
+    log.commit(&journal, |log| {
+        vec![log.tombstone("a", Vec::new()), log.purge(&["a"])]
+    });
+    let step = step_until(&journal, |step| {
+        matches!(step, PurgeStep::Waiting { .. } | PurgeStep::Idle)
+    });
+    let reason = "a replica has entries that are not applied";
+    assert_eq!(step, PurgeStep::Waiting { reason });
+    assert!(!journal.has_purged(SHARD, log.position) && found(&bench) == [IN_EVENT]);
+    other.apply(&journal);
+    finish(&journal);
+    assert!(journal.has_purged(SHARD, log.position) && found(&bench).is_empty());
+    assert_eq!(read_all(&journal, 2), other.entries);
+}
+
+#[test]
+fn a_later_purge_leaves_the_files_of_an_earlier_one_alone() {
+    let bench = Bench::rocks();
+    let (mut scene, journal) = Scene::write(&bench);
+    finish(&journal);
+    let before: Vec<PathBuf> = blob_files(&bench);
+    let log = &mut scene.other;
+    log.commit(&journal, |log| {
+        vec![
+            log.event("new", IN_EVENT),
+            log.tombstone("new", Vec::new()),
+            log.purge(&["new"]),
+        ]
+    });
+    finish(&journal);
+    assert!(journal.has_purged(2, log.position) && found(&bench).is_empty());
+    assert!(!before.is_empty() && before.iter().all(|file| file.exists()));
+}
+
+#[test]
+fn a_small_leftover_of_a_discarded_replica_is_not_purged_until_it_is_cleaned_up() {
+    let bench = Bench::rocks();
+    let (journal, mut log, mut other) = (bench.open(), Log::of(SHARD), Log::of(2));
+    log.commit(&journal, |log| vec![log.event("a", IN_EVENT)]);
+    other.commit(&journal, |log| vec![log.event("b", &"x".repeat(100_000))]);
+    let journal = bench.reopen(journal);
+    discard(&journal, SHARD);
+    while journal.reclaim().unwrap() == ReclaimStep::Progress {}
+    let journal = bench.reopen(journal);
+    assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Idle);
+    assert_eq!(found(&bench), [IN_EVENT]);
+
+    assert!(journal.has_purged(0, 7), "it never had this shard");
+    assert!(!journal.has_purged(SHARD, 7));
+    finish(&journal);
+    assert!(found(&bench).is_empty());
+    let journal = bench.reopen(journal);
+    assert!(journal.has_purged(SHARD, 7));
+    assert_eq!(read_all(&journal, 2), other.entries);
+}
+
+#[test]
+fn an_overwrite_that_is_queued_does_not_outlive_a_discard() {
+    let disk = MemoryDisk::stepped();
+    let bench = Bench::memory(disk.clone());
+    let (journal, mut log) = (bench.open(), Log::of(SHARD));
+    let records = vec![
+        log.event("a", IN_EVENT),
+        log.tombstone("a", Vec::new()),
+        log.purge(&["a"]),
+    ];
+    let entries = vec![kit::entry(0, records)];
+    journal.append(SHARD, entries.clone(), Box::new(drop));
+    let (records, mark) = kit::applied(&entries);
+    journal.apply(SHARD, records, mark);
+    journal.step();
+    one_step(&journal);
+    assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Writing);
+    assert_eq!(journal.reclaim().unwrap(), ReclaimStep::Blocked);
+
+    journal.release(SHARD);
+    let kept = RetainedState {
+        vote: "vote".into(),
+        note: "note".into(),
+    };
+    journal.discard(SHARD, kept, Box::new(Result::unwrap));
+    journal.step();
+    assert_eq!(journal.purge_step(STEP_BYTES).unwrap(), PurgeStep::Idle);
+    let journal = bench.reopen(journal);
+    assert!(read_all(&journal, SHARD).is_empty());
+    assert_eq!(journal.purge_progress(SHARD).total_entries, 0);
+}
+
+#[test]
+fn damage_keeps_its_own_shard_from_being_purged_and_is_not_overwritten() {
+    let bench = Bench::memory(MemoryDisk::inline());
+    let (mut scene, journal) = Scene::write(&bench);
+    let disk = &journal.0.shared.disk;
+    let key = rows::log_key(SHARD, 0, 0);
+    let mut row = disk.get(Table::Log, &key).unwrap().unwrap().to_vec();
+    *row.last_mut().unwrap() ^= 1;
+    let mut batch = Batch::default();
+    batch.put(Table::Log, &key, [&row[..]]);
+    disk.write(&batch, Durability::Logged).unwrap();
+    let other = &mut scene.other;
+    other.commit(&journal, |log| {
+        vec![log.tombstone("a", Vec::new()), log.purge(&["a"])]
+    });
+
+    let steps = (0..20).map(|_| journal.purge_step(STEP_BYTES));
+    assert!(steps.filter(Result::is_err).count() > 1);
+    assert!(journal.has_purged(2, other.position));
+    assert!(!journal.has_purged(SHARD, scene.purge) && !journal.is_damaged(SHARD));
+    assert_eq!(disk.get(Table::Log, &key).unwrap().unwrap(), row);
+
+    journal.set_replaceable(SHARD, true);
+    assert!((0..2).any(|_| journal.purge_step(STEP_BYTES).is_err()));
+    assert!(journal.is_damaged(SHARD));
+}

@@ -1,0 +1,113 @@
+//! Derives the index rows of erased streams, and finds the snapshots that must go with them.
+//!
+//! Invariant: after a purge record, its streams have the same rows whether they were indexed from their
+//! records or from stubs.
+
+use std::ops::ControlFlow;
+
+use phalanx_actors::names::{ShardId, StreamName};
+
+use super::effect_index::{EffectIndex, EffectIndexError};
+use super::shard::Shard;
+use crate::journal::format::disk::{Batch, Disk, DiskError, Scan, Table};
+use crate::journal::format::erasure_rows::{self, Erasure, LastPurge, Marker, PurgeRow};
+use crate::journal::format::rows;
+use crate::journal::format::types::AppliedRecord;
+
+/// Indexes what a record says about erasure. It comes before the record's own effects.
+pub(super) fn apply(
+    index: &mut EffectIndex<'_>,
+    shard: ShardId,
+    applied: &AppliedRecord,
+    marker: Marker,
+) -> Result<(), EffectIndexError> {
+    let record = &applied.record;
+    let (position, time_us) = (record.first_position, record.time_us);
+    let key = || erasure_rows::erasure_key(shard, &record.stream);
+    let tombstone = match marker {
+        Marker::Purge(streams) => {
+            let record = LastPurge {
+                position,
+                index: applied.index,
+                time_us,
+            };
+            return list(index, shard, &PurgeRow { record, streams });
+        }
+        Marker::Stub if index.get::<Erasure>(&key())?.is_some() => return Ok(()),
+        Marker::Stub => None,
+        Marker::Tombstone => {
+            index.remove_all(&record.stream, |effect| effect.delivery.timer.is_some())?;
+            Some(position)
+        }
+    };
+    let erasure = Erasure {
+        tombstone,
+        time_us,
+        purge: None,
+    };
+    index.put(key(), &erasure)?;
+    let awaiting = erasure_rows::awaiting_key(shard, &record.stream);
+    index.put(awaiting, &(position, time_us))
+}
+
+fn list(
+    index: &mut EffectIndex<'_>,
+    shard: ShardId,
+    purge: &PurgeRow,
+) -> Result<(), EffectIndexError> {
+    let record = purge.record;
+    for stream in &purge.streams {
+        let key = erasure_rows::erasure_key(shard, stream);
+        let known = index.get::<Erasure>(&key)?;
+        let known = known.filter(|known| known.tombstone.is_some());
+        let erasure = Erasure {
+            tombstone: known.and_then(|known| known.tombstone),
+            time_us: known.map_or(record.time_us, |known| known.time_us),
+            purge: Some(record.position),
+        };
+        index.put(key, &erasure)?;
+        index.delete(erasure_rows::awaiting_key(shard, stream));
+        // Stubs have no effects, and the rows of effects hold commands.
+        index.remove_all(stream, |_| true)?;
+    }
+    index.put(erasure_rows::purge_key(shard, record.position), purge)
+}
+
+/// Whether a stream is erased, as of the applied records. Only a shard that has had an erasure is looked up.
+pub(crate) fn is_erased(
+    disk: &dyn Disk,
+    shard: &Shard,
+    stream: &StreamName,
+) -> Result<bool, DiskError> {
+    if !shard.erasures.has_any() {
+        return Ok(false);
+    }
+    if shard.erasures.is_hidden(stream) {
+        return Ok(true);
+    }
+    let key = erasure_rows::erasure_key(shard.id, stream);
+    Ok(disk.get(Table::Index, &key)?.is_some())
+}
+
+/// Adds the deletion of all of a stream's snapshots to a batch. A range tombstone for each stream would slow
+/// down every read of the table.
+pub(crate) fn delete_snapshots(
+    batch: &mut Batch,
+    disk: &dyn Disk,
+    shard: ShardId,
+    stream: &StreamName,
+) -> Result<(), DiskError> {
+    let (mut from, mut to) = (Vec::new(), Vec::new());
+    rows::snapshot_key(&mut from, shard, stream);
+    rows::past_snapshot_key(&mut to, shard, stream, u64::MAX);
+    let scan = Scan {
+        table: Table::Snapshot,
+        from: &from,
+        to: &to,
+        within_stream: false,
+    };
+    disk.scan(scan, &mut |key, _| {
+        batch.delete(Table::Snapshot, key);
+        ControlFlow::Continue(())
+    })
+}

@@ -1,0 +1,246 @@
+//! A shard's erasures in memory: the streams that are hidden, and how far this replica has purged.
+//!
+//! Invariant: a stream is hidden from before the committed position covers its tombstone until its rows are
+//! stubs. A shard that hides nothing costs its readers three atomic loads.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::RwLock;
+use phalanx_actors::format::erasure;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::ports::JournalError;
+use tokio::sync::watch;
+
+use crate::journal::format::erasure_rows::{LastPurge, Marker, ProgressRow};
+use crate::journal::format::types::AppliedRecord;
+
+/// In place of the position of a purge record: none lists the stream yet.
+const UNLISTED: u64 = u64::MAX;
+
+/// Streams by a hash of their names, each with the position of the purge record that lists it.
+///
+/// The hash has 128 bits and random keys: clients choose ids, and a collision would redact another stream.
+#[derive(Debug, Default)]
+pub(crate) struct StreamSet {
+    hashers: [RandomState; 2],
+    positions: BTreeMap<[u64; 2], u64>,
+}
+
+impl StreamSet {
+    fn hash(&self, stream: &StreamName) -> [u64; 2] {
+        self.hashers.each_ref().map(|keys| keys.hash_one(stream))
+    }
+
+    pub(crate) fn get(&self, stream: &StreamName) -> Option<u64> {
+        self.positions.get(&self.hash(stream)).copied()
+    }
+
+    /// Returns the position that the stream had.
+    pub(crate) fn insert(&mut self, stream: &StreamName, position: u64) -> Option<u64> {
+        let hash = self.hash(stream);
+        self.positions.insert(hash, position)
+    }
+
+    fn remove(&mut self, stream: &StreamName) -> Option<u64> {
+        let hash = self.hash(stream);
+        self.positions.remove(&hash)
+    }
+}
+
+/// How much of a shard's erasures is left to do on this replica.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct PurgeProgress {
+    /// Erased streams that no purge record lists.
+    pub(crate) awaiting: u64,
+    /// Streams that are listed, and not yet purged here.
+    pub(crate) purging: u64,
+    /// Position number of the newest purge record that is carried out.
+    pub(crate) purged_through: u64,
+    /// Of the log; all of them during the clean-up.
+    pub(crate) scanned_entries: u64,
+    /// 0 if no purge is under way.
+    pub(crate) total_entries: u64,
+}
+
+/// What [`Erasures`] holds under its lock.
+#[derive(Debug, Default)]
+pub(crate) struct ErasureState {
+    hidden: StreamSet,
+    /// How many of them are [`UNLISTED`].
+    awaiting: u64,
+    last_purge: Option<LastPurge>,
+    progress: ProgressRow,
+}
+
+impl ErasureState {
+    pub(crate) fn new(progress: ProgressRow, last_purge: Option<LastPurge>) -> Self {
+        Self {
+            progress,
+            last_purge,
+            ..Self::default()
+        }
+    }
+
+    /// Hides a stream that no purge record lists yet.
+    pub(crate) fn erase(&mut self, stream: &StreamName) {
+        if self.hidden.insert(stream, UNLISTED) != Some(UNLISTED) {
+            self.awaiting += 1;
+        }
+    }
+
+    /// Hides a stream until the purge record at `position` is carried out.
+    pub(crate) fn list(&mut self, stream: &StreamName, position: u64) {
+        // A rebuild of the index applies purge records again that are carried out already.
+        let before = match position > self.progress.purged {
+            true => self.hidden.insert(stream, position),
+            false => self.hidden.remove(stream),
+        };
+        if before == Some(UNLISTED) {
+            self.awaiting = self.awaiting.saturating_sub(1);
+        }
+    }
+}
+
+/// One shard's erasures. Lock order: the shard's log, then these.
+#[derive(Debug, Default)]
+pub(crate) struct Erasures {
+    state: RwLock<ErasureState>,
+    is_hiding: AtomicBool,
+    /// Whether the shard has ever had an erasure.
+    has_any: AtomicBool,
+    /// Counts how often streams stopped being hidden.
+    releases: AtomicU64,
+    /// Position number of the newest applied record that concerns erasure.
+    pub(crate) newest: watch::Sender<u64>,
+    /// Whether the leftovers of a discarded replica were asked about.
+    pub(crate) wants_clean_up: AtomicBool,
+}
+
+impl Erasures {
+    /// Starts from what the disk holds, or from nothing after a discard.
+    pub(crate) fn replace(&self, state: ErasureState) {
+        self.change(|known| {
+            self.releases.fetch_add(1, Ordering::SeqCst);
+            *known = state;
+        });
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ErasureState)) {
+        let mut state = self.state.write();
+        change(&mut state);
+        let is_hiding = !state.hidden.positions.is_empty();
+        let has_any = is_hiding || state.last_purge.is_some();
+        self.has_any.store(has_any, Ordering::SeqCst);
+        self.is_hiding.store(is_hiding, Ordering::SeqCst);
+    }
+
+    /// Takes note of committed records. Returns whether a purge record is among them.
+    pub(crate) fn note(&self, records: &[AppliedRecord]) -> bool {
+        let mut has_purge = false;
+        for AppliedRecord { record, index, .. } in records {
+            let Some(marker) = Marker::of(record) else {
+                continue;
+            };
+            let position = record.first_position;
+            self.change(|state| match marker {
+                Marker::Stub if state.hidden.get(&record.stream).is_some() => {}
+                Marker::Stub | Marker::Tombstone => state.erase(&record.stream),
+                Marker::Purge(streams) => {
+                    for stream in &streams {
+                        state.list(stream, position);
+                    }
+                    state.last_purge = Some(LastPurge {
+                        position,
+                        index: *index,
+                        time_us: record.time_us,
+                    });
+                    has_purge = true;
+                }
+            });
+            self.newest.send_replace(position);
+        }
+        has_purge
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_hidden(&self, stream: &StreamName) -> bool {
+        self.is_hiding.load(Ordering::SeqCst) && self.state.read().hidden.get(stream).is_some()
+    }
+
+    /// Gives what `read` gives, with stubs for the records of hidden streams. A read that a whole purge
+    /// has overtaken is repeated: it may hold the old rows of a stream that is no longer hidden.
+    pub(crate) fn hiding(
+        &self,
+        mut read: impl FnMut() -> Result<Vec<Record>, JournalError>,
+    ) -> Result<Vec<Record>, JournalError> {
+        loop {
+            let releases = self.releases.load(Ordering::SeqCst);
+            let mut records = read()?;
+            if self.is_hiding.load(Ordering::SeqCst) {
+                self.hide(&mut records)?;
+            }
+            if self.releases.load(Ordering::SeqCst) == releases {
+                return Ok(records);
+            }
+        }
+    }
+
+    fn hide(&self, records: &mut [Record]) -> Result<(), JournalError> {
+        let state = self.state.read();
+        for record in records {
+            if state.hidden.get(&record.stream).is_some() {
+                let stub = erasure::stub(record);
+                *record = stub.map_err(|error| JournalError::Io(Arc::new(error)))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn last_purge(&self) -> Option<LastPurge> {
+        self.state.read().last_purge
+    }
+
+    pub(crate) fn progress(&self) -> ProgressRow {
+        self.state.read().progress
+    }
+
+    /// Stops hiding the streams that are purged now. The log's cache must not hold their old records.
+    pub(crate) fn set_progress(&self, progress: ProgressRow) {
+        self.change(|state| {
+            if progress.purged > state.progress.purged {
+                self.releases.fetch_add(1, Ordering::SeqCst);
+                let positions = &mut state.hidden.positions;
+                positions.retain(|_, listed_at| *listed_at > progress.purged);
+            }
+            state.progress = progress;
+        });
+    }
+
+    pub(crate) fn summary(&self) -> PurgeProgress {
+        let state = self.state.read();
+        let progress = state.progress;
+        let due = state.last_purge.filter(|it| it.position > progress.purged);
+        let (scanned_entries, total_entries) = match (progress.scan, due) {
+            (Some(scan), _) => (scan.next, scan.until.index + 1),
+            (None, Some(due)) if progress.redacted >= due.position => {
+                (due.index + 1, due.index + 1)
+            }
+            (None, Some(due)) => (0, due.index + 1),
+            (None, None) => (0, 0),
+        };
+        PurgeProgress {
+            awaiting: state.awaiting,
+            purging: (state.hidden.positions.len() as u64).saturating_sub(state.awaiting),
+            purged_through: progress.purged,
+            scanned_entries,
+            total_entries,
+        }
+    }
+}
