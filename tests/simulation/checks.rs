@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use phalanx::journal::{Journal, LogEntry, LogPayload};
 use phalanx_actors::format::effects::{BOOKKEEPING_TYPE, home_stream};
+use phalanx_actors::format::erasure::is_tombstone;
 use phalanx_actors::format::record::FLAG_GENERATED_KEY;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::ports::{Journal as _, JournalError};
@@ -17,7 +18,7 @@ use phalanx_actors::request::Precondition;
 
 use crate::chance::Trace;
 use crate::clients::{Operation, Outcome, Wish};
-use crate::{effects, model, transactions};
+use crate::{effects, erasure, model, transactions};
 use phalanx::cluster::members::Members;
 use phalanx_actors::Aggregate as _;
 
@@ -36,6 +37,8 @@ pub(crate) struct Copy {
     /// What the index knows of the log: the records of each aggregate, and those of all keys.
     streams: BTreeMap<StreamName, Vec<Record>>,
     keys: Vec<Option<Record>>,
+    /// The position of each erased stream's tombstone.
+    erasures: BTreeMap<StreamName, Option<u64>>,
 }
 
 impl Copy {
@@ -45,6 +48,7 @@ impl Copy {
             log: read_log(journal, shard)?,
             streams: BTreeMap::new(),
             keys: Vec::new(),
+            erasures: journal.all_erasures(shard)?,
         };
         journal.all_effect_rows(shard)?;
         for record in records(&copy.log) {
@@ -70,7 +74,13 @@ impl Copy {
             stream.push(record.clone());
         }
         let keys = self.keys.iter().map(Option::as_ref);
-        streams == self.streams && keys.eq(records(&self.log).filter(|r| has_key(r)).map(Some))
+        let tombstones = records(&self.log).filter(|record| is_tombstone(record));
+        let erasures: BTreeMap<_, _> = tombstones
+            .map(|record| (record.stream.clone(), Some(record.first_position)))
+            .collect();
+        streams == self.streams
+            && erasures == self.erasures
+            && keys.eq(records(&self.log).filter(|r| has_key(r)).map(Some))
     }
 }
 
@@ -170,6 +180,7 @@ pub(crate) fn history_fits(
                 next_position = record.first_position + u64::from(record.event_count);
                 if record.stream.aggregate_type() == Members::TYPE
                     || effects::owns(&record.stream)
+                    || erasure::owns(&record.stream)
                     || transactions::owns(&record.stream)
                 {
                     // No business of these clients.

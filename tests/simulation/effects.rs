@@ -44,8 +44,8 @@ const DRAIN: Duration = Duration::from_secs(60);
 pub(crate) fn owns(stream: &StreamName) -> bool {
     match stream.aggregate_type() {
         "account" => stream.id().starts_with("bank-"),
-        "transfer" | "standing_order" | "customer" | "alarm" | "_claim" | "_effects"
-        | SCHEDULE_TYPE => true,
+        "transfer" | "standing_order" | "customer" | "alarm" | "_claim" | "_effects" => true,
+        SCHEDULE_TYPE => !crate::erasure::owns(stream),
         _ => false,
     }
 }
@@ -146,16 +146,8 @@ impl Client {
         let id = schedule_id::beside(&target, &format!("{:x}", dice.number()));
         let delay_s = i64::from(dice.happens(0.5)) * DAY_S;
         let delay_us = delay_s * 1_000_000 + dice.between(0, 30_000_000).cast_signed();
-        let command = json!({
-            "target": target,
-            "command": "Book",
-            "body": json!({"schedule": id}).to_string(),
-            "precondition": "Any",
-            "occurred_at_us": null,
-            "when": {"After": delay_us},
-            "principal": null,
-        });
-        (self.ask(SCHEDULE_TYPE, &id, "Schedule", json!({"command": command}))).await
+        let body = schedule_body(&target, "Book", &json!({"schedule": id}), delay_us);
+        self.ask(SCHEDULE_TYPE, &id, "Schedule", body).await
     }
 
     async fn deposit(&self, account: &str, amount_cents: u64) -> bool {
@@ -227,6 +219,24 @@ impl Client {
         let request = request(&command.name, command.body.clone(), key.encode());
         self.send(&delivery.target, &request).await;
     }
+}
+
+/// The body of the command `Schedule`.
+pub(crate) fn schedule_body(
+    target: &StreamName,
+    command: &str,
+    body: &Value,
+    delay_us: i64,
+) -> Value {
+    json!({"command": {
+        "target": target,
+        "command": command,
+        "body": body.to_string(),
+        "precondition": "Any",
+        "occurred_at_us": null,
+        "when": {"After": delay_us},
+        "principal": null,
+    }})
 }
 
 pub(crate) fn request(command: &str, body: String, key: String) -> CommandRequest {

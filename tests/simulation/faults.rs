@@ -148,6 +148,7 @@ fn change_members(world: &mut World, mischief: &mut Mischief, at: usize) {
         1 if world.damages && world.nodes[at].members().len() <= 3 => return,
         1 => {
             let leaves = *world.dice.pick(&ids);
+            world.register.note_leaving(leaves);
             tokio::spawn(async move {
                 let noted = steward.remove_node(&router, leaves).await.is_ok();
                 trace.note(&format!(

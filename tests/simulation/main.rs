@@ -15,6 +15,7 @@ mod checks;
 mod clients;
 mod connection;
 mod effects;
+mod erasure;
 mod faults;
 mod model;
 mod network;
@@ -48,6 +49,8 @@ const FLOOR_ON_AVERAGE: u64 = 100;
 const RUNS_PER_REPAIR: u64 = 5;
 /// With fewer seeds the share of repairs varies too much, and one repair is enough.
 const SEEDS_FOR_A_SHARE: u64 = 50;
+/// A status says `purged` while faults go on in one run of so many, at least.
+const RUNS_PER_CONFIRMED_PURGE: u64 = 20;
 /// How often a run is looked at while it lasts.
 const LOOK: Duration = Duration::from_millis(5);
 /// A run that lasts for more looks hangs. Time in which the machine stood still does not count.
@@ -109,7 +112,7 @@ fn one_seed() {
          pauses={} slow_disks={} full_disks={} damages={} refusals={} repairs={} moves={} changes={} \
          plots={} effects={} receipts={} transfers={} refunds={} timers={} dropped_timers={} \
          taken_values={} transactions={} in_doubt={} rolled_back={} transaction_replays={} \
-         outage_ms={} simulated_ms={} real_ms={}",
+         erased={} purges={} confirmed_purges={} outage_ms={} simulated_ms={} real_ms={}",
         report.hash,
         report.steps,
         report.acknowledged,
@@ -137,6 +140,9 @@ fn one_seed() {
         report.transactions.in_doubt,
         report.transactions.rolled_back,
         report.transactions.replays,
+        report.erasures.erased,
+        report.erasures.purges,
+        report.erasures.confirmed,
         report.outage.as_millis(),
         report.simulated.as_millis(),
         began.elapsed().as_millis(),
@@ -241,6 +247,11 @@ fn the_checks_notice_a_transfer_in_two_commits() {
 }
 
 #[test]
+fn the_checks_notice_a_text_that_a_purge_leaves() {
+    assert!(is_noticed(erasure::COPY_TEXTS, "a purged text is left"));
+}
+
+#[test]
 fn seeds_that_failed_once_hold() {
     for seed in FAILED_ONCE {
         if let Err(output) = in_process(seed) {
@@ -311,9 +322,15 @@ fn no_seed_breaks_a_promise() {
         "in_doubt",
         "rolled_back",
         "transaction_replays",
+        "erased",
+        "purges",
     ] {
         assert!(sum(name) >= count / 4, "too few {name} to say anything");
     }
+    assert!(
+        sum("confirmed_purges") >= count / RUNS_PER_CONFIRMED_PURGE,
+        "a status that never says `purged` under faults passes"
+    );
     let mut repairs = count / RUNS_PER_REPAIR;
     if count < SEEDS_FOR_A_SHARE {
         repairs = repairs.min(1);

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use crate::chance::{Dice, Trace};
 use crate::effects::alarm::Alarm;
+use crate::erasure::person::Person;
 use crate::network::Network;
 use crate::watch::Terms;
 use crate::wounds::Wounds;
@@ -154,6 +155,10 @@ impl Node {
         self.running.as_ref().map(|running| &running.journal)
     }
 
+    pub(crate) fn disk(&self) -> MemoryDisk {
+        self.disk.clone()
+    }
+
     /// Takes the disk's space for commands away, or gives it back.
     pub(crate) fn fill_disk(&self, full: bool) {
         self.trace
@@ -210,6 +215,7 @@ impl Node {
         types.register::<StandingOrder>().unwrap();
         types.register::<Customer>().unwrap();
         types.register::<Alarm>().unwrap();
+        types.register::<Person>().unwrap();
         types.register_transaction::<MoveMoney>().unwrap();
         let lines = self.network.join(self.id);
         let ground = Ground {

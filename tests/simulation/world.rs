@@ -19,6 +19,7 @@ use crate::chance::{Dice, Trace};
 use crate::checks::{self, Copy};
 use crate::clients::{Client, Desk, Doors, Habits, Outcome, Wish};
 use crate::effects::{self, checks::EffectTally};
+use crate::erasure::{self, Register, checks::ErasureTally};
 use crate::faults::{self, Mischief};
 use crate::network::{Manners, Network};
 use crate::node::{DISK_US, Node, SimulatedClock};
@@ -51,6 +52,7 @@ pub(crate) struct Report {
     pub(crate) tally: Tally,
     pub(crate) effects: EffectTally,
     pub(crate) transactions: TransactionTally,
+    pub(crate) erasures: ErasureTally,
     /// How long a majority took no commands in the siege.
     pub(crate) outage: Duration,
     pub(crate) simulated: Duration,
@@ -64,6 +66,7 @@ pub(crate) struct World {
     pub(crate) trace: Arc<Trace>,
     pub(crate) desk: Arc<Desk>,
     pub(crate) ledger: Arc<Ledger>,
+    pub(crate) register: Arc<Register>,
     pub(crate) dice: Dice,
     pub(crate) clock: Arc<SimulatedClock>,
     /// A node that did not found the cluster and waits to be added.
@@ -99,14 +102,17 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         let client = transactions::Client::new(&world);
         world.clients.push(tokio::spawn(client.run()));
     }
+    let erasures = erasure::Client::new(&world);
+    world.clients.push(tokio::spawn(erasures.run()));
     let mischief = Box::pin(faults::make(&mut world)).await;
     Box::pin(world.make_whole()).await;
     let outage = Box::pin(siege::lay(&mut world)).await;
     Box::pin(world.make_whole()).await;
     // Timers are still pending here, so there are rows to compare.
     world.check_effect_rows();
+    Box::pin(erasure::purge_all(&world)).await;
     let days = Box::pin(effects::let_days_pass(&mut world)).await;
-    let (effects, transactions) = world.check(days);
+    let (effects, transactions, erasures) = world.check(days);
     let book = &world.desk.book;
     let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
     if acknowledged < FLOOR {
@@ -120,6 +126,7 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
         tally: world.wounds.tally(),
         effects,
         transactions,
+        erasures,
         outage,
         simulated: trace.elapsed(),
         hash: trace.hash(),
@@ -151,7 +158,7 @@ impl World {
         let terms = Terms::new(Arc::clone(&trace));
         let wounds = Wounds::new(Arc::clone(&trace));
         let factor = usize::try_from(all[0].cluster.replication_factor).unwrap();
-        let nodes = all
+        let nodes: Vec<Node> = all
             .into_iter()
             .map(|settings| {
                 let (network, terms) = (Arc::clone(&network), Arc::clone(&terms));
@@ -169,6 +176,7 @@ impl World {
             quiet: Mutex::default(),
         });
         Self {
+            register: Register::new(&nodes),
             nodes,
             network,
             trace,
@@ -507,7 +515,7 @@ impl World {
     }
 
     /// `days` is how far the clock has jumped.
-    fn check(&self, days: i64) -> (EffectTally, TransactionTally) {
+    fn check(&self, days: i64) -> (EffectTally, TransactionTally, ErasureTally) {
         self.check_effect_rows();
         let mut longest = BTreeMap::new();
         for shard in 0..self.shards {
@@ -532,6 +540,7 @@ impl World {
         (
             effects::checks::effects_fit(&self.trace, &longest, days),
             transactions::checks::transactions_fit(&self.trace, &longest, &self.ledger),
+            erasure::checks::erasures_fit(&self.trace, &longest, &self.register),
         )
     }
 }

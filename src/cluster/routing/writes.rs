@@ -104,6 +104,19 @@ impl Router {
         result.unwrap_or_else(|error| TransactionAnswer::Failed(error.into()))
     }
 
+    /// Erases an aggregate wherever its shard is led, within this time. The request's name and body are not used.
+    #[doc(hidden)]
+    pub async fn erase(
+        &self,
+        stream: &StreamName,
+        request: CommandRequest,
+        within: Duration,
+    ) -> Answer {
+        let command = CommandEnvelope::erase(request);
+        let result = self.submit(stream, &command, within).await;
+        result.unwrap_or_else(Answer::from)
+    }
+
     async fn write(
         &self,
         stream: &StreamName,

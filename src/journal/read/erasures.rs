@@ -1,5 +1,6 @@
 //! Answers which streams are erased, and loads a shard's erasures at the start.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use phalanx_actors::format::codec::CodecError;
@@ -94,6 +95,32 @@ impl Journal {
         });
         visited.map_err(|error| error.report(state))?;
         Ok(found)
+    }
+
+    /// Each erased stream of a shard, with the position of its tombstone. For tests: it reads every row about them.
+    ///
+    /// # Errors
+    /// When the shard is refused or a row is damaged.
+    #[doc(hidden)]
+    pub fn all_erasures(
+        &self,
+        shard: ShardId,
+    ) -> Result<BTreeMap<StreamName, Option<u64>>, JournalError> {
+        let shared = &self.0.shared;
+        let state = shared.readable(shard)?;
+        let awaiting = self.awaiting_purge(shard, None, usize::MAX)?;
+        let mut streams: Vec<StreamName> = awaiting.into_iter().map(|it| it.stream).collect();
+        let visited = visit_purges(&*shared.disk, shard, 0, u64::MAX, |purge| {
+            streams.extend(purge.streams);
+            true
+        });
+        visited.map_err(|error| error.report(state))?;
+        let mut all = BTreeMap::new();
+        for stream in streams {
+            let erasure = self.erasure(shard, &stream)?;
+            all.insert(stream, erasure.and_then(|erasure| erasure.tombstone));
+        }
+        Ok(all)
     }
 }
 

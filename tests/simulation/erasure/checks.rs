@@ -1,0 +1,184 @@
+//! What must hold when everything that was erased is purged, read off the logs and the disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use phalanx::journal::LogEntry;
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::evolution::schema_of;
+use phalanx_actors::format::effects::{self, Change};
+use phalanx_actors::format::erasure::{is_stub, is_tombstone, lost_effects, original_checksum};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::record::{Record, RecordView, hash_key};
+
+use super::person::{Person, Step};
+use super::{Register, State, Stored, WITNESS, person_named, schedule_of};
+use crate::chance::Trace;
+use crate::checks::records;
+
+/// How much of each kind a run had.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ErasureTally {
+    /// Persons, with those that a cascade has erased.
+    pub(crate) erased: usize,
+    /// Purges that were started while faults went on.
+    pub(crate) purges: u32,
+    /// Persons whose status said `purged` then.
+    pub(crate) confirmed: u32,
+}
+
+struct Checker<'a> {
+    trace: &'a Trace,
+    /// Of all workloads, shard by shard, each in log order.
+    records: Vec<&'a Record>,
+    by_key: BTreeMap<u128, Vec<&'a Record>>,
+    /// The streams that have a tombstone.
+    erased: BTreeSet<StreamName>,
+}
+
+/// Exactly what was to be erased is gone, and everything else is as it was acknowledged.
+pub(crate) fn erasures_fit(
+    trace: &Trace,
+    logs: &BTreeMap<ShardId, Vec<LogEntry>>,
+    register: &Register,
+) -> ErasureTally {
+    let mut checker = Checker {
+        trace,
+        records: logs.values().flat_map(|log| records(log)).collect(),
+        by_key: BTreeMap::new(),
+        erased: BTreeSet::new(),
+    };
+    checker.index();
+    checker.only_erased_streams_have_changed();
+    checker.each_effect_has_one_outcome();
+    let persons: Vec<&StreamName> = checker.erased.iter().filter(|it| is_person(it)).collect();
+    for person in &persons {
+        register.expect_gone(trace, person);
+    }
+    let state = register.state.lock();
+    checker.the_right_streams_are_erased(&state);
+    for stored in &state.stored {
+        checker.is_in_its_place(stored);
+    }
+    ErasureTally {
+        erased: persons.len(),
+        purges: state.purges,
+        confirmed: state.confirmed,
+    }
+}
+
+impl<'a> Checker<'a> {
+    fn expect(&self, holds: bool, what: impl FnOnce() -> String) {
+        if !holds {
+            self.trace.violated(what());
+        }
+    }
+
+    /// Also: a tombstone is the last record of its stream.
+    fn index(&mut self) {
+        for &record in &self.records {
+            let stream = &record.stream;
+            self.expect(!self.erased.contains(stream), || {
+                format!("{stream} has a record after its tombstone")
+            });
+            if is_tombstone(record) {
+                self.erased.insert(stream.clone());
+            }
+            self.by_key.entry(record.key_hash).or_default().push(record);
+        }
+    }
+
+    fn under_key(&self, key: &str) -> &[&'a Record] {
+        let found = self.by_key.get(&hash_key(key));
+        found.map_or(&[][..], Vec::as_slice)
+    }
+
+    /// A record that still has its first checksum has its first bytes.
+    fn only_erased_streams_have_changed(&self) {
+        for record in &self.records {
+            let (stream, sequence) = (&record.stream, record.first_sequence);
+            self.expect(is_stub(record) == self.erased.contains(stream), || {
+                format!("{stream}, event {sequence}: stub {}", is_stub(record))
+            });
+            let checksum = u32::from_le_bytes(record.bytes[9..13].try_into().unwrap());
+            let is_changed = checksum != original_checksum(record);
+            let home = effects::home_stream(record).unwrap();
+            self.expect(!is_changed || self.erased.contains(&home), || {
+                format!("{stream}, event {sequence} has changed, and {home} is not erased")
+            });
+        }
+    }
+
+    /// Those that were asked for, with their dependants and their schedules.
+    fn the_right_streams_are_erased(&self, state: &State) {
+        let mut expected = &state.requested & &self.erased;
+        for stored in &state.stored {
+            if let Some(Step::Adopt { dependant }) = &stored.step
+                && expected.contains(&stored.reply.stream)
+            {
+                expected.insert(person_named(dependant));
+            }
+        }
+        let schedules: BTreeSet<StreamName> = expected.iter().map(schedule_of).collect();
+        let streams = state.stored.iter().map(|stored| &stored.reply.stream);
+        expected.extend(streams.filter(|it| schedules.contains(*it)).cloned());
+        self.expect(expected == self.erased, || {
+            format!("{:?} are erased, not {expected:?}", self.erased)
+        });
+    }
+
+    /// A stub keeps its key, its sequence number and its position.
+    fn is_in_its_place(&self, stored: &Stored) {
+        let (reply, found) = (&stored.reply, self.under_key(&stored.key));
+        let fits = |record: &Record| {
+            let last_sequence = record.first_sequence + u64::from(record.event_count) - 1;
+            let place = (&record.stream, last_sequence, record.last_position());
+            place == (&reply.stream, reply.sequence_number, reply.position.number)
+                && (is_stub(record) || stored.step.as_ref().is_none_or(|it| *it == step_of(record)))
+        };
+        self.expect(matches!(found, [record] if fits(record)), || {
+            format!("acknowledged, and not there as promised: {stored:?}, stored as {found:?}")
+        });
+    }
+
+    /// Also the effects of erased persons. The witness hears `done` exactly if its command was stored.
+    fn each_effect_has_one_outcome(&self) {
+        for record in self.records.iter().filter(|it| is_person(&it.stream)) {
+            let mut sent = lost_effects(record).unwrap();
+            for change in effects::changes(record).unwrap() {
+                if let Change::Add(effect) = change
+                    && effect.delivery.timer.is_none()
+                {
+                    sent.push(effect.id.clone());
+                }
+            }
+            for id in sent {
+                let key = effects::delivery_key(&id, record.time_us);
+                let outcomes = self.under_key(&key);
+                let [outcome] = outcomes else {
+                    let what = format!("{id} has {} outcomes", outcomes.len());
+                    self.trace.violated(what);
+                    continue;
+                };
+                if id.source.id() == WITNESS {
+                    let is_done = is_person(&outcome.stream);
+                    let replies = self.under_key(&effects::reply_key(&key)).iter();
+                    let replies: Vec<Step> = replies.map(|reply| step_of(reply)).collect();
+                    self.expect(replies == [Step::Reply { is_done }], || {
+                        format!("{id} is done: {is_done}, and has the replies {replies:?}")
+                    });
+                }
+            }
+        }
+    }
+}
+
+fn is_person(stream: &StreamName) -> bool {
+    stream.aggregate_type() == Person::TYPE
+}
+
+/// The one event of a person's record.
+fn step_of(record: &Record) -> Step {
+    let view = RecordView::open(&record.bytes).unwrap();
+    let stored = schema_of::<Person>().decode_all(&view).unwrap();
+    stored[0].events()[0].clone()
+}
