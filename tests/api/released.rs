@@ -1,6 +1,7 @@
 //! What a release stored opens whole: each `tests/fixtures/format-<n>` holds a data directory that a release
 //! wrote, and the answers that it gave. From format 2 on it also holds a backup and unfinished work.
 
+mod erasure;
 mod unfinished;
 
 use std::path::{Path, PathBuf};

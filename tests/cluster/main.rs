@@ -8,6 +8,7 @@
 mod backup;
 mod conduit;
 mod effects;
+mod erasure;
 mod members;
 mod repairs;
 mod replication;

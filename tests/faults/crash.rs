@@ -7,6 +7,8 @@
 //! `PHALANX_SEED` repeats the choices of a run. Without the feature `failpoints` all kills are
 //! random ones.
 
+mod purge;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -198,7 +200,8 @@ fn every_crash_point_of_the_sources_is_visited_here() {
         include_str!("../cluster/repairs/whole.rs")
     );
     found.retain(|point| !repairs.contains(&format!("\"{point}\"")));
-    let mut visited = FAILPOINTS.map(str::to_owned);
+    let mut visited = purge::FAILPOINTS.concat();
+    visited.extend(FAILPOINTS);
     visited.sort_unstable();
     assert_eq!(found, visited);
 }

@@ -11,6 +11,7 @@ mod disk_full;
 mod hot_aggregate;
 mod network;
 mod power_cut;
+mod purge_cost;
 mod residency;
 mod slow_clients;
 mod write_error;

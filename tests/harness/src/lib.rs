@@ -18,6 +18,7 @@ pub mod backup;
 pub mod client;
 pub mod cluster;
 pub mod conda;
+pub mod erasure;
 pub mod fault;
 pub mod http;
 pub mod load;

@@ -1,0 +1,132 @@
+//! Erasure on three nodes: once the status says `purged`, a marker text is in no file and in no table.
+//!
+//! Each test first shows that its search finds the text.
+
+mod failures;
+mod upgrade;
+
+use std::path::Path;
+use std::time::Duration;
+
+use harness::audit::audit_by;
+use harness::backup::{Ran, point};
+use harness::client::expect_success;
+use harness::cluster::Cluster;
+use harness::erasure::{
+    MARKER, PERSON, PURGED_WITHIN, assert_erased, assert_purged, erase_and_start_purge,
+    keeping_copies, places, plant, wait_for_only, wait_found,
+};
+use harness::http::{Client, Request};
+use harness::postgres::Postgres;
+use harness::views::{check_accounts, histories, rows};
+use harness::workload::{Workload, open_accounts};
+use harness::{seeded, skipped, temp_dir, wait};
+
+const TELLER_PAUSE: Duration = Duration::from_millis(50);
+
+/// Three nodes that are not started yet, with a backup in `backup` below the directory.
+fn backed_up(directory: &Path) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(|setup| keeping_copies(setup, &directory.join("backup")));
+    cluster
+}
+
+/// Starts the nodes and plants the marker. Afterwards each has it in its log, and knows that all can erase.
+fn start_and_plant(cluster: &mut Cluster) {
+    cluster.start_ready();
+    plant(&mut cluster.anywhere());
+    for setup in &cluster.setups {
+        expect_success(
+            &mut Client::new(setup.address),
+            &Request::get("/v1/erasures"),
+        );
+        wait_found(&setup.data_dir.join("db"), ".log");
+    }
+}
+
+#[test]
+fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
+    let directory = temp_dir();
+    let backup = directory.path().join("backup");
+    let mut cluster = backed_up(directory.path());
+    start_and_plant(&mut cluster);
+    let accounts = open_accounts(cluster.address(1), 4);
+    // An orderly stop moves the rows into tables and blob files.
+    for (at, node) in (1..=3).enumerate() {
+        cluster.nodes[at].take().expect("it runs").stop();
+        cluster.start(node);
+        cluster.wait_ready(node);
+        for kind in [".blob", "views.sqlite"] {
+            wait_found(&cluster.setups[at].data_dir, kind);
+        }
+    }
+    wait_found(directory.path(), ".sst (decompressed)");
+    wait_found(&backup, ".segment");
+
+    let (mut rng, addresses) = (seeded("a purge of three nodes"), cluster.addresses());
+    let mut tellers = Workload::start_paced(2, &addresses, &accounts, TELLER_PAUSE, &mut rng);
+    tellers.progress(10);
+    let mut http = cluster.anywhere();
+    erase_and_start_purge(&mut http, &PERSON);
+    wait_for_only(&mut http, &PERSON, &[]);
+    for setup in &cluster.setups {
+        assert_purged(&setup.data_dir);
+    }
+    assert_purged(&backup);
+    // That leaves the nodes' logs.
+    assert_purged(directory.path());
+
+    tellers.progress(10);
+    audit_by(cluster.anywhere(), &accounts, &tellers.stop());
+    let histories = histories(&mut http, &accounts);
+    for address in addresses {
+        assert_erased(&mut Client::new(address));
+        check_accounts(&mut Client::new(address), &histories);
+    }
+    point(&mut http, "purged");
+    Ran::of(cluster.setups[0].subcommand(&["backup", "verify"])).ok();
+}
+
+/// The files of a database's own tables and indexes that hold the marker. They show dead rows too.
+fn places_in(server: &Postgres, database: &str) -> Vec<String> {
+    server.sql(database, "CHECKPOINT");
+    // PostgreSQL's own objects have lower ids.
+    let files = "SELECT current_setting('data_directory') || '/' || pg_relation_filepath(oid) \
+                 FROM pg_class WHERE oid >= 16384 AND pg_relation_filepath(oid) IS NOT NULL";
+    let files = server.sql(database, files);
+    let files = files.lines().map(Path::new);
+    files.flat_map(|file| places(file, MARKER)).collect()
+}
+
+#[test]
+fn no_table_of_postgresql_holds_a_purged_text() {
+    let server = match Postgres::shared() {
+        Ok(server) => server,
+        Err(why) => return skipped("a purge of PostgreSQL", &why),
+    };
+    let (database, directory) = (server.database(), temp_dir());
+    let mut cluster = backed_up(directory.path());
+    cluster.set_up(|setup| setup.set("PROJECTIONS__STORE", server.url(&database)));
+    start_and_plant(&mut cluster);
+    let mut http = cluster.anywhere();
+    let positions: Vec<String> = cluster
+        .open_accounts(1)
+        .into_iter()
+        .map(|it| it.1)
+        .collect();
+    wait::until("both views have the marker", PURGED_WITHIN, || {
+        let mut has = |view| format!("{:?}", rows(&mut http, view, &positions)).contains(MARKER);
+        (has("customers") && has("accounts")).then_some(())
+    });
+    assert!(places_in(server, &database).len() >= 2);
+
+    erase_and_start_purge(&mut http, &PERSON);
+    wait_for_only(&mut http, &PERSON, &[]);
+    assert_eq!(places_in(server, &database), Vec::<String>::new());
+    assert_purged(directory.path());
+    assert_erased(&mut http);
+    for (view, kept) in [("customers", "bob"), ("accounts", "a-0")] {
+        let rows = rows(&mut http, view, &positions);
+        assert!(rows.len() == 1 && rows[0]["id"] == kept, "{rows:?}");
+    }
+}

@@ -1,0 +1,74 @@
+//! Erasure during a rolling upgrade from release 0.2.0.
+
+use harness::client::expect_success;
+use harness::cluster::SOON;
+use harness::erasure::{
+    PERSON, assert_erased, assert_purged, erase_and_start_purge, erase_request, plant,
+    purge_request, status_request, wait_for_only, wait_found,
+};
+use harness::http::{Client, Request};
+use harness::{skipped, temp_dir, wait};
+
+use super::backed_up;
+
+#[test]
+fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stored() {
+    if cfg!(not(feature = "failpoints")) {
+        return skipped("the version gate", "built without the feature `failpoints`");
+    }
+    let directory = temp_dir();
+    let mut cluster = backed_up(directory.path());
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] = match std::env::var("PHALANX_RELEASE_0_2") {
+        Ok(binary) => upgraded.clone().built_as(&binary),
+        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    };
+    cluster.start_ready();
+    plant(&mut Client::new(cluster.address(3)));
+    wait_found(&upgraded.data_dir.join("db"), ".log");
+
+    let erase =
+        |query: &str| Request::new("POST", &format!("/v1/aggregates/account/ada/erase{query}"));
+    let requests = [
+        erase_request("customer/ada"),
+        erase(""),
+        erase("?dry_run=true"),
+        erase("?delay=0"),
+        status_request("account/ada"),
+        purge_request(),
+        Request::get("/v1/erasures"),
+    ];
+    // Under a leader of each release.
+    for leader in [3, 1] {
+        for shard in 0..2 {
+            cluster.transfer(shard, leader);
+        }
+        for (node, request) in requests.iter().flat_map(|it| [(1, it), (2, it)]) {
+            wait::until("the gate refuses, and no election", SOON, || {
+                let refused = cluster.ask(node, request);
+                assert!(
+                    matches!(refused.status, 503 | 504),
+                    "{request:?}: {}",
+                    refused.text()
+                );
+                (refused.status == 503 && refused.code() == "not-ready").then_some(())
+            });
+        }
+    }
+    for aggregate in PERSON {
+        let history = Request::get(&format!("/v1/aggregates/{aggregate}/events"));
+        expect_success(&mut Client::new(cluster.address(3)), &history);
+    }
+
+    cluster.kill(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    cluster.wait_ready(3);
+    let mut http = cluster.anywhere();
+    let status = http.send_until_answered(&status_request("account/ada"));
+    assert_eq!(status.code(), "not-erased", "{}", status.text());
+    erase_and_start_purge(&mut http, &PERSON);
+    wait_for_only(&mut http, &PERSON, &[]);
+    assert_purged(directory.path());
+    assert_erased(&mut Client::new(cluster.address(3)));
+}
