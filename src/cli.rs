@@ -5,7 +5,7 @@
 //! further command is one variant of `Command`, one module and one arm in [`run`].
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings; `entity` has 3 as well, for what there
-//! is not. Invariant: results go to standard
+//! is not, and `erase` and `purge` for what is not purged yet. Invariant: results go to standard
 //! output and messages to standard error; a reader that went away is no error.
 
 mod backup;
@@ -17,6 +17,7 @@ mod cluster;
 mod completions;
 mod effects;
 mod entity;
+mod erasure;
 mod new;
 mod output;
 mod progress;
@@ -93,6 +94,10 @@ enum Command {
     Effects(effects::Arguments),
     /// Query one aggregate's state, history and what-if scenarios
     Entity(entity::Arguments),
+    /// Erase one aggregate for ever, or show whether its data is purged
+    Erase(erasure::Erase),
+    /// Remove the data of all erased aggregates now, or show how far that is
+    Purge(erasure::Purge),
     /// Create API tokens for the policy file
     Token(token::Arguments),
     /// Show the backup's status, create a restore point, or verify a backup
@@ -151,6 +156,8 @@ where
         Command::Subscriptions(arguments) => arguments.run(),
         Command::Effects(arguments) => arguments.run(),
         Command::Entity(arguments) => arguments.run(),
+        Command::Erase(arguments) => arguments.run(),
+        Command::Purge(arguments) => arguments.run(),
         Command::Token(arguments) => arguments.run(),
         Command::Bench(arguments) => arguments.run(),
         Command::Backup(arguments) => arguments.run(),

@@ -4,7 +4,7 @@
 //! response verbatim.
 //!
 //! Exit codes: 0 success, 1 the node is unreachable or unavailable, 2 invalid request, 3 the
-//! aggregate does not exist or has not reached the requested point.
+//! aggregate does not exist, is erased or has not reached the requested point.
 
 mod tables;
 
@@ -32,7 +32,7 @@ const PAGE: u64 = 1000;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit codes: 0 success, 1 the node is unreachable or unavailable, 2 invalid request, 3 \
-         the aggregate does not exist or has not reached the requested point."
+         the aggregate does not exist, is erased or has not reached the requested point."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -144,7 +144,7 @@ struct Events {
 }
 
 /// Reads `TYPE/ID`.
-fn stream(text: &str) -> Result<StreamName, String> {
+pub(super) fn stream(text: &str) -> Result<StreamName, String> {
     let (kind, id) = text
         .split_once('/')
         .ok_or("expected TYPE/ID, as in account/a-1")?;
@@ -257,12 +257,17 @@ fn read(file: &PathBuf) -> std::io::Result<String> {
     std::fs::read_to_string(file)
 }
 
+/// The path of an aggregate, followed by `rest`.
+pub(super) fn aggregate_path(stream: &StreamName, rest: &str) -> String {
+    let kind = stream.aggregate_type();
+    // The only character of ids that a path may not contain.
+    let id = stream.id().replace('|', "%7C");
+    format!("/v1/aggregates/{kind}/{id}{rest}")
+}
+
 impl Whom {
     fn path(&self, rest: &str) -> String {
-        let kind = self.stream.aggregate_type();
-        // The only character of ids that a path may not contain.
-        let id = self.stream.id().replace('|', "%7C");
-        format!("/v1/aggregates/{kind}/{id}{rest}")
+        aggregate_path(&self.stream, rest)
     }
 
     fn get(&self, rest: &str, headers: &[(&str, &str)]) -> Result<Vec<u8>, AskError> {
@@ -273,7 +278,7 @@ impl Whom {
     fn refused(&self, error: &AskError) -> ExitCode {
         let shown = refusal::show(error, refusal::Asked::Node(&self.url), self.json);
         match refusal::problem(error).and_then(|problem| problem["status"].as_u64()) {
-            Some(404) => ExitCode::from(EXIT_ABSENT),
+            Some(404 | 410) => ExitCode::from(EXIT_ABSENT),
             Some(400..=428 | 430..=499) => ExitCode::from(EXIT_UNUSABLE),
             _ => shown,
         }
@@ -314,7 +319,7 @@ fn first_of_next_page(link: &str) -> Option<u64> {
 }
 
 /// A value of a query; what could be mistaken for something else is percent-encoded.
-fn encoded(value: &str) -> String {
+pub(super) fn encoded(value: &str) -> String {
     use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
     utf8_percent_encode(value, NON_ALPHANUMERIC).to_string()
 }

@@ -125,7 +125,7 @@ impl Failed {
         let Self::Ask(error) = self else {
             return true;
         };
-        refusal::problem(error).is_none_or(|problem| problem["retryable"] == true)
+        refusal::may_pass(error)
     }
 }
 

@@ -48,6 +48,11 @@ pub(crate) fn problem(error: &AskError) -> Option<Value> {
     serde_json::from_str(text).ok().filter(Value::is_object)
 }
 
+/// Whether asking again may help: the node is away, or says so itself.
+pub(crate) fn may_pass(error: &AskError) -> bool {
+    problem(error).is_none_or(|problem| problem["retryable"] == true)
+}
+
 /// A problem in words.
 fn words(problem: &Value, asked: Asked<'_>) -> Option<String> {
     let code = problem["code"].as_str()?;
@@ -112,6 +117,13 @@ fn advice(code: &str, rejection: &str, asked: Asked<'_>) -> String {
         ("aggregate-not-found", _) => {
             "check the type and the id, and the time if one was given.".to_owned()
         }
+        ("aggregate-erased", _) => {
+            format!("`phalanx erase TYPE/ID --status {again}` shows whether its data is purged.")
+        }
+        ("erasure-refused", _) => {
+            "bring the aggregate into a state in which its type allows that, and retry.".to_owned()
+        }
+        ("not-erased", _) => format!("`phalanx erase TYPE/ID {again}` erases it."),
         ("unknown-aggregate-type", _) => format!("{url}/v1/types lists the types of the node."),
         ("sequence-not-reached", _) => "ask for a sequence number that it has reached.".to_owned(),
         ("not-found" | "unknown-view", _) => format!(

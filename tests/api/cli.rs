@@ -2,6 +2,7 @@
 
 mod directory;
 mod entity;
+mod erasure;
 mod log;
 mod new;
 mod projections;

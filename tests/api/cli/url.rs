@@ -31,6 +31,8 @@ fn the_option_goes_before_or_after_a_subcommand_and_overrides_the_variable() {
         ("subscriptions", "list", 0, "no subscriptions"),
         ("effects", "list", 0, "pending: 0 commands"),
         ("entity", "history account/nobody", 3, "has no events"),
+        ("erase", "account/a --status", 1, "not-erased"),
+        ("purge", "--status", 0, "no purge is running"),
         ("backup", "status", 1, "the backup is off"),
         ("export", "--type account", 0, ""),
         (

@@ -1,0 +1,93 @@
+//! `phalanx erase` and `phalanx purge`: erase an aggregate, remove the erased data, and show how far that is.
+//!
+//! Invariant: with `--status` or `--wait`, the exit code is 0 only if the node says that the data is purged.
+
+mod erase;
+mod purge;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use serde::de::DeserializeOwned;
+
+pub(super) use self::erase::Erase;
+pub(super) use self::purge::Purge;
+use super::client::{self, AskError, NodeUrl};
+use super::{output, refusal};
+
+/// A little more than a node's own default limit, so that its answer arrives.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Exit code for data that is erased and not purged yet.
+const EXIT_NOT_PURGED: u8 = 3;
+const EXIT_CODES: &str =
+    "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 with --status: not purged yet.";
+
+/// The node to ask, and the form of the output.
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+struct Connection {
+    /// Print the node's response as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeUrl,
+}
+
+impl Connection {
+    fn get(&self, path: &str) -> Result<Vec<u8>, AskError> {
+        client::get(&self.node.url, path, REQUEST_TIMEOUT)
+    }
+
+    fn post(&self, path: &str) -> Result<Vec<u8>, AskError> {
+        client::post(&self.node.url, path, "{}", REQUEST_TIMEOUT)
+    }
+
+    /// Prints an answer, or why there is none. `render` gives its text and the exit code, which `--json` keeps.
+    fn show<T: DeserializeOwned>(
+        &self,
+        answer: Result<Vec<u8>, AskError>,
+        render: impl FnOnce(T) -> (String, u8),
+    ) -> ExitCode {
+        let url = &self.node.url;
+        let body = match answer {
+            Ok(body) => body,
+            Err(error) => return refusal::show(&error, refusal::Asked::Node(url), self.json),
+        };
+        let (text, code) = match serde_json::from_slice(&body) {
+            Ok(answer) => render(answer),
+            Err(error) => {
+                return output::failed(&format_args!(
+                    "failed to read the answer of {url}: {error}"
+                ));
+            }
+        };
+        let shown = if self.json {
+            &body[..]
+        } else {
+            text.as_bytes()
+        };
+        let written = output::result(&[shown, b"\n"].concat());
+        if code == 0 {
+            written
+        } else {
+            ExitCode::from(code)
+        }
+    }
+}
+
+/// The entries of `waiting_for`, with what the operator can do about those that may not end by themselves.
+fn obstacles(waiting_for: &[String]) -> String {
+    let explain = |name: &String| match name.as_str() {
+        "effects" => "effects (see `phalanx effects list --parked`)".to_owned(),
+        _ if name.starts_with("timeline-") => format!("{name} (delete that folder of the backup)"),
+        _ => name.clone(),
+    };
+    let names: Vec<String> = waiting_for.iter().map(explain).collect();
+    output::printable(&names.join(", "))
+}
+
+/// `1 aggregate`, `2 aggregates`.
+fn aggregates(count: u64) -> String {
+    format!("{count} aggregate{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,142 @@
+//! `phalanx purge`: starts the purge of all erased aggregates, and shows its progress.
+//!
+//! The cluster carries it out whether or not this command keeps running.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use serde::Deserialize;
+
+use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, aggregates, obstacles};
+use crate::cli::client::AskError;
+use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cli::refusal;
+
+const PROGRESS_PATH: &str = "/v1/erasures";
+/// Each poll makes every shard's leader ask all members and the backup.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Polls in a row that may fail, as they do while a node restarts or a shard elects a leader.
+const MAX_FAILURES: u32 = 60;
+
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct Purge {
+    /// Show the progress until every member and the backup have finished
+    #[arg(long, conflicts_with = "status")]
+    wait: bool,
+    /// Start nothing; show whether erased aggregates still have data
+    #[arg(long)]
+    status: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Deserialize)]
+struct Started {
+    aggregates: u64,
+}
+
+#[derive(Deserialize)]
+struct Progress {
+    /// Aggregates that wait for the next purge.
+    erased: u64,
+    shards: u32,
+    shards_purged: u32,
+    waiting_for: Vec<String>,
+}
+
+impl Purge {
+    pub(crate) fn run(self) -> ExitCode {
+        let connection = &self.connection;
+        if self.status {
+            return connection.show(connection.get(PROGRESS_PATH), |progress: Progress| {
+                let is_purged = progress.waiting_for.is_empty() && progress.erased == 0;
+                let code = if is_purged { 0 } else { EXIT_NOT_PURGED };
+                (progress.describe("no purge is running"), code)
+            });
+        }
+        let started = connection.post("/v1/erasures/purge");
+        if started.is_err() || !self.wait {
+            return connection.show(started, |started: Started| (started.describe(), 0));
+        }
+        connection.show(self.follow(), |progress: Progress| {
+            (progress.describe("the purge is complete"), 0)
+        })
+    }
+
+    /// Polls until an answer shows no purge that is running, and returns that answer.
+    fn follow(&self) -> Result<Vec<u8>, AskError> {
+        let mut line = ProgressLine::new(WithoutTerminal::EachChange);
+        let mut failures = 0;
+        let last = loop {
+            match self.connection.get(PROGRESS_PATH) {
+                Ok(body) => match serde_json::from_slice::<Progress>(&body) {
+                    Ok(progress) if !progress.waiting_for.is_empty() => {
+                        failures = 0;
+                        line.show(&progress.running());
+                    }
+                    // The caller reports one that cannot be read.
+                    Ok(_) | Err(_) => break Ok(body),
+                },
+                Err(error) if failures < MAX_FAILURES && refusal::may_pass(&error) => failures += 1,
+                Err(error) => break Err(error),
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        };
+        line.erase();
+        last
+    }
+}
+
+impl Started {
+    fn describe(&self) -> String {
+        let start = match self.aggregates {
+            0 => "no erased aggregate was waiting for a purge".to_owned(),
+            count => format!("the purge of {} has started", aggregates(count)),
+        };
+        format!("{start}; `phalanx purge --status` shows the progress")
+    }
+}
+
+impl Progress {
+    fn running(&self) -> String {
+        let (purged, shards) = (self.shards_purged, self.shards);
+        let obstacles = obstacles(&self.waiting_for);
+        format!("{purged} of {shards} shards are purged; waiting for {obstacles}")
+    }
+
+    /// `idle` is what to say if no purge is running.
+    fn describe(&self, idle: &str) -> String {
+        let purge = match self.waiting_for.is_empty() {
+            true => idle.to_owned(),
+            false => self.running(),
+        };
+        match self.erased {
+            0 => purge,
+            count => format!("{purge}\nleft for the next purge: {}", aggregates(count)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_says_what_an_operator_must_do() {
+        let progress = Progress {
+            erased: 1,
+            shards: 8,
+            shards_purged: 3,
+            waiting_for: ["effects", "node-2", "timeline-0"]
+                .map(str::to_owned)
+                .into(),
+        };
+        assert_eq!(
+            progress.describe(""),
+            "3 of 8 shards are purged; waiting for effects (see `phalanx effects list --parked`), node-2, \
+             timeline-0 (delete that folder of the backup)\nleft for the next purge: 1 aggregate"
+        );
+    }
+}
