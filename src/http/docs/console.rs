@@ -59,6 +59,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/backup.js",
     "views/command.js",
     "views/dead-letters.js",
+    "views/erasure.js",
     "views/events.js",
     "views/overview.js",
     "views/rows.js",

@@ -83,7 +83,7 @@ export function mayList(type) {
 
 /** @param {string} type @param {string | null} id */
 export function mayOpen(type, id) {
-  return may("history", type, id) || may("read", type, id) || may("command", type, id, null);
+  return may("history", type, id) || may("read", type, id) || may("command", type, id, null) || may("erase", type, id);
 }
 
 /** Whether the node has a route. @param {string} template */

@@ -27,13 +27,14 @@ export async function follow(target, { signal, position = { id: "" }, onMessage,
         for (const message of messages) {
           const [id, data] = [field(message, "id"), field(message, "data")];
           if (id) position.id = id;
-          if (data) onMessage(/** @type {T} */ (parse(data)));
+          // An error ends the stream, and the next request gets it as its answer.
+          if (data && field(message, "event") !== "error") onMessage(/** @type {T} */ (parse(data)));
         }
       }
     } catch (error) {
       if (signal.aborted) return;
       onStatus(error);
-      if (error instanceof ApiError && [400, 401, 403, 409].includes(error.status)) return;
+      if (error instanceof ApiError && [400, 401, 403, 409, 410].includes(error.status)) return;
     }
     await sleep(RECONNECT_MS);
   }

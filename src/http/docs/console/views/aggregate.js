@@ -11,6 +11,7 @@ import { fields } from "../lib/values.js";
 import { card, empty, failure, heading, pager, tabs } from "../lib/widgets.js";
 import { causesTab } from "../effects/causes.js";
 import { commandCard } from "./command.js";
+import { erasureTab } from "./erasure.js";
 import { effectTable } from "../effects/effects.js";
 import { readSchedules, scheduleTable } from "../effects/schedules.js";
 import { timelineTab } from "./timeline.js";
@@ -29,8 +30,10 @@ function stateCard({ target, signal }) {
     signal,
     onMessage: (/** @type {{sequence_number: number, state: Json}} */ now) =>
       patch(content, fields(now.state), h("div", { class: "heading" }, h("small", {}, `After event ${now.sequence_number}`), rawButton("the state", now.state))),
-    onStatus: (error) =>
-      patch(status, error instanceof ApiError && error.status === 404 ? empty("It does not exist yet") : error !== null && failure(error)),
+    onStatus: (error) => {
+      if (error instanceof ApiError && error.status === 410) patch(content);
+      patch(status, error instanceof ApiError && error.status === 404 ? empty("It does not exist yet") : error !== null && failure(error));
+    },
   });
   return card("State", "live", status, content);
 }
@@ -77,6 +80,7 @@ export function aggregateView(type, id, page) {
     ["what-if", "What if", whatIfTab, hasHistory],
     ["causes", "Causes", causesTab, hasHistory],
     ["effects", "Effects", effectsTab, hasHistory && serves("/v1/effects")],
+    ["erasure", "Erasure", erasureTab, may("erase", type.name, id) && serves("/v1/erasures")],
   ];
   const offered = all.filter((tab) => tab[3]);
   const chosen = offered.find(([segment]) => segment === page.path[2]) ?? offered[0];

@@ -1,0 +1,76 @@
+// Erases an aggregate, and shows how far its purge is.
+
+import { may } from "../app/session.js";
+import { ApiError, call, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { action } from "../lib/feedback.js";
+import { count } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { badge, card, notice, table } from "../lib/widgets.js";
+
+/** @import { AggregatePage } from "./aggregate.js" */
+/** @typedef {{state: "erased" | "purged", waiting_for: string[]}} Erasure */
+
+/** By the first word of an entry of `waiting_for`. @type {Record<string, string>} */
+const OBSTACLES = {
+  purge: "No purge has covered it yet.",
+  effects: "One of its effects is pending or parked.",
+  node: "This member is still at work, or does not answer.",
+  backup: "The backup still holds the data, perhaps as old versions, or does not answer.",
+  timeline: "The backup has this folder of another timeline. Delete it.",
+};
+
+/** Null if the aggregate is not erased. @param {string} target @returns {Promise<Erasure | null>} */
+async function readErasure(target) {
+  try {
+    return await call(`${target}/erasure`);
+  } catch (error) {
+    if (error instanceof ApiError && error.problem.code === "not-erased") return null;
+    throw error;
+  }
+}
+
+/** @param {AggregatePage} page */
+function eraseButton({ type, id, target }) {
+  const name = `${type.name}/${id}`;
+  const erase = async () => {
+    /** @type {{outcome?: {rejections: string[]}}} */
+    const { outcome } = await post(`${target}/erase?wait=5s`);
+    if (outcome?.rejections.includes("erasure-refused")) {
+      throw new Error(`${name} is erased, but an aggregate of its cascade has refused its own erasure.`);
+    }
+    return `${name} is erased.`;
+  };
+  const text = "Its events and its state become unreadable, and its id can never be used again. A running cluster cannot undo this.";
+  return action("Erase", erase, { ask: { title: `Erase ${name}?`, text, verb: "Erase" } });
+}
+
+async function startPurge() {
+  /** @type {{aggregates: number}} */
+  const { aggregates } = await post("/v1/erasures/purge");
+  return `The purge of ${count(aggregates, "aggregate")} has started.`;
+}
+
+function purgeButton() {
+  const text = "This covers every erased aggregate, and rebuilds the views of their types. Afterwards no restore brings them back.";
+  return action("Purge now", startPurge, { ask: { title: "Purge all erased aggregates?", text, verb: "Purge" } });
+}
+
+/** @param {AggregatePage} page */
+async function draw(page) {
+  const erasure = await readErasure(page.target);
+  if (!erasure) {
+    return card("Erasure", eraseButton(page), h("p", {}, "An erasure hides this aggregate at once, if its type allows that. The next purge removes its data."));
+  }
+  if (erasure.state === "purged") {
+    return card("Erasure", badge("good", "purged"), notice("good", "No file of any member or of the backup holds its data."));
+  }
+  const { waiting_for: obstacles } = erasure;
+  return card("Erasure", [badge("warn", "erased"), obstacles.includes("purge") && may("operate") && purgeButton()],
+    table(["Waiting for", "Why"], obstacles.map((name) => [name, OBSTACLES[name.split("-")[0] ?? ""]])));
+}
+
+/** @param {AggregatePage} page */
+export function erasureTab(page) {
+  return live(page.signal, () => draw(page)).element;
+}

@@ -1,0 +1,43 @@
+// Erases an account on one node, and follows its purge. The argument is the node's URL.
+
+import assert from "node:assert/strict";
+
+import { client, inBrowser } from "./browser.mjs";
+
+const { ask, command } = client();
+
+for (const id of ["ada", "bob"]) await command(`account/${id}`, "OpenAccount", { owner: `Owner of ${id}`, currency: "EUR" });
+
+await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look }) => {
+  // The status is 404 until the erasure, a refusal 409, and a read afterwards 410.
+  await tolerating([404, 409, 410], async () => {
+    await open("aggregates/account/ada/erasure");
+    await press("Erase", card("Erasure"));
+    await confirm("Erase");
+    await see("the account is open");
+
+    // Nothing happens without the confirmation.
+    await command("account/ada", "CloseAccount");
+    await press("Erase", card("Erasure"));
+    await see("Erase account/ada?");
+    await confirm("Cancel");
+    assert.equal((await ask("GET", "/v1/aggregates/account/ada/events")).length, 2);
+
+    await press("Erase", card("Erasure"));
+    await confirm("Erase");
+    await see("No purge has covered it yet.", card("Erasure"));
+    await look("erased");
+    await press("Purge now");
+    await confirm("Purge");
+    await see("No file of any member or of the backup holds its data.", card("Erasure"));
+    await look("purged");
+
+    // A state that is on the screen goes with its aggregate.
+    await command("account/bob", "CloseAccount");
+    await open("aggregates/account/bob/commands");
+    await see("Owner of bob", card("State"));
+    await ask("POST", "/v1/aggregates/account/bob/erase");
+    await see("aggregate-erased", card("State"));
+    assert.equal(await page.getByText("Owner of bob").count(), 0);
+  });
+});
