@@ -28,14 +28,17 @@ setup: ## Check for (and on Debian as root install) the build's tools; get a pre
 	@.ci/setup
 
 .PHONY: build
-build: setup ## Compile the node; for production: make build PROFILE=dist
+build: setup ## Compile the node; for production: make dist
 	$(CARGO) build --profile $(PROFILE)
 
+# Compiles the node twice, with a training run between. PGO=no compiles a slower one once.
+PGO ?= yes
 .PHONY: dist
 dist: PROFILE := dist
 dist: export ROCKSDB_COMPILE := 1
-dist: setup ## Pack a stripped node as a tarball and a .deb, in target/packages
-	$(CARGO) build --locked --profile $(PROFILE) --bin phalanx
+dist: ## Pack a profile-guided, stripped node as a tarball and a .deb, in target/packages
+	@.ci/setup $(if $(filter no,$(PGO)),,training)
+	PGO=$(PGO) PROFILE=$(PROFILE) config/build-dist .ci/train --bin phalanx
 	.ci/dist $(PHALANX) $(TARGET)/packages
 
 .PHONY: run

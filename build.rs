@@ -8,7 +8,7 @@ use std::env;
 use std::path::Path;
 
 fn main() {
-    for variable in ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE"] {
+    for variable in ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE", "ROCKSDB_STATIC"] {
         println!("cargo::rerun-if-env-changed={variable}");
     }
     let bundled = env::var("ROCKSDB_COMPILE")
@@ -30,6 +30,9 @@ fn main() {
     };
     // Reports a deleted library at the next build, rather than when the program fails to start.
     println!("cargo::rerun-if-changed={library}");
+    if env::var_os("ROCKSDB_STATIC").is_some() {
+        return;
+    }
     // Not `-Wl,`, which would split the path at a comma.
     for argument in ["-Xlinker", "-rpath", "-Xlinker", &directory] {
         println!("cargo::rustc-link-arg={argument}");

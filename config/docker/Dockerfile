@@ -4,11 +4,12 @@ FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
 WORKDIR /source
 COPY . .
-# The image has no shared RocksDB. The caches keep it from being compiled again after each change.
-ENV ROCKSDB_COMPILE=1
+# --build-arg PGO=no saves the training and one of two compilations, and gives a slower program.
+ARG PGO=yes
+# The caches keep RocksDB from being compiled again after each change.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    cargo build --locked --profile dist --bin phalanx && strip -o /phalanx target/dist/phalanx
+    config/build-dist .ci/train --bin phalanx && strip -o /phalanx target/dist/phalanx
 
 FROM debian:bookworm-slim
 # curl is for health checks.

@@ -4,12 +4,13 @@ use std::env;
 use std::path::Path;
 
 fn main() {
-    for variable in ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE"] {
+    for variable in ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE", "ROCKSDB_STATIC"] {
         println!("cargo::rerun-if-env-changed={variable}");
     }
     let bundled = env::var("ROCKSDB_COMPILE")
         .is_ok_and(|value| value == "1" || value.eq_ignore_ascii_case("true"));
-    if bundled || env::var_os("CARGO_FEATURE_SERVER").is_none() {
+    let is_static = bundled || env::var_os("ROCKSDB_STATIC").is_some();
+    if is_static || env::var_os("CARGO_FEATURE_SERVER").is_none() {
         return;
     }
     if let Ok(directory) = env::var("ROCKSDB_LIB_DIR") {

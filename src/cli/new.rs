@@ -118,7 +118,8 @@ fn create(name: &Name, source: &Source) -> Result<(), NewError> {
     })?;
     for (file, text) in project::files(name, source) {
         let path = root.join(file);
-        let mode = if file == SETUP_SCRIPT { 0o777 } else { 0o666 };
+        let is_script = text.starts_with("#!/");
+        let mode = if is_script { 0o777 } else { 0o666 };
         let written = fs::create_dir_all(path.parent().unwrap_or(&root))
             .and_then(|()| {
                 fs::File::options()

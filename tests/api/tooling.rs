@@ -1,5 +1,6 @@
 //! The scripts that build and check Phalanx, run on tiny projects and with stand-ins for the slow programs.
 
+mod dist;
 mod rocksdb;
 mod skips;
 

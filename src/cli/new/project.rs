@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// The script that installs a prebuilt RocksDB. Phalanx's own build uses the same one.
 pub(super) const SETUP_SCRIPT: &str = "setup-rocksdb";
 
-const TEMPLATE: [(&str, &str); 15] = [
+const TEMPLATE: [(&str, &str); 16] = [
     (
         ".cargo/config.toml",
         include_str!("template/cargo-config.toml.in"),
@@ -19,6 +19,7 @@ const TEMPLATE: [(&str, &str); 15] = [
     ("Cargo.toml", include_str!("template/Cargo.toml.in")),
     ("Dockerfile", include_str!("template/Dockerfile.in")),
     ("README.md", include_str!("template/README.md.in")),
+    ("build-dist", include_str!("../../../config/build-dist")),
     ("build.rs", include_str!("template/build.rs.in")),
     ("node.toml", include_str!("template/node.toml.in")),
     (SETUP_SCRIPT, include_str!("../../../config/setup-rocksdb")),
