@@ -373,7 +373,9 @@ impl ClusterManager {
 
     /// Looks every `interval`, and sooner while there is something to do, until it is dropped.
     pub async fn sync_membership(self: Arc<Self>, router: Router, interval: Duration) {
-        self.sync.sync_membership(router, interval).await;
+        // Concurrently, because a look at the membership may itself wait for an election.
+        let misses = Box::pin(self.sync.discovery.follow_misses());
+        tokio::join!(self.sync.sync_membership(router, interval), misses);
     }
 
     /// Which of these shards count no copy of this node any more, by whose word, and where that leader's log

@@ -118,12 +118,46 @@ impl LeaderDiscovery {
         self.confirmed.lock().clear();
     }
 
-    /// Fills the gaps whenever a request finds no leader, until it is dropped.
+    /// Polls for a new leader while requests find none, until it is dropped.
     pub(super) async fn follow_misses(&self) {
         loop {
             self.node.leaders.missed().await;
-            self.fill_gaps().await;
-            tokio::time::sleep(MISS_PAUSE).await;
+            for _ in 0..POLLS_PER_MISS {
+                self.find_leaders().await;
+                tokio::time::sleep(MISS_PAUSE).await;
+            }
+        }
+    }
+
+    /// Asks the voters of the shards elsewhere whose leader is in doubt. It records only leaders, which terms order,
+    /// so it may overlap with [`Self::fill_gaps`]. An outage that outlasts an election is left to that.
+    async fn find_leaders(&self) {
+        let leaders = &self.node.leaders;
+        let mut shards = Vec::new();
+        let mut asked: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        for shard in self.node.every_shard() {
+            let voters = leaders.voters(shard);
+            let is_elsewhere = !voters.contains(&self.node.me());
+            if is_elsewhere && leaders.is_in_doubt(shard) && !leaders.is_unserved(shard) {
+                shards.push(shard);
+                let members = if voters.is_empty() {
+                    self.node.peers.peers()
+                } else {
+                    voters.to_vec()
+                };
+                for member in members {
+                    asked.entry(member).or_default().push(shard);
+                }
+            }
+        }
+        let views = self.node.ask_about(&asked).await;
+        for view in &views {
+            self.node.hear_leaderships(view);
+        }
+        for shard in shards {
+            if leader_view(&views, shard).is_some() {
+                leaders.set_in_doubt(shard, false);
+            }
         }
     }
 
@@ -214,6 +248,8 @@ impl LeaderDiscovery {
 /// How often the leader of a shard without a replica here is asked while nothing seems to change.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The least time between two polls that requests cause.
-const MISS_PAUSE: Duration = Duration::from_millis(100);
+const MISS_PAUSE: Duration = Duration::from_millis(25);
+/// They cover the longest pause between two attempts of a request.
+const POLLS_PER_MISS: u32 = 5;
 /// How often the leader of a shard is asked whether it counts the copy here.
 pub(super) const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(60);

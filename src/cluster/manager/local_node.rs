@@ -142,7 +142,8 @@ impl LocalNode {
         views
     }
 
-    async fn ask_about(&self, asked: &BTreeMap<NodeId, Vec<ShardId>>) -> Vec<NodeView> {
+    /// Asks each member about its shards, and returns the answers that arrive.
+    pub(super) async fn ask_about(&self, asked: &BTreeMap<NodeId, Vec<ShardId>>) -> Vec<NodeView> {
         let mut calls = Vec::new();
         for (peer, shards) in asked {
             calls.push(async move {

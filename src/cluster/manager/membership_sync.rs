@@ -91,7 +91,6 @@ impl MembershipSync {
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = self.members.nudge.notified() => {}
-                () = Box::pin(self.discovery.follow_misses()) => {}
             }
         }
     }

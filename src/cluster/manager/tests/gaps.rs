@@ -156,13 +156,35 @@ async fn a_request_that_finds_no_leader_starts_a_poll_at_once() {
     let house = without_replica_of_shard_3();
     let leaders = &house.groups.leaders;
     assert_eq!(calls_of_a_round(&house).await, 1);
-    for (shard, expected) in [(0, 0), (3, 1)] {
+    for (shard, expected) in [(0, 0), (3, 2)] {
         leaders.note_miss(shard);
         let misses = house.manager.sync.discovery.follow_misses();
         let _endless = tokio::time::timeout(Duration::from_millis(1), misses).await;
         assert_eq!(house.there.asked.load(Ordering::Acquire), expected);
     }
     assert!(!leaders.is_in_doubt(3), "its leader has confirmed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_learns_of_an_election_soon_unless_the_outage_has_lasted() {
+    for (unserved_polls, expected) in [(0, 3), (2, 2)] {
+        let house = without_replica_of_shard_3();
+        let leaders = &house.groups.leaders;
+        leaders.set_silent([2].into());
+        for _ in 0..unserved_polls {
+            leaders.note_served(3, false);
+        }
+        leaders.note_miss(3);
+        let mut misses = Box::pin(house.manager.sync.discovery.follow_misses());
+        let _endless = tokio::time::timeout(Duration::from_millis(60), &mut misses).await;
+        *house.there.followed.lock() = Some(ShardView {
+            leader: Some(3),
+            term: 7,
+            ..view(leaders, 3, 3)
+        });
+        let _endless = tokio::time::timeout(Duration::from_millis(30), &mut misses).await;
+        assert_eq!(leaders.known(3).leader, Some(expected));
+    }
 }
 
 #[tokio::test]
