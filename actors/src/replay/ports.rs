@@ -369,6 +369,11 @@ pub trait Feed: Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
+    /// [`Feed::look_around`] for these shards only, so that it need not wait for the nodes of others.
+    fn look_around_at<'a>(&'a self, _shards: &'a [ShardId]) -> BoxFuture<'a, ()> {
+        self.look_around()
+    }
+
     /// For how long events may have been committed of which this node cannot hear; zero while it would.
     fn isolated_for(&self) -> Duration {
         Duration::ZERO

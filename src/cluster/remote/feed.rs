@@ -363,7 +363,12 @@ impl Feed for ClusterFeed {
     }
 
     fn look_around(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.look_around())
+        let shards: Vec<ShardId> = (0..).take(self.0.shards.len()).collect();
+        Box::pin(async move { self.0.look_around(&shards).await })
+    }
+
+    fn look_around_at<'a>(&'a self, shards: &'a [ShardId]) -> BoxFuture<'a, ()> {
+        Box::pin(self.0.look_around(shards))
     }
 
     fn isolated_for(&self) -> Duration {

@@ -85,6 +85,10 @@ impl Feed for Held<dyn Feed> {
         self.source.look_around()
     }
 
+    fn look_around_at<'a>(&'a self, shards: &'a [ShardId]) -> BoxFuture<'a, ()> {
+        self.source.look_around_at(shards)
+    }
+
     fn isolated_for(&self) -> Duration {
         self.source.isolated_for()
     }

@@ -104,11 +104,10 @@ impl Inner {
 
     /// Asks the leader and the voters of each shard how far it is. The other members are asked only about shards
     /// whose voters are unknown or do not all report a replica, since the leader may then be among them.
-    pub(super) async fn look_around(&self) {
+    pub(super) async fn look_around(&self, shards: &[ShardId]) {
         let deadline = Instant::now() + REFRESH_LIMIT;
-        let shards: Vec<ShardId> = (0..).take(self.shards.len()).collect();
         let mut first: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
-        for &shard in &shards {
+        for &shard in shards {
             let voters = self.copies.voters(shard).into_iter();
             for member in voters.chain(self.copies.leader(shard)) {
                 first.entry(member).or_default().insert(shard);
@@ -116,7 +115,7 @@ impl Inner {
         }
         let reports = self.refresh(&first, deadline).await;
         let mut rest: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
-        for shard in shards {
+        for &shard in shards {
             let found = reports.get(&shard).copied().unwrap_or_default();
             let found = found + usize::from(self.copies.copy(shard).counts());
             if (1..=found).contains(&self.copies.voters(shard).len()) {

@@ -95,7 +95,7 @@ async fn answer(
     let from = from.unwrap_or("start");
     check_shards(from, app.router.shards())?;
     if from == "now" {
-        feed.look_around().await;
+        feed.look_around_at(selection.shards()).await;
     }
     let mut start = seen(&app, &*feed, from, &selection).map_err(|error| match sent {
         Some(id) => id.malformed(&error.to_string()),

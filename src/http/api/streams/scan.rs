@@ -179,7 +179,7 @@ impl<'a> Scan<'a> {
                 tails.push(Tail::new(position.shard, position.number));
             }
         } else {
-            feed.look_around().await;
+            feed.look_around_at(selection.shards()).await;
             for &shard in selection.shards() {
                 let released = app.router.released_position(shard);
                 let newest = feed.committed_position(shard).max(released);

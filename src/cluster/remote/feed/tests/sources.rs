@@ -132,3 +132,12 @@ async fn a_look_around_asks_only_the_voters_unless_one_has_no_replica() {
     assert_eq!(world.calls(), [1, 1, 1]);
     assert_eq!(known(), world.member(3).log.committed_position(0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_look_at_some_shards_asks_no_member_about_others() {
+    let world = World::on_demand(30, 10, &[1, 2]);
+    world.feed.look_around_at(&[]).await;
+    assert_eq!(world.calls(), [0; 3]);
+    world.feed.look_around_at(&[0]).await;
+    assert_eq!(world.calls(), [1, 1, 0]);
+}
