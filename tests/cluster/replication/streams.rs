@@ -157,7 +157,7 @@ fn a_lost_shard_outside_the_selection_does_not_disturb_a_stream() {
             (cluster.ask(1, &Request::new("HEAD", &needs_it)).status == 503).then_some(())
         });
     }
-    let stored = cluster.store_at(1, &client::deposit(&id, 1).key("open"));
+    let stored = cluster.store_at(1, &client::deposit(&id, 1).key("live"));
     assert_eq!(stream.event()["position"], stored.json()["position"]);
     let stored = cluster.store_at(1, &client::deposit(&id, 1).key("resumed"));
     let mut resumed = Stream::open(cluster.address(1), &target, Some(&stream.last_id));
