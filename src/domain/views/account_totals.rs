@@ -15,12 +15,12 @@ use crate::domain::{Account, AccountEvent};
 pub struct AccountTotals;
 
 const TABLE: &str = "account_totals";
-/// Which currency an account has: its later events do not say it.
-const CURRENCIES: &str = "account_currencies";
+/// Each account's currency, which its later events do not say, and what it has added to that total.
+const SHARES: &str = "account_shares";
 
 impl Projection for AccountTotals {
     const NAME: &'static str = "account_totals";
-    const VERSION: u32 = 1;
+    const VERSION: u32 = 2;
     const DESCRIPTION: &'static str =
         "For each currency, the number of accounts, closed ones included, and their balance.";
 
@@ -30,7 +30,10 @@ impl Projection for AccountTotals {
                 .text("currency")
                 .integer("accounts")
                 .integer("balance_cents"),
-            Table::new(CURRENCIES, "id").text("id").text("currency"),
+            Table::new(SHARES, "id")
+                .text("id")
+                .text("currency")
+                .integer("balance_cents"),
         ]
     }
 
@@ -44,28 +47,32 @@ impl Projection for AccountTotals {
 fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
     match event {
         AccountEvent::AccountOpened { currency, .. } => {
-            let of_account = Row::default()
+            let share = Row::default()
                 .with("id", meta.aggregate_id)
-                .with("currency", currency);
-            rows.put(CURRENCIES, of_account)?;
+                .with("currency", currency)
+                .with("balance_cents", 0_i64);
+            rows.put(SHARES, share)?;
             add(rows, currency, 1, 0)
         }
         AccountEvent::AccountClosed {} => Ok(()),
         event => {
-            let of_account = own_row(rows, CURRENCIES, meta)?;
-            add(rows, of_account.text("currency")?, 0, change_cents(event))
+            let (share, cents) = (own_row(rows, SHARES, meta)?, change_cents(event));
+            add(rows, share.text("currency")?, 0, cents)?;
+            let balance = share.integer("balance_cents")?.saturating_add(cents);
+            rows.put(SHARES, share.with("balance_cents", balance))
         }
     }
 }
 
-/// Counts one account fewer. Only a closed account can be erased, so it has no balance. If its last withdrawal was
-/// hidden before this view read it, the total keeps that amount until the purge.
+/// Takes an account out of its total. It was closed, but its share need not be 0: the erasure may have hidden its
+/// last withdrawal before this view read it.
 fn forget(meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-    let Some(of_account) = rows.get(CURRENCIES, meta.aggregate_id)? else {
+    let Some(share) = rows.get(SHARES, meta.aggregate_id)? else {
         return Ok(());
     };
-    rows.delete(CURRENCIES, meta.aggregate_id)?;
-    add(rows, of_account.text("currency")?, -1, 0)
+    rows.delete(SHARES, meta.aggregate_id)?;
+    let cents = share.integer("balance_cents")?.saturating_neg();
+    add(rows, share.text("currency")?, -1, cents)
 }
 
 /// Adds to a currency's row, which goes with its last account.

@@ -106,6 +106,26 @@ fn an_erased_account_leaves_the_views_at_once_and_stays_out_after_the_purge() {
         .then("account_totals", [total]);
 }
 
+#[test]
+fn a_total_is_right_whichever_events_the_erasure_has_hidden() {
+    let history = [
+        opened("ada", "EUR"),
+        deposited(500),
+        withdrawn(200),
+        withdrawn(300),
+        AccountEvent::AccountClosed {},
+    ];
+    for seen in 0..=history.len() {
+        let total = Row::default().with("currency", "EUR");
+        let total = total.with("accounts", 1_i64).with("balance_cents", 5_i64);
+        projecting::<AccountTotals>()
+            .given::<Account>("a-1", history[..seen].to_vec())
+            .given::<Account>("a-2", [opened("bob", "EUR"), deposited(5)])
+            .when_erased::<Account>("a-1")
+            .then("account_totals", [total]);
+    }
+}
+
 /// Expects the row of an erased account. Without `HAS_EVENTS`, it subscribes to erasures alone.
 #[derive(Debug)]
 struct Expecting<const HAS_EVENTS: bool>;

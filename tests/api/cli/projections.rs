@@ -42,7 +42,7 @@ fn projections_are_listed_paused_and_rebuilt_from_the_command_line() {
         cells
             .by_ref()
             .take(3)
-            .eq(["account_totals", "1", "running"])
+            .eq(["account_totals", "2", "running"])
     };
     assert!(list.lines().any(listed), "{list}");
     let (_, all, _) = phalanx(&url, &["list", "--json"]);
