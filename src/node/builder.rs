@@ -48,6 +48,7 @@ pub struct NodeBuilder {
     pub(crate) inboxes: InboxRegistry,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
+    has_samples: bool,
     pub(crate) application: Application,
     pub(crate) extra: ExtraSettings,
     settings_file: Option<Box<SettingsFile>>,
@@ -164,8 +165,10 @@ impl NodeBuilder {
     }
 
     /// Adds the sample aggregates of the stock node, with their transaction, views, publications and inbox.
+    /// A publication of your own that is named `erasures` replaces the sample of that name.
     #[must_use]
-    pub fn samples(self) -> Self {
+    pub fn samples(mut self) -> Self {
+        self.has_samples = true;
         self.aggregate::<Account>()
             .aggregate::<Order>()
             .aggregate::<Prescription>()
@@ -176,7 +179,6 @@ impl NodeBuilder {
             .transaction::<MoveMoney>()
             .publication::<Payments>()
             .publication::<Shipping>()
-            .publication::<Erasures>()
             .inbox::<PaymentInbox>()
             .projection::<Accounts>()
             .projection::<AccountTotals>()
@@ -208,7 +210,11 @@ impl NodeBuilder {
     }
 
     /// Says what does not fit together.
-    fn checked(self) -> Result<Self, NodeFailure> {
+    fn checked(mut self) -> Result<Self, NodeFailure> {
+        // Earlier releases left this name to applications.
+        if self.has_samples && self.publications.get(Erasures::NAME).is_none() {
+            self = self.publication::<Erasures>();
+        }
         self.check_calls(&self.extra)?;
         if let Some(error) = self.refused {
             return Err(NodeError::from(error).into());

@@ -67,11 +67,12 @@ impl Breaker {
             (verdict, has_opened)
         });
         if has_opened {
-            // A receiver's answer may quote the message, and no erasure reaches the log.
-            let reason = match failure {
-                (Failure::Unreached, reason) => reason,
-                _ => "see the subscription's `last_error`",
-            };
+            // The receiver's answer follows the aggregate and the status. It may quote the message, and no
+            // purge reaches the log.
+            let (kind, text) = failure;
+            let answer = text.match_indices(": ").nth(1);
+            let answer = answer.filter(|_| !matches!(kind, Failure::Unreached));
+            let reason = answer.and_then(|(at, _)| text.get(..at)).unwrap_or(text);
             let subscription = &self.subscription;
             tracing::warn!(
                 subscription,

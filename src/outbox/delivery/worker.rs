@@ -379,7 +379,7 @@ impl<'a> Worker<'a> {
         if self.letters.park(message, attempts, reason, probe_at) {
             let provisional = probe_at.is_some();
             // Without the reason, which may quote the message: no erasure reaches the log.
-            tracing::warn!(subscription, %stream, provisional, "parked an aggregate");
+            tracing::warn!(subscription, %stream, provisional, "parked an aggregate; its dead letter says why");
             self.window.discard(stream);
             self.failing.take_if(|(failing, _)| failing == stream);
             let soon = Instant::now() + CHECKPOINT_DELAY;

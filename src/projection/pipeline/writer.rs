@@ -354,7 +354,7 @@ impl Writer {
                     projection = batch.build.name, stream = %event.stream,
                     event = event.sequence_number,
                     dead_letters = space.parked.digest.rows + 1,
-                    "set aside as a dead letter; this is logged at most once a minute"
+                    "set aside as a dead letter, which says why; this is logged at most once a minute"
                 );
             }
             if !event.is_erasure() {

@@ -276,6 +276,52 @@ fn the_purge_removes_a_receivers_answer_and_keeps_the_subscription() {
 }
 
 #[test]
+fn the_log_says_why_a_sink_fails_without_its_answer() {
+    let receiver = Receiver::start();
+    receiver.answer(|_| "500 Internal Server Error\r\n\r\nno such payer: Zq7xK2vW9pLm");
+    let mut site = Site::subscribed(receiver.address);
+    for number in 0..10 {
+        site.deposit(&format!("a-{number}"), [1]);
+    }
+    site.wait_status(|status| status["last_error"].to_string().contains(MARKER));
+    wait::until("the breaker's warning", SOON, || {
+        let log = site.node.log();
+        log.contains("the sink answered 500").then_some(())
+    });
+    assert!(!site.node.log().contains(MARKER));
+}
+
+/// Has the name of a sample.
+#[derive(Debug)]
+struct OwnErasures;
+
+impl Publication for OwnErasures {
+    const NAME: &'static str = "erasures";
+    const VERSION: u16 = 7;
+    const DESCRIPTION: &'static str = "The application's own.";
+
+    type Event = OwnerEvent;
+
+    fn mappings() -> Mappings<OwnerEvent> {
+        Owners::mappings()
+    }
+}
+
+#[test]
+fn an_applications_publication_replaces_the_sample_of_its_name() {
+    for builder in [
+        Node::builder().samples().publication::<OwnErasures>(),
+        Node::builder().publication::<OwnErasures>().samples(),
+    ] {
+        let node = TestNode::start(builder);
+        let described = node.get("/v1/publications").send().json();
+        let first = &described["publications"][0];
+        assert_eq!(first["name"], "erasures");
+        assert_eq!(first["description"], OwnErasures::DESCRIPTION);
+    }
+}
+
+#[test]
 fn an_erasure_is_announced_alike_before_and_after_the_purge() {
     let mut site = Site::start(|_| String::new());
     let create = put("s", &json!({"publication": "erasures"}));
