@@ -150,7 +150,9 @@ async fn erase(
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {
         if !app.router.accepts_format_3().await {
-            return Err(Problem::from(Failure::format_gate()).into());
+            let detail = "an erasure needs data format 3, which is written only after every member of the \
+                          cluster reads it; start or upgrade the others. Nothing was stored";
+            return Err(Problem::from(Failure::new(FailureKind::NotReady, detail)).into());
         }
         return Box::pin(command.schedule(&app, when)).await;
     }
