@@ -162,6 +162,27 @@ fn a_start_is_checked() {
 }
 
 #[test]
+fn a_transfer_whose_payer_is_erased_halfway_is_escalated() {
+    let world = bank().reactor::<Account>("erase-when-empty", |state, event, effects| {
+        if matches!(event, AccountEvent::MoneyWithdrawn { .. }) && state.balance_cents == 0 {
+            let id = effects.aggregate_id();
+            effects.send::<Account>(id, AccountCommand::CloseAccount {});
+            effects.erase::<Account>(id);
+        }
+    });
+    let events = vec![
+        TransferDebited {},
+        RefundStarted {
+            reason: "currency-mismatch".to_owned(),
+        },
+        TransferEscalated {
+            reason: "aggregate-erased".to_owned(),
+        },
+    ];
+    assert_eq!(run(world, "ada", "grace", 100), (events, [0, 0]));
+}
+
+#[test]
 fn a_transfer_to_an_erased_account_is_refunded() {
     let mut world = bank();
     assert_eq!(world.erase::<Account>("closed"), Ok(()));
