@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::completion::ANSWER_TIMEOUT;
 use super::protocol::{CONCURRENT_SHARDS, Call, Located, ShardProgress, ask};
 use super::{Obstacle, Progress, Status};
-use crate::cluster::effects::client::EffectsClient;
 use crate::cluster::routing::Router;
 
 /// How far the purge of an aggregate is; `None` if it is not erased.
@@ -27,7 +26,7 @@ pub async fn status(
     within: Duration,
 ) -> Result<Option<Status>, Failure> {
     let deadline = Instant::now() + within;
-    EffectsClient { router, within }.require_format_3().await?;
+    router.require_format_3().await?;
     let (shard, locate) = (stream.shard(router.shards()), Call::Locate(stream.clone()));
     let records = match ask::<Located>(router, shard, &locate, left(deadline)).await? {
         Located::NotErased => return Ok(None),
@@ -54,7 +53,7 @@ pub async fn status(
 /// unable to read data format 3.
 pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
     let deadline = Instant::now() + within;
-    EffectsClient { router, within }.require_format_3().await?;
+    router.require_format_3().await?;
     let counts = ask_all::<u64>(router, &Call::Request, deadline).await?;
     Ok(counts.into_iter().sum())
 }
@@ -65,7 +64,7 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
 /// When a shard's leader cannot be asked, and while a member may be unable to read data format 3.
 pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
     let deadline = Instant::now() + within;
-    EffectsClient { router, within }.require_format_3().await?;
+    router.require_format_3().await?;
     // A member that hangs costs each group of shards its timeout.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
     let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);

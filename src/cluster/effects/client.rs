@@ -155,7 +155,7 @@ impl EffectsClient<'_> {
 
     /// Retries or discards every parked effect, and returns their number. After a failure, some may have been.
     pub(crate) async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
-        self.require_format_3().await?;
+        self.router.require_format_3().await?;
         let call = Call::ResolveAll(resolution);
         let shards = 0..self.router.shards();
         // One shard's failure must not stop the others halfway.
@@ -166,7 +166,7 @@ impl EffectsClient<'_> {
     /// Gives a parked effect the rejection `given-up` unless it has an outcome, and tells its source. After a
     /// failure it may have its outcome and still be parked.
     pub(crate) async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
-        self.require_format_3().await?;
+        self.router.require_format_3().await?;
         let shard = id.source.shard(self.router.shards());
         self.call(shard, &Call::Reject(id), self.within).await
     }
@@ -174,15 +174,6 @@ impl EffectsClient<'_> {
     /// Pauses or resumes every shard. After a failure, some may have changed.
     pub(crate) async fn set_paused(&self, paused: bool) -> Result<(), Failure> {
         self.call_all::<()>(&Call::Pause(paused)).await.map(drop)
-    }
-
-    pub(crate) async fn require_format_3(&self) -> Result<(), Failure> {
-        if self.router.accepts_format_3().await {
-            return Ok(());
-        }
-        let detail = "this is served only after every member of the cluster has been reached on a release \
-                      that reads data format 3; start or upgrade the others";
-        Err(Failure::new(FailureKind::NotReady, detail))
     }
 
     async fn call_all<T: DeserializeOwned>(&self, call: &Call) -> Result<Vec<T>, Failure> {

@@ -179,11 +179,10 @@ impl Router {
             let answer = tokio::time::timeout(within, self.call_this_member(&call)).await;
             return answer.unwrap_or_else(|_| Err(unanswered()));
         }
-        let cluster = self.0.cluster.as_ref().filter(|it| it.reaches(node));
+        let can_answer =
+            |it: &&Cluster| it.reaches(node) && it.peers.protocol(node) >= PROTOCOL_WITH_FORMAT_3;
+        let cluster = self.0.cluster.as_ref().filter(can_answer);
         let peers = &cluster.ok_or_else(unanswered)?.peers;
-        if peers.protocol(node) < PROTOCOL_WITH_FORMAT_3 {
-            return Err(Failure::format_gate());
-        }
         let message = leader_calls::member_call(&call)
             .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
         let answer = peers.call(node, Lane::Bulk, CallKind::Query, message, within);

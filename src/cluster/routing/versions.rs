@@ -29,6 +29,17 @@ impl Router {
         self.0.model.accepted_format() >= 3
     }
 
+    /// # Errors
+    /// [`FailureKind::NotReady`], unless [`Self::accepts_format_3`].
+    pub(crate) async fn require_format_3(&self) -> Result<(), Failure> {
+        if self.accepts_format_3().await {
+            return Ok(());
+        }
+        let detail = "this is served only after every member of the cluster has been reached on a release \
+                      that reads data format 3; start or upgrade the others";
+        Err(Failure::new(FailureKind::NotReady, detail))
+    }
+
     /// Refuses an id with a partition while a member is known to run a release without partitions.
     ///
     /// # Errors

@@ -73,7 +73,7 @@ pub(crate) async fn list(
     cursor: &Cursor,
     limit: usize,
 ) -> Result<(Vec<Scheduled>, Option<Cursor>), Failure> {
-    client.require_format_3().await?;
+    client.router.require_format_3().await?;
     let ask = |shard| async move {
         let mut from = cursor.key.clone();
         // Equal places are in the order of their shards.

@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::request::{Accepted, Answer, Failure, FailureKind};
+use phalanx_actors::request::{Accepted, Answer, FailureKind};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -149,11 +149,7 @@ async fn erase(
     let name = ERASE_COMMAND.to_owned();
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {
-        if !app.router.accepts_format_3().await {
-            let detail = "an erasure needs data format 3, which is written only after every member of the \
-                          cluster reads it; start or upgrade the others. Nothing was stored";
-            return Err(Problem::from(Failure::new(FailureKind::NotReady, detail)).into());
-        }
+        app.router.require_format_3().await.map_err(Problem::from)?;
         return Box::pin(command.schedule(&app, when)).await;
     }
     command.envelope = CommandEnvelope::erase(command.envelope.request);

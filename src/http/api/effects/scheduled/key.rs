@@ -7,7 +7,7 @@
 use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::format::{idempotency, schedule_id};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use ring::digest::{SHA256, digest};
 
@@ -32,11 +32,11 @@ pub(super) async fn schedule_id(
         Some(key) => digest_of(target, key),
         None => uuid::Uuid::new_v4().simple().to_string(),
     };
-    let is_format_3 = app.router.accepts_format_3().await;
-    if !is_format_3 && target.partition().is_some() {
+    if target.partition().is_some() {
         // The schedule's own id has no `!`, so its leader would not refuse it.
-        return Err(Failure::format_gate().into());
+        app.router.require_format_3().await?;
     }
+    let is_format_3 = app.router.accepts_format_3().await;
     if key.is_some() && exists(app, &format_2_id).await? {
         return refuse_erased(app, target).await.map(|()| format_2_id);
     }
