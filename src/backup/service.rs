@@ -28,14 +28,13 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::leaders::{
-    CONCURRENT_CALLS, Call, Leaders, Question, Report, SERVICE, ask, hash, internal,
-};
+use self::leaders::{CONCURRENT_CALLS, Call, Leaders, Question, Report, SERVICE, hash, internal};
 pub(crate) use self::point::PointError;
 pub(crate) use self::purging::Purged;
 use self::slot::Slot;
 use self::used_directory::UsedDirectory;
 use self::worker::Worker;
+use super::error::BackupError;
 use super::objects::Point;
 use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
@@ -143,19 +142,20 @@ impl Backup {
         point::make(worker, name, within).await
     }
 
-    /// Asks a shard's leader how far its backup is purged. `position` is that of the purge record which the
-    /// caller waits for.
+    /// How far this node's store is purged of a shard that it leads. `position` is that of the purge record which
+    /// the caller waits for.
     pub(crate) async fn purged(
         &self,
         shard: ShardId,
         position: u64,
-        within: Duration,
-    ) -> Result<Purged, Failure> {
-        let call = Call::Purged {
-            url: self.url().map(str::to_owned),
-            needed: position,
-        };
-        ask(&self.router, shard, &call, within).await
+    ) -> Result<Purged, BackupError> {
+        match (&self.worker, self.slots.get(shard as usize)) {
+            (Some(worker), Some(slot)) => purging::report(worker, slot, position).await,
+            _ => Ok(Purged {
+                through: u64::MAX,
+                other_timelines: Vec::new(),
+            }),
+        }
     }
 
     /// Ships what the store still lacks, or logs how much that is. The tasks must have been aborted.
@@ -165,7 +165,7 @@ impl Backup {
         }
     }
 
-    fn url(&self) -> Option<&str> {
+    pub(crate) fn url(&self) -> Option<&str> {
         self.worker.as_ref().map(|worker| worker.store.url())
     }
 
@@ -194,36 +194,11 @@ impl Backup {
                 let first = slot.first_record().await.map_err(internal)?;
                 serde_json::to_vec(&first.as_ref().map(original_checksum))
             }
-            Call::Purged { url, needed } => {
-                let purged = Box::pin(self.report_purge(slot, url.as_deref(), needed)).await?;
-                serde_json::to_vec(&purged)
-            }
             Call::Status { url, question } => {
                 serde_json::to_vec(&self.report(slot, &url, question).await)
             }
         };
         answer.map_err(internal)
-    }
-
-    async fn report_purge(
-        &self,
-        slot: &Slot,
-        url: Option<&str>,
-        needed: u64,
-    ) -> Result<Purged, Failure> {
-        if url.is_some() && url != self.url() {
-            // This leader does not purge that store.
-            return Ok(Purged::default());
-        }
-        match &self.worker {
-            Some(worker) => purging::report(worker, slot, needed)
-                .await
-                .map_err(internal),
-            None => Ok(Purged {
-                through: u64::MAX,
-                other_timelines: Vec::new(),
-            }),
-        }
     }
 
     /// The answer to a member whose backup is at `url`.

@@ -11,7 +11,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
 
 use super::Obstacle;
-use super::protocol::{MemberState, SERVICE, decode, encode};
+use super::protocol::{MemberState, Question, SERVICE, decode, encode};
 use super::service::Service;
 use crate::net::NodeId;
 use crate::projection::Views;
@@ -33,13 +33,22 @@ pub(super) async fn obstacles(
     };
     let position = position.min(last.position);
     let members = Box::pin(members(service)).await?;
-    let ask = |node| ask(service, node, shard, position, timeout);
+    let question = Question {
+        position,
+        backup_url: backup_url(service).map(str::to_owned),
+    };
+    let ask = |node| ask(service, node, shard, &question, timeout);
     let answers = join_all(members.into_iter().map(ask));
     let of_backup = Box::pin(backup_obstacles(service, shard, position, timeout));
     let (answers, of_backup) = join(answers, of_backup).await;
     let group = service.manager.group_members(shard);
-    let nodes = unpurged(&answers.into_iter().collect(), &group);
-    Ok(nodes.map(Obstacle::Node).chain(of_backup).collect())
+    let mut obstacles = of_members(&answers.into_iter().collect(), &group);
+    obstacles.extend(of_backup);
+    Ok(obstacles.into_iter().collect())
+}
+
+fn backup_url(service: &Service) -> Option<&str> {
+    service.backup.as_ref()?.url()
 }
 
 /// The members that may hold data, those that are joining or leaving included.
@@ -59,29 +68,25 @@ async fn ask(
     service: &Service,
     node: NodeId,
     shard: ShardId,
-    position: u64,
+    question: &Question,
     timeout: Duration,
 ) -> (NodeId, MemberState) {
     let asked = async {
-        let request = encode(&position)?;
+        let request = encode(question)?;
         let answer = (service.router).call_member(node, shard, SERVICE, request, timeout);
         decode::<MemberState>(&Box::pin(answer).await?)
     };
     (node, asked.await.unwrap_or(MemberState::Unpurged))
 }
 
-/// In ascending order.
-fn unpurged(
-    answers: &BTreeMap<NodeId, MemberState>,
-    group: &[NodeId],
-) -> impl Iterator<Item = NodeId> + use<> {
-    let mut nodes: BTreeSet<NodeId> = answers.keys().chain(group).copied().collect();
-    nodes.retain(|node| match answers.get(node) {
-        Some(MemberState::Purged) => false,
-        Some(MemberState::NoReplica) => group.contains(node),
-        Some(MemberState::Unpurged) | None => true,
-    });
-    nodes.into_iter()
+fn of_members(answers: &BTreeMap<NodeId, MemberState>, group: &[NodeId]) -> BTreeSet<Obstacle> {
+    let obstacle = |node: &NodeId| match answers.get(node) {
+        Some(MemberState::Purged) => None,
+        Some(MemberState::NoReplica) => group.contains(node).then_some(Obstacle::Node(*node)),
+        Some(MemberState::OtherBackup) => Some(Obstacle::Backup),
+        Some(MemberState::Unpurged) | None => Some(Obstacle::Node(*node)),
+    };
+    answers.keys().chain(group).filter_map(obstacle).collect()
 }
 
 async fn backup_obstacles(
@@ -93,7 +98,8 @@ async fn backup_obstacles(
     let Some(backup) = &service.backup else {
         return Vec::new();
     };
-    let Ok(purged) = backup.purged(shard, position, timeout).await else {
+    let asked = tokio::time::timeout(timeout, backup.purged(shard, position));
+    let Ok(Ok(purged)) = asked.await else {
         return vec![Obstacle::Backup];
     };
     let behind = (purged.through < position).then_some(Obstacle::Backup);
@@ -101,8 +107,18 @@ async fn backup_obstacles(
     behind.into_iter().chain(timelines).collect()
 }
 
-/// This member's answer about the purge records of a shard up to `position`.
-pub(super) async fn own_state(service: &Service, shard: ShardId, position: u64) -> MemberState {
+/// This member's answer.
+pub(super) async fn own_state(
+    service: &Service,
+    shard: ShardId,
+    question: &Question,
+) -> MemberState {
+    // It may have shipped the shard in an earlier term.
+    let own_url = backup_url(service);
+    if own_url.is_some() && own_url != question.backup_url.as_deref() {
+        return MemberState::OtherBackup;
+    }
+    let position = question.position;
     // In this order: a log that begins in between must not pass for a purged one.
     let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
     let is_purged = service.journal.has_purged(shard, position)
@@ -142,7 +158,7 @@ mod tests {
     fn a_member_of_the_group_is_purged_only_by_its_own_replica() {
         let answers = [(1, Purged), (2, Unpurged), (3, NoReplica), (4, NoReplica)].into();
         // Node 4 is a learner without an entry, and node 5 was added while the others answered.
-        let nodes: Vec<NodeId> = unpurged(&answers, &[1, 4, 5]).collect();
-        assert_eq!(nodes, [2, 4, 5]);
+        let obstacles = of_members(&answers, &[1, 4, 5]);
+        assert_eq!(Vec::from_iter(obstacles), [2, 4, 5].map(Obstacle::Node));
     }
 }

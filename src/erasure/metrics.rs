@@ -12,13 +12,14 @@ const ENTRIES_LEFT: &str = "phalanx_purge_local_entries_left";
 
 /// The gauges of this node's own replicas.
 #[derive(Debug)]
-pub(super) struct NodeGauges {
+pub(crate) struct NodeGauges {
+    shards: u32,
     purging: Gauge,
     entries_left: Gauge,
 }
 
 impl NodeGauges {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new(shards: u32) -> Self {
         describe_gauge!(
             AWAITING,
             "Erased aggregates that no purge record lists, in the shards that this node leads."
@@ -34,14 +35,15 @@ impl NodeGauges {
         );
         describe_gauge!(ENTRIES_LEFT, "Log entries that they have yet to scan.");
         Self {
+            shards,
             purging: gauge!(PURGING),
             entries_left: gauge!(ENTRIES_LEFT),
         }
     }
 
-    pub(super) fn refresh(&self, journal: &Journal, shards: u32) {
+    pub(crate) fn refresh(&self, journal: &Journal) {
         let (mut purging, mut entries_left) = (0, 0);
-        for shard in 0..shards {
+        for shard in 0..self.shards {
             let progress = journal.purge_progress(shard);
             purging += progress.purging;
             entries_left += (progress.total_entries).saturating_sub(progress.scanned_entries);

@@ -26,6 +26,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::client::{progress, purge_now, status};
+pub(crate) use self::metrics::NodeGauges;
 pub(crate) use self::request::PurgeRequest;
 pub(crate) use self::service::{ErasureDeps, UnusedViews, start};
 use crate::net::NodeId;

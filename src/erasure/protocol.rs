@@ -57,7 +57,16 @@ pub(super) struct ShardProgress {
     pub(super) waiting_for: Vec<Obstacle>,
 }
 
-/// A member's answer about the purge records of a shard up to a position, which is all that its request holds.
+/// What a shard's leader asks every member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Question {
+    /// It is about the purge records up to here.
+    pub(super) position: u64,
+    /// The store that the leader purges.
+    pub(super) backup_url: Option<String>,
+}
+
+/// A member's answer to a [`Question`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MemberState {
     /// It may hold what they remove.
@@ -66,6 +75,8 @@ pub(super) enum MemberState {
     Purged,
     /// It holds nothing of that, and has no log of the shard.
     NoReplica,
+    /// It has a backup that the leader does not purge.
+    OtherBackup,
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Bytes, Failure> {
@@ -116,6 +127,11 @@ mod tests {
         pinned(&check, b"\x02\x07\x02\x00");
         pinned(&Call::Progress { timeout }, b"\x03\x02\x00");
         pinned(&schedules, b"\x04\x01\x03a\0b\x02\x00");
+        let question = Question {
+            position: 7,
+            backup_url: Some("u".to_owned()),
+        };
+        pinned(&question, b"\x07\x01\x01u");
     }
 
     #[test]
@@ -138,5 +154,6 @@ mod tests {
         pinned(&MemberState::Unpurged, b"\x00");
         pinned(&MemberState::Purged, b"\x01");
         pinned(&MemberState::NoReplica, b"\x02");
+        pinned(&MemberState::OtherBackup, b"\x03");
     }
 }

@@ -1,7 +1,7 @@
 //! Carries out the purges of one shard, on its leader.
 //!
 //! Everything here is derived from the log, and every step can be repeated, so any leader goes on where another
-//! has stopped. It reads nothing while the shard has no erasure to purge.
+//! has stopped. It sleeps while the shard has no erasure to purge.
 
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ struct Purger<'a> {
     read_at: (u64, Option<LastPurge>),
 }
 
-/// Takes a step at each of the service's ticks, until it is dropped.
+/// Takes a step at each tick while there is work, until it is dropped.
 pub(super) async fn run(service: &Service, leadership: &Leadership) {
     let shard = leadership.shard();
     let mut purger = Purger {
@@ -111,11 +111,21 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
         read_at: (0, None),
     };
     let (gauges, throttle) = (ShardGauges::new(shard), LogThrottle::default());
-    let mut ticks = service.ticks.subscribe();
-    while ticks.changed().await.is_ok() {
+    let Some(mut erasures) = service.journal.watch_erasures(shard) else {
+        return;
+    };
+    let mut ticks = service.ticks.clone();
+    loop {
+        erasures.mark_unchanged();
+        if purger.is_idle() {
+            gauges.set(0, 0);
+            if erasures.changed().await.is_err() {
+                return;
+            }
+        }
+        ticks.next().await;
         let awaiting = service.journal.purge_progress(shard).awaiting;
-        if !purger.is_idle(awaiting)
-            && let Err(failure) = Box::pin(purger.step(awaiting)).await
+        if let Err(failure) = Box::pin(purger.step(awaiting)).await
             && throttle.is_news("failed")
         {
             tracing::warn!(shard, %failure, "a purge cannot go on; trying again");
@@ -123,16 +133,16 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
         let now_us = service.clock.now().as_microsecond();
         let since_us = purger.run.request.since_us.unwrap_or(now_us);
         gauges.set(awaiting, now_us.saturating_sub(since_us));
-        service.expire_scan(shard);
     }
 }
 
 impl Purger<'_> {
     /// A running purge has unlisted streams or a purge record, so its request need not be read otherwise.
-    fn is_idle(&self, awaiting: u64) -> bool {
-        awaiting == 0
+    fn is_idle(&self) -> bool {
+        let journal = &self.service.journal;
+        journal.purge_progress(self.shard).awaiting == 0
             && !self.run.request.is_running()
-            && self.service.journal.last_purge(self.shard) == self.read_at.1
+            && journal.last_purge(self.shard) == self.read_at.1
     }
 
     async fn step(&mut self, awaiting: u64) -> Result<(), Failure> {

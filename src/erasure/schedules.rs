@@ -33,7 +33,7 @@ const CONCURRENT_ERASURES: usize = 32;
 /// The time for all leaders together. A scan that is cut short goes on with the next call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time after its last use for which a scan is kept.
-const SCAN_LIFETIME: Duration = Duration::from_secs(60);
+pub(super) const SCAN_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A shard's schedules of format 2. One scan serves the leaders of all shards during a purge.
 #[derive(Debug)]
@@ -129,6 +129,7 @@ pub(super) async fn purge_format_2(
         // A node that has not seen the format gate open still creates such schedules.
         kept.take_if(|scan| Some(scan.began) < requested);
         let scan = kept.get_or_insert_with(Scan::new);
+        service.has_scans.notify_one();
         leadership.barrier().await?;
         scan.complete(&service.journal, shard).await?;
         let mut schedules = Vec::new();

@@ -13,14 +13,13 @@ use phalanx_actors::replay::ports::{BoxFuture, Clock};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
-use super::metrics::NodeGauges;
-use super::protocol::{Call, Located, SERVICE, ShardProgress, decode, encode};
+use super::protocol::{Call, Located, Question, SERVICE, ShardProgress, decode, encode};
 use super::request::{self, RequestCommand};
-use super::schedules::{self, Scan};
+use super::schedules::{self, SCAN_LIFETIME, Scan};
 use super::{Obstacle, completion, purger};
 use crate::backup::Backup;
 use crate::cluster::effects::client::{internal, unreadable};
@@ -73,12 +72,14 @@ pub(super) struct Service {
     pub(super) views: Option<Views>,
     pub(super) unused_views: Option<UnusedViews>,
     pub(super) interval_us: i64,
-    /// Wakes the purgers, all with one timer.
-    pub(super) ticks: watch::Sender<()>,
+    /// Each purger has a clone, so that they wake together.
+    pub(super) ticks: AlignedInterval,
     scans: Vec<Mutex<Option<Scan>>>,
+    /// Notified when a scan is kept.
+    pub(super) has_scans: Notify,
 }
 
-/// Starts one task for each shard, and their timer. They run until they are aborted.
+/// Starts the tasks, which run until they are aborted. None has a timer while nothing is erased.
 pub(crate) fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()>> {
     let shards = deps.router.shards();
     let interval_us = settings.purge_interval_s.saturating_mul(1_000_000);
@@ -91,8 +92,9 @@ pub(crate) fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHa
         views: deps.views,
         unused_views: deps.unused_views,
         interval_us: i64::try_from(interval_us).unwrap_or(i64::MAX),
-        ticks: watch::Sender::new(()),
+        ticks: AlignedInterval::every(TICK_INTERVAL),
         scans: (0..shards).map(|_| Mutex::new(None)).collect(),
+        has_scans: Notify::new(),
     });
     (service.router).serve_leader_calls(SERVICE, Arc::<Service>::downgrade(&service));
     let tasks = Tasks::current();
@@ -104,15 +106,7 @@ pub(crate) fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHa
             service.router.while_leading(shard, lead).await;
         }));
     }
-    let gauges = NodeGauges::new();
-    handles.push(tasks.spawn("erasure-timer", async move {
-        let mut rounds = AlignedInterval::every(TICK_INTERVAL);
-        loop {
-            rounds.next().await;
-            gauges.refresh(&service.journal, shards);
-            service.ticks.send_replace(());
-        }
-    }));
+    handles.push(tasks.spawn("erasure-scans", service.expire_scans()));
     handles
 }
 
@@ -126,12 +120,18 @@ impl Service {
         (self.scans.get(index)).ok_or_else(|| internal("there is no such shard"))
     }
 
-    /// Frees the memory of a scan that is no longer in use.
-    pub(super) fn expire_scan(&self, shard: ShardId) {
-        if let Ok(scan) = self.scan(shard)
-            && let Ok(mut scan) = scan.try_lock()
-        {
-            scan.take_if(|scan| scan.has_expired());
+    /// Frees the memory of the scans that are no longer in use.
+    async fn expire_scans(self: Arc<Self>) {
+        loop {
+            self.has_scans.notified().await;
+            tokio::time::sleep(SCAN_LIFETIME).await;
+            for scan in &self.scans {
+                let mut scan = scan.lock().await;
+                scan.take_if(|scan| scan.has_expired());
+                if scan.is_some() {
+                    self.has_scans.notify_one();
+                }
+            }
         }
     }
 
@@ -240,8 +240,8 @@ impl LeaderService for Service {
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Failure>> {
         Box::pin(async move {
-            let position = decode(&request)?;
-            encode(&completion::own_state(&self, shard, position).await)
+            let question: Question = decode(&request)?;
+            encode(&completion::own_state(&self, shard, &question).await)
         })
     }
 }

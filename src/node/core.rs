@@ -38,7 +38,7 @@ use crate::cluster::remote::streams::ClusterStreams;
 use crate::cluster::routing::Router;
 #[doc(hidden)]
 pub use crate::compat::node::core::Ground;
-use crate::erasure::{self, ErasureDeps};
+use crate::erasure::{self, ErasureDeps, NodeGauges};
 use crate::journal::Journal;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
@@ -248,7 +248,8 @@ impl Core {
         let interval = settings.actors.snapshot_every_events;
         let snapshotter = Snapshotter::new(deps.journal.clone(), model.clone(), interval);
         background.push(tasks.spawn("snapshots", snapshotter.run()));
-        let purging = purge::run(deps.journal.clone(), extra.erasure.bytes_per_second);
+        let gauges = NodeGauges::new(settings.cluster.shards);
+        let purging = purge::run(deps.journal.clone(), gauges, extra.erasure.bytes_per_second);
         background.push(tasks.spawn("replica-purge", purging));
         background.push(tasks.spawn(
             "damage-watch",

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 pub(crate) const GRANULARITY: Duration = Duration::from_millis(200);
 
 /// A periodic timer whose ticks coincide with those of the node's other background tasks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct AlignedInterval {
     period: Duration,
     due: Instant,

@@ -32,8 +32,6 @@ pub(super) enum Call {
     FirstRecord,
     /// The same with the record's original checksum, which a purge does not change. Format 3.
     FirstChecksum,
-    /// Answered with [`Purged`](super::Purged), to a member whose backup is at `url`. Format 3.
-    Purged { url: Option<String>, needed: u64 },
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -77,27 +75,28 @@ impl Leaders {
         within: Duration,
     ) -> Result<Report, Failure> {
         let url = self.url.clone();
-        ask(&self.router, shard, &Call::Status { url, question }, within).await
+        self.ask(shard, &Call::Status { url, question }, within)
+            .await
     }
 
     pub(super) async fn first_record(&self, shard: ShardId) -> Result<Option<u64>, Failure> {
-        ask(&self.router, shard, &Call::FirstRecord, CALL_TIMEOUT).await
+        self.ask(shard, &Call::FirstRecord, CALL_TIMEOUT).await
     }
 
     pub(super) async fn first_checksum(&self, shard: ShardId) -> Result<Option<u32>, Failure> {
-        ask(&self.router, shard, &Call::FirstChecksum, CALL_TIMEOUT).await
+        self.ask(shard, &Call::FirstChecksum, CALL_TIMEOUT).await
     }
-}
 
-pub(super) async fn ask<T: DeserializeOwned>(
-    router: &Router,
-    shard: ShardId,
-    call: &Call,
-    within: Duration,
-) -> Result<T, Failure> {
-    let call = serde_json::to_vec(call).map_err(internal)?.into();
-    let answer = Box::pin(router.call_leader(shard, SERVICE, call, within)).await?;
-    serde_json::from_slice(&answer).map_err(internal)
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        shard: ShardId,
+        call: &Call,
+        within: Duration,
+    ) -> Result<T, Failure> {
+        let call = serde_json::to_vec(call).map_err(internal)?.into();
+        let answer = Box::pin(self.router.call_leader(shard, SERVICE, call, within)).await?;
+        serde_json::from_slice(&answer).map_err(internal)
+    }
 }
 
 pub(super) fn hash(record: &Record) -> u64 {

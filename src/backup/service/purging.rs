@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::slot::Slot;
@@ -21,7 +20,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 /// How far the backup of a shard is purged.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct Purged {
     /// This timeline's folder holds nothing that the purge records up to this position list. `u64::MAX`
     /// without a backup.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::erasure::NodeGauges;
 use crate::journal::{Journal, PurgeStep};
 use crate::util::log_throttle::LogThrottle;
 
@@ -20,14 +21,16 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15);
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Works until it is dropped. A rate of 0 is unlimited.
-pub(crate) async fn run(journal: Journal, bytes_per_second: u64) {
+pub(crate) async fn run(journal: Journal, gauges: NodeGauges, bytes_per_second: u64) {
     let throttle = LogThrottle::default();
     let mut backoff = MIN_BACKOFF;
     let mut has_worked = false;
     loop {
         let began = Instant::now();
         let step = journal.read_blocking(|journal| journal.purge_step(CHUNK_BYTES));
-        match step.await {
+        let step = step.await;
+        gauges.refresh(&journal);
+        match step {
             Ok(PurgeStep::Idle) => {
                 if std::mem::take(&mut has_worked) {
                     tracing::info!("the purge of this node's journal has nothing left to do");
