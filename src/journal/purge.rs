@@ -150,6 +150,12 @@ impl Purger {
         max_bytes: usize,
     ) -> Result<PurgeStep, JournalError> {
         let shard = shared.readable(life.shard)?;
+        let wanted = (life, cursor.until.position);
+        self.scanner.take_if(|(made_for, _)| *made_for != wanted);
+        if self.scanner.is_none() {
+            // The scan sees no snapshot whose deletion is only in memory, and a crash would bring that back.
+            shared.disk.flush().map_err(disk_failed)?;
+        }
         let chunk = match self.read_chunk(shared, life, progress.purged, cursor, max_bytes) {
             Ok(chunk) => chunk,
             Err(_) if shard.goes_on(life).is_err() => return Ok(PurgeStep::Progress { bytes: 0 }),
@@ -192,8 +198,8 @@ impl Purger {
     ) -> Result<Chunk, ScanError> {
         let (disk, through) = (&*shared.disk, cursor.until.position);
         let scanner = match self.scanner.take() {
-            Some((made_for, scanner)) if made_for == (life, through) => scanner,
-            _ => Scanner::new(disk, life.shard, purged, through)?,
+            Some((_, scanner)) => scanner,
+            None => Scanner::new(disk, life.shard, purged, through)?,
         };
         let chunk = scanner.chunk(disk, cursor, max_bytes);
         self.scanner = Some(((life, through), scanner));

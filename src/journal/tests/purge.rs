@@ -289,6 +289,18 @@ fn a_torn_write_and_a_snapshot_that_a_crash_has_brought_back_go_too() {
     assert!(!journal.has_purged(SHARD, scene.purge));
 }
 
+/// RocksDB flushes its tables one by one, so the index may keep the tombstone, which is then not applied again.
+#[test]
+fn a_crash_after_the_scan_brings_no_snapshot_back() {
+    let bench = Bench::memory(MemoryDisk::inline());
+    let (_, journal) = Scene::write(&bench);
+    journal.purge_step(usize::MAX).unwrap();
+    let progress = journal.purge_progress(SHARD);
+    assert!(progress.total_entries > 0 && progress.scanned_entries == progress.total_entries);
+    bench.crash(journal);
+    assert!(!bench.holds(IN_SNAPSHOT.as_bytes()));
+}
+
 #[test]
 fn an_entry_that_may_be_truncated_keeps_its_file_until_it_is_applied() {
     let bench = Bench::rocks();

@@ -194,8 +194,12 @@ impl Erasures {
 
     fn hide(&self, records: &mut [Record]) -> Result<(), JournalError> {
         let state = self.state.read();
-        for record in records {
-            if state.hidden.get(&record.stream).is_some() {
+        // One lookup for a whole stream read: between purges, some stream is nearly always hidden.
+        for run in records.chunk_by_mut(|a, b| a.stream == b.stream) {
+            if (run.first()).is_none_or(|first| state.hidden.get(&first.stream).is_none()) {
+                continue;
+            }
+            for record in run {
                 let stub = erasure::stub(record);
                 *record = stub.map_err(|error| JournalError::Io(Arc::new(error)))?;
             }
