@@ -230,6 +230,13 @@ groups:
           summary: "A purge of {{ $labels.job }} has run for {{ $value | humanizeDuration }}: erased data is still stored."
           runbook: docs/runbook.md#purges
 
+      - alert: PhalanxErasureRefused
+        expr: sum by (job) (increase(phalanx_erasures_refused_total[1d])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "An aggregate of {{ $labels.job }} refused a cascade or an erasure that was due: its data stays."
+          runbook: docs/runbook.md#purges
+
       - alert: PhalanxSubscriptionLagging
         expr: max by (job, subscription) (phalanx_subscription_lag_seconds) > 300
         for: 5m

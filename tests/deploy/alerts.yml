@@ -283,6 +283,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'phalanx_erasures_refused_total{job="phalanx-bad"}', values: 0x5 1x55 }
+      - { series: 'phalanx_erasures_refused_total{job="phalanx-ok"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxErasureRefused",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'phalanx_subscription_lag_seconds{job="phalanx-bad",subscription="billing"}', values: 0+60x60 }
       - { series: 'phalanx_subscription_lag_seconds{job="phalanx-ok",subscription="billing"}', values: 1x60 }
     promql_expr_test:

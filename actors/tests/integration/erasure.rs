@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use phalanx_actors::format::effects::{self, Change};
 use phalanx_actors::format::erasure::{self, ERASE_COMMAND};
 use phalanx_actors::format::lasting::{Cause, Outcome};
+use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordView};
 use phalanx_actors::history::{At, Comparison};
 use phalanx_actors::names::Position;
 use phalanx_actors::prelude::*;
@@ -413,6 +414,25 @@ async fn a_quarantined_aggregate_is_loaded_again_for_its_erasure() {
         2
     );
     assert_erased(soon(world.send_read("a")).await);
+}
+
+#[tokio::test]
+async fn an_aggregate_whose_events_do_not_fold_is_not_erased_without_its_hook() {
+    let original = holding(1).await.journal.log().remove(0);
+    let head = RecordHead {
+        flags: 0,
+        ..RecordView::open(&original.bytes).unwrap().head
+    };
+    let poison = Draft::new(&head, 1, &[Event::Poison {}]).unwrap().finish(1);
+    let world = World::build_of::<Erasable>(1, Arc::default(), Options::default()).await;
+    (world.journal).commit(&[Record::from_stored(poison).unwrap()]);
+    world.lead(1).await;
+    let cascade = caused("cascade", command(ERASE_COMMAND, "{}"));
+    for envelope in [CommandEnvelope::erase(plain()), cascade] {
+        let answer = soon(start(&world, "a", envelope)).await;
+        assert_eq!(failed(answer), FailureKind::Quarantined);
+    }
+    assert_eq!(world.journal.last_position(), 1);
 }
 
 #[tokio::test]

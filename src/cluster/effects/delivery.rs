@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use jiff::Timestamp;
 use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::format::effects::{self, Fill, JsonCommand, PendingEffect, Reply};
+use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
 use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
@@ -332,6 +333,11 @@ impl Deliverer {
         match outcome.refusal {
             None => self.metrics.done.increment(1),
             Some(_) => self.metrics.rejected.increment(1),
+        }
+        if effect.delivery.command.name == ERASE_COMMAND
+            && outcome.refusal.as_ref().map(Refusal::code) == Some(REFUSED_CODE)
+        {
+            self.metrics.erasures_refused.increment(1);
         }
         if let Some(due_us) = crate::journal::queued_at_us(effect) {
             let late_us = self.clock.now().as_microsecond().saturating_sub(due_us);

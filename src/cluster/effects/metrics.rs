@@ -11,6 +11,7 @@ const PARKED: &str = "phalanx_effects_parked";
 const PAUSED: &str = "phalanx_effects_paused";
 const TIMERS: &str = "phalanx_timers_pending";
 const DELIVERED: &str = "phalanx_effects_delivered_total";
+const ERASURES_REFUSED: &str = "phalanx_erasures_refused_total";
 const LATENESS: &str = "phalanx_timer_lateness_seconds";
 
 /// The handles that all shards share.
@@ -18,6 +19,7 @@ const LATENESS: &str = "phalanx_timer_lateness_seconds";
 pub(super) struct EffectMetrics {
     pub(super) done: Counter,
     pub(super) rejected: Counter,
+    pub(super) erasures_refused: Counter,
     pub(super) lateness: Histogram,
 }
 
@@ -40,6 +42,10 @@ impl EffectMetrics {
             DELIVERED,
             "Effects that this node has delivered, by outcome."
         );
+        describe_counter!(
+            ERASURES_REFUSED,
+            "Cascades, retention times and scheduled erasures that their aggregate refused."
+        );
         describe_histogram!(
             LATENESS,
             Unit::Seconds,
@@ -48,6 +54,7 @@ impl EffectMetrics {
         Self {
             done: counter!(DELIVERED, "outcome" => "done"),
             rejected: counter!(DELIVERED, "outcome" => "rejected"),
+            erasures_refused: counter!(ERASURES_REFUSED),
             lateness: histogram!(LATENESS),
         }
     }

@@ -40,6 +40,8 @@ fn a_scheduled_erasure_has_the_reply_of_an_immediate_one() {
         "cancelled"
     );
 
+    let refusals = || fixture.node.metric("phalanx_erasures_refused_total");
+    assert_eq!(refusals(), Some(0.0));
     for (request, code) in [
         (erase("account/open", "?delay=1ms"), "erasure-refused"),
         (erase("account/none", "?delay=1ms"), "aggregate-not-found"),
@@ -55,6 +57,7 @@ fn a_scheduled_erasure_has_the_reply_of_an_immediate_one() {
             ["rejected", code]
         );
     }
+    assert_eq!(refusals(), Some(1.0));
     ok(&http.send(&read("account/a")));
 
     let path = schedule(&mut http, &erase("account/a", "?at=2020-01-01T00:00:00Z"));

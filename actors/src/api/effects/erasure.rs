@@ -18,7 +18,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
 
     /// Erases this aggregate at `at`, in place of any time that was set before.
     ///
-    /// If [`erase`](Aggregate::erase) refuses at that time, the aggregate stays and the node logs a warning.
+    /// If [`erase`](Aggregate::erase) refuses at that time, the aggregate stays. The node logs a warning, and
+    /// counts it in `phalanx_erasures_refused_total`.
     pub fn erase_at(&mut self, at: Timestamp) {
         let timer = Some(Timer {
             name: ERASE_TIMER.to_owned(),
