@@ -100,13 +100,13 @@ impl<T: Into<Value>> From<Option<T>> for Value {
 /// A row: values by column name.
 #[derive(Debug, Clone, Default)]
 pub struct Row {
-    /// Where it is a row that was read, and has not been changed since.
+    /// Where it is a row that was read, and has no other columns since.
     stored: Option<StoredRow>,
     /// Its values otherwise.
     built: Vec<(Cow<'static, str>, Value)>,
 }
 
-/// A row of the table with this number, shared with those who keep it.
+/// A row of the table with this number, shared with those who keep it until a value is set.
 #[derive(Debug, Clone)]
 struct StoredRow {
     tables: Arc<[Table]>,
@@ -119,6 +119,12 @@ impl StoredRow {
         let columns = self.tables.get(self.table).into_iter();
         let columns = columns.flat_map(|table| &table.columns);
         columns.map(|column| &column.name).zip(&*self.values)
+    }
+
+    /// The value of a column, to be replaced. Shared values are copied first.
+    fn value_mut(&mut self, column: &str) -> Option<&mut Value> {
+        let at = self.tables.get(self.table)?.column_at(column)?;
+        Arc::make_mut(&mut self.values).get_mut(at)
     }
 }
 
@@ -141,6 +147,10 @@ impl Row {
     /// Sets the value of a column.
     pub fn set(&mut self, column: &'static str, value: impl Into<Value>) {
         let value = value.into();
+        if let Some(slot) = self.stored.as_mut().and_then(|row| row.value_mut(column)) {
+            *slot = value;
+            return;
+        }
         let own = self.own();
         match own.iter_mut().find(|(name, _)| *name == column) {
             Some((_, slot)) => *slot = value,
@@ -225,6 +235,16 @@ impl Row {
             self.built = values.map(|(n, v)| (n.clone(), v.clone())).collect();
         }
         &mut self.built
+    }
+
+    /// Takes the values if the row was read from this table and has one for each of its columns.
+    pub(super) fn take_all(&mut self, table: &Table) -> Option<Arc<[Value]>> {
+        let stored = self.stored.take_if(|row| {
+            let source = row.tables.get(row.table);
+            source.is_some_and(|source| std::ptr::eq(source, table))
+                && row.values.len() == table.columns.len()
+        });
+        stored.map(|row| row.values)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -54,8 +54,7 @@ impl<'a> Rows<'a> {
         let definition = self.workspace.tables.get(at);
         let definition = definition.ok_or_else(|| no_table(table))?;
         let key_at = definition.key_at();
-        let values = definition.values(row)?.into_iter();
-        let values: Vec<Value> = values.map(|v| self.workspace.as_stored(v)).collect();
+        let values = self.workspace.row_as_stored(definition.values(row)?);
         let key = values.get(key_at).cloned();
         let key = key.ok_or_else(|| no_table(table))?;
         self.workspace.check_key(&key)?;

@@ -165,7 +165,13 @@ impl Table {
     ///
     /// # Errors
     /// When a column is missing, unknown, or of another type.
-    pub(super) fn values(&self, mut row: Row) -> Result<Vec<Value>, HandlerError> {
+    pub(super) fn values(&self, mut row: Row) -> Result<Arc<[Value]>, HandlerError> {
+        if let Some(mut values) = row.take_all(self) {
+            for (column, value) in self.columns.iter().zip(Arc::make_mut(&mut values)) {
+                *value = self.checked(column, std::mem::replace(value, Value::Null))?;
+            }
+            return Ok(values);
+        }
         let declared = self.columns.iter().filter(|it| !is_derived(&it.name));
         if row.len() != declared.count() {
             let unknown = row.columns().find(|name| self.find(name).is_none());
@@ -184,13 +190,18 @@ impl Table {
             let value = row
                 .take(&column.name)
                 .ok_or_else(|| self.misfit(&column.name, "it is missing"))?;
-            let value = self.encoded(&column.name, value)?;
-            if !column.fits(&value) {
-                return Err(self.misfit(&column.name, &format!("it cannot hold {value:?}")));
-            }
-            values.push(value);
+            values.push(self.checked(column, value)?);
         }
-        Ok(values)
+        Ok(values.into())
+    }
+
+    /// A handler's value as the column stores it, if the column can hold it.
+    fn checked(&self, column: &Column, value: Value) -> Result<Value, HandlerError> {
+        let value = self.encoded(&column.name, value)?;
+        if !column.fits(&value) {
+            return Err(self.misfit(&column.name, &format!("it cannot hold {value:?}")));
+        }
+        Ok(value)
     }
 
     /// A handler's value as the column stores it.

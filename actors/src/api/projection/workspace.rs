@@ -7,7 +7,6 @@
 //! Invariants: the changes of an aborted or failed event are rolled back before the next event
 //! starts; a change describes the stored row only as far as it was read or written before.
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -227,6 +226,16 @@ impl Workspace {
         }
     }
 
+    /// A row's values as they are once they are stored.
+    pub(super) fn row_as_stored(&self, mut values: Arc<[Value]>) -> Arc<[Value]> {
+        if let Some(form) = self.stored_form {
+            for value in Arc::make_mut(&mut values) {
+                *value = (form.of)(std::mem::replace(value, Value::Null));
+            }
+        }
+        values
+    }
+
     /// An error for a key that the store could not find again.
     pub(super) fn check_key(&self, key: &Key) -> Handled {
         let (Some(form), Value::Text(text)) = (self.stored_form, key) else {
@@ -402,19 +411,17 @@ impl Workspace {
     }
 
     /// Changes a row, whether it is known or not.
-    pub(super) fn change(&mut self, table: usize, key: Key, values: Option<Vec<Value>>) {
+    pub(super) fn change(&mut self, table: usize, key: Key, values: Known) {
         let Some(rows) = self.slots.get_mut(table) else {
             return;
         };
         if let Some(values) = &values {
             self.matches.note(table, &key, values);
         }
-        let values = values.map(Arc::from);
         let (used, position) = (self.generation, self.event);
         let row = Held::Changed(self.changed.len());
-        let stored = match rows.entry(key.clone()) {
-            Entry::Occupied(entry) => {
-                let slot = entry.into_mut();
+        let stored = match rows.get_mut(&key) {
+            Some(slot) => {
                 slot.used = used;
                 let stored = match &mut slot.row {
                     &mut Held::Changed(at) => return self.change_further(at, values),
@@ -423,8 +430,8 @@ impl Workspace {
                 slot.row = row;
                 Some(stored)
             }
-            Entry::Vacant(entry) => {
-                entry.insert(Slot { row, used });
+            None => {
+                rows.insert(key.clone(), Slot { row, used });
                 self.fresh += 1;
                 None
             }

@@ -33,24 +33,24 @@ fn a_change_names_the_columns_that_differ_from_what_is_stored() {
     let mut workspace = workspace();
     let key = || Key::from("a");
     workspace.insert([loaded("a", Some(row("a", 1)))]);
-    workspace.change(0, key(), Some(row("a", 2)));
+    workspace.change(0, key(), Some(row("a", 2).into()));
     assert_eq!(changed(&workspace), [(key(), vec![1])]);
     workspace.undo.clear();
     workspace.change(0, key(), None);
-    workspace.change(0, key(), Some(row("a", 9)));
+    workspace.change(0, key(), Some(row("a", 9).into()));
     workspace.undo_event();
     assert_eq!(changed(&workspace), [(key(), vec![1])], "an undone event");
     workspace.change(0, key(), None);
     let removed = workspace.changes().next().unwrap();
     assert_eq!(removed.values, None);
     assert_eq!(removed.stored, Stored::Row(&row("a", 1)));
-    workspace.change(0, key(), Some(row("a", 1)));
+    workspace.change(0, key(), Some(row("a", 1).into()));
     assert_eq!(changed(&workspace), [], "it is as it was");
-    workspace.change(0, key(), Some(row("a", 3)));
+    workspace.change(0, key(), Some(row("a", 3).into()));
     workspace.undo.clear();
     workspace.stored();
     assert_eq!(changed(&workspace), []);
-    workspace.change(0, key(), Some(row("a", 3)));
+    workspace.change(0, key(), Some(row("a", 3).into()));
     assert_eq!(changed(&workspace), [], "put as it is stored");
 }
 
@@ -59,14 +59,14 @@ fn what_was_compared_is_compared_again_after_another_change() {
     let mut workspace = workspace();
     let key = || Key::from("a");
     workspace.insert([loaded("a", Some(row("a", 1)))]);
-    workspace.change(0, key(), Some(row("a", 2)));
+    workspace.change(0, key(), Some(row("a", 2).into()));
     workspace.undo.clear();
     assert_eq!(changed(&workspace), [(key(), vec![1])]);
-    workspace.change(0, key(), Some(row("a", 1)));
+    workspace.change(0, key(), Some(row("a", 1).into()));
     assert_eq!(changed(&workspace), [], "it is as it was");
     workspace.undo_event();
     assert_eq!(changed(&workspace), [(key(), vec![1])], "an undone event");
-    workspace.change(0, Key::from("b"), Some(row("b", 1)));
+    workspace.change(0, Key::from("b"), Some(row("b", 1).into()));
     workspace.settle([loaded("b", Some(row("b", 1)))]);
     assert_eq!(changed(&workspace), [(key(), vec![1])], "nobody had looked");
 }
@@ -75,8 +75,8 @@ fn what_was_compared_is_compared_again_after_another_change() {
 fn what_nobody_has_looked_at_is_told_apart_from_what_is_not_there() {
     let mut workspace = workspace();
     workspace.insert([loaded("gone", None)]);
-    workspace.change(0, "gone".into(), Some(row("gone", 1)));
-    workspace.change(0, "new".into(), Some(row("new", 1)));
+    workspace.change(0, "gone".into(), Some(row("gone", 1).into()));
+    workspace.change(0, "new".into(), Some(row("new", 1).into()));
     workspace.change(0, "old".into(), None);
     workspace.undo.clear();
     let stored = |workspace: &Workspace| {
@@ -127,7 +127,7 @@ fn a_row_that_events_of_two_shards_changed_is_told_for_each() {
     let at = |shard, number| Position { shard, number };
     let mut change = |position, n| {
         workspace.event = position;
-        workspace.change(0, Key::from("a"), Some(row("a", n)));
+        workspace.change(0, Key::from("a"), Some(row("a", n).into()));
     };
     change(at(1, 7), 1);
     change(at(1, 9), 2);
