@@ -11,11 +11,11 @@ use super::rows::Rows;
 use super::table::{Table, is_name};
 use super::{EventMeta, Handled, HandlerError, Projection};
 use crate::api::aggregate::Aggregate;
-use crate::api::evolution::Upcast;
+use crate::api::evolution::{Upcast, schema_of};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::record::{CommandMetadata, Record, RecordView};
 use crate::format::variant;
-use crate::replay::fold::{self, guarded};
+use crate::replay::fold::guarded;
 use crate::runtime::types::TypeRegistry;
 
 /// Handles one event of an aggregate type.
@@ -78,30 +78,33 @@ impl<A: Aggregate> Debug for Typed<A> {
 }
 
 impl<A: Aggregate> Typed<A> {
-    /// One for each stored event; those of which no part is wanted are left out. And what else is
-    /// stored with all of them.
-    fn bodies(&self, record: &Record) -> Result<(Bodies, Origin), String> {
+    /// Calls `each` for every stored event of which a part is wanted, with its sequence number.
+    fn bodies(
+        &self,
+        record: &Record,
+        mut each: impl FnMut(u64, Box<dyn Body>, Origin),
+    ) -> Result<(), String> {
         let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-        let circumstances = view.metadata().map_err(|e| e.to_string())?;
-        let events = fold::decode_events::<A>(&view).map_err(|e| e.to_string())?;
+        let origin = Origin::of(view.metadata().map_err(|e| e.to_string())?);
+        let schema = schema_of::<A>();
         let wanted = |event: &A::Event| match &self.only {
             None => true,
             Some(only) => variant::variant_name(event).is_some_and(|n| only.contains(&n)),
         };
-        let body = |upcast: Upcast<A::Event>| {
-            let upcast = match upcast {
+        for (sequence, stored) in (record.first_sequence..).zip(view.events()) {
+            let stored = stored.map_err(|e| e.to_string())?;
+            let upcast = match schema.decode(&stored).map_err(|e| e.to_string())? {
                 Upcast::One(event) if wanted(&event) => Upcast::One(event),
                 Upcast::Parts(parts) => Upcast::Parts(parts.into_iter().filter(wanted).collect()),
-                Upcast::One(_) | Upcast::Dropped(_) => return None,
+                Upcast::One(_) | Upcast::Dropped(_) => continue,
             };
-            let handler = self.handler;
-            let any = !upcast.events().is_empty();
-            any.then(|| Box::new(TypedBody::<A> { upcast, handler }) as Box<dyn Body>)
-        };
-        Ok((
-            events.into_iter().map(body).collect(),
-            Origin::of(circumstances),
-        ))
+            if !upcast.events().is_empty() {
+                let handler = self.handler;
+                let body: Box<dyn Body> = Box::new(TypedBody::<A> { upcast, handler });
+                each(sequence, body, origin.clone());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -118,20 +121,19 @@ impl<A: Aggregate> Handler for Typed<A> {
             origin,
             body,
         };
-        match guarded(|| self.bodies(record)) {
-            Ok((bodies, origin)) => out.extend(
-                (record.first_sequence..)
-                    .zip(bodies)
-                    .filter(|(sequence, _)| *sequence >= from)
-                    .filter_map(|(sequence, body)| {
-                        Some(event(sequence, Ok(body?), origin.clone()))
-                    }),
-            ),
+        let before = out.len();
+        let decoded = guarded(|| {
+            self.bodies(record, |sequence, body, origin| {
+                if sequence >= from {
+                    out.push(event(sequence, Ok(body), origin));
+                }
+            })
+        });
+        if let Err(reason) = decoded {
             // The first one stands for all of them: it is set aside, and so are those behind it.
-            Err(reason) => {
-                let sequence = record.first_sequence.max(from);
-                out.push(event(sequence, Err(reason), Origin::default()));
-            }
+            out.truncate(before);
+            let sequence = record.first_sequence.max(from);
+            out.push(event(sequence, Err(reason), Origin::default()));
         }
     }
 
@@ -146,9 +148,6 @@ trait Body: Debug + Send + Sync {
 
     fn name(&self) -> Option<&'static str>;
 }
-
-/// One for each stored event that is wanted.
-type Bodies = Vec<Option<Box<dyn Body>>>;
 
 /// What one stored event is today. Its parts are handled together or not at all.
 struct TypedBody<A: Aggregate> {
