@@ -235,6 +235,7 @@ impl TableSql {
         tally: &mut TableDigest,
     ) -> Result<Sorted<'a>, StoreError> {
         let mut sorted = Sorted::default();
+        let mut buffer = Vec::new();
         for change in changes {
             let known = match change.stored {
                 Stored::Row(row) => Some(row),
@@ -244,13 +245,13 @@ impl TableSql {
                 }
             };
             if let Some(known) = known {
-                tally.take(self.sums.of(known));
+                tally.take(self.sums.of_with(&mut buffer, known));
             }
             let Some(values) = change.values else {
                 sorted.removed.push(change.key);
                 continue;
             };
-            let sum = self.sums.of(values);
+            let sum = self.sums.of_with(&mut buffer, values);
             tally.add(sum);
             let row = (values, stored(sum));
             if known.is_some() {

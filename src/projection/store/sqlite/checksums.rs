@@ -32,6 +32,11 @@ impl RowChecksums {
         sum(self.seed, row)
     }
 
+    /// [`Self::of`] for many rows, which share one buffer.
+    pub(crate) fn of_with(&self, buffer: &mut Vec<u8>, row: &[Value]) -> u64 {
+        sum_with(buffer, self.seed, row)
+    }
+
     /// Takes the sum off a row as it was read, if it is that of the row.
     pub(crate) fn open(&self, mut row: Vec<Value>) -> Result<(Vec<Value>, u64), StoreError> {
         let sum = row.pop();
@@ -58,7 +63,11 @@ pub(crate) fn stored(sum: u64) -> Value {
 
 /// The sum of values one after the other.
 pub(crate) fn sum(seed: u64, values: &[Value]) -> u64 {
-    let mut bytes = Vec::with_capacity(512);
+    sum_with(&mut Vec::with_capacity(512), seed, values)
+}
+
+fn sum_with(bytes: &mut Vec<u8>, seed: u64, values: &[Value]) -> u64 {
+    bytes.clear();
     for value in values {
         match value {
             Value::Null => bytes.push(0),
@@ -78,7 +87,7 @@ pub(crate) fn sum(seed: u64, values: &[Value]) -> u64 {
             }
         }
     }
-    xxh3_64_with_seed(&bytes, seed)
+    xxh3_64_with_seed(bytes.as_slice(), seed)
 }
 
 /// How many rows there are, and their sums together.
