@@ -68,20 +68,22 @@ impl StreamName {
     /// Reads a stored name.
     #[must_use]
     pub fn from_stored(name: &str) -> Option<Self> {
-        let (aggregate_type, id) = name.split_once('\0')?;
+        let (aggregate_type, id) = split(name)?;
         is_valid_name(aggregate_type, id).then(|| Self(name.into()))
     }
 
     /// The aggregate's type.
     #[must_use]
+    #[inline]
     pub fn aggregate_type(&self) -> &str {
-        self.0.split_once('\0').map_or("", |(head, _)| head)
+        split(&self.0).map_or("", |(head, _)| head)
     }
 
     /// The aggregate's id within its type.
     #[must_use]
+    #[inline]
     pub fn id(&self) -> &str {
-        self.0.split_once('\0').map_or("", |(_, id)| id)
+        split(&self.0).map_or("", |(_, id)| id)
     }
 
     /// The text before the `!` of the id, if it has one: `acme` of `acme!a-1`. The aggregates of a partition
@@ -110,6 +112,13 @@ impl StreamName {
     pub fn shard_hash(&self) -> u64 {
         shard_hash(self.0.as_bytes())
     }
+}
+
+/// The type and the id. A type is so short that a plain loop is faster than `split_once`.
+#[inline]
+fn split(name: &str) -> Option<(&str, &str)> {
+    let end = name.bytes().position(|byte| byte == 0)?;
+    Some((name.get(..end)?, name.get(end + 1..)?))
 }
 
 /// Like [`StreamName::shard`], for the raw bytes `type NUL id`. It does not validate the name, which suits
