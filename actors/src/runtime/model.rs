@@ -6,6 +6,7 @@
 mod past;
 mod transact;
 
+use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -466,7 +467,10 @@ impl CommandModel {
     #[must_use]
     pub fn generate_key(&self) -> String {
         let number = self.0.next_key.fetch_add(1, Ordering::Relaxed);
-        format!("~{:x} {number:x}", self.0.key_seed)
+        // `format!` would start too small and grow.
+        let mut key = String::with_capacity(32);
+        let _infallible = write!(key, "~{:x} {number:x}", self.0.key_seed);
+        key
     }
 
     /// A [request id](CommandRequest::request_id). Two are the same by a chance of 2^-64.
