@@ -151,7 +151,7 @@ impl<A: Aggregate> Live<A> {
                 return self.decide_and_store(stream, shard_term, metrics, *message);
             }
             // A replaced timer never becomes current again, so dropping it needs no receipt.
-            Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Vec::new())),
+            Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Arc::new([]))),
         };
         let sequencer = shard_term.sequencer();
         sequencer.answer_after(self.ticket, answer, message.reply);
@@ -305,14 +305,19 @@ impl<A: Aggregate> Live<A> {
     }
 
     /// The reply to a command with these events, but for its final position.
-    fn accepted(&self, stream: &StreamName, term: &ShardTerm, events: Vec<EventView>) -> Accepted {
+    fn accepted(
+        &self,
+        stream: &StreamName,
+        term: &ShardTerm,
+        events: Arc<[EventView]>,
+    ) -> Accepted {
         Accepted {
             stream: stream.clone(),
             sequence_number: self.folded.sequence + events.len() as u64,
             position: self.position(term),
             created: false,
             replayed: false,
-            events: events.into(),
+            events,
         }
     }
 
@@ -448,23 +453,29 @@ fn event_views<A: Aggregate>(
     events: &[A::Event],
     first_sequence: u64,
     representation: bool,
-) -> Result<Vec<EventView>, String> {
+) -> Result<Arc<[EventView]>, String> {
+    let view = |sequence_number: u64, event: &A::Event| -> Result<EventView, String> {
+        let event_type = variant::variant_name(event).ok_or("an event must be an enum")?;
+        let data = if representation {
+            let fields = variant::variant_fields(event, event_type);
+            Some(fields.map_err(|error| error.to_string())?)
+        } else {
+            None
+        };
+        Ok(EventView {
+            event_type: event_type.into(),
+            sequence_number,
+            data,
+        })
+    };
+    // The usual case needs no vector in between.
+    if let [event] = events {
+        let only: Arc<[EventView]> = Arc::new([view(first_sequence, event)?]);
+        return Ok(only);
+    }
     (first_sequence..)
         .zip(events)
-        .map(|(sequence_number, event)| {
-            let event_type = variant::variant_name(event).ok_or("an event must be an enum")?;
-            let data = if representation {
-                let fields = variant::variant_fields(event, event_type);
-                Some(fields.map_err(|error| error.to_string())?)
-            } else {
-                None
-            };
-            Ok(EventView {
-                event_type: event_type.into(),
-                sequence_number,
-                data,
-            })
-        })
+        .map(|(number, event)| view(number, event))
         .collect()
 }
 
