@@ -203,17 +203,29 @@ pub fn draft(
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
 ) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::with_capacity(HEADER_LEN + capacity);
+    draft_into(&mut out, value_type, schema_version, write)?;
+    Ok(out)
+}
+
+/// [`draft`] in place of what `out` holds.
+fn draft_into(
+    out: &mut Vec<u8>,
+    value_type: ValueType,
+    schema_version: u16,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+) -> Result<(), CodecError> {
+    out.clear();
     out.extend_from_slice(&[MAGIC, FORMAT, value_type as u8]);
     out.extend_from_slice(&schema_version.to_le_bytes());
     out.extend_from_slice(&[0; 8]);
-    write(&mut out)?;
+    write(out)?;
     let length = u32::try_from(out.len() - HEADER_LEN).map_err(|_| {
         CodecError::Encode(bincode::error::EncodeError::Other("a value of over 4 GiB"))
     })?;
     if let Some(slot) = out.get_mut(5..9) {
         slot.copy_from_slice(&length.to_le_bytes());
     }
-    Ok(out)
+    Ok(())
 }
 
 /// Writes the checksum of a draft: it is sealed now.
@@ -236,6 +248,22 @@ pub fn seal<T: Serialize + ?Sized>(
     let mut out = draft(value_type, schema_version, 64, |out| append(out, value))?;
     finish(&mut out);
     Ok(out)
+}
+
+/// [`seal`] in place of what `out` holds, so that many values can use one buffer.
+///
+/// # Errors
+/// When the type cannot be represented.
+#[doc(hidden)]
+pub fn seal_into<T: Serialize + ?Sized>(
+    out: &mut Vec<u8>,
+    value_type: ValueType,
+    schema_version: u16,
+    value: &T,
+) -> Result<(), CodecError> {
+    draft_into(out, value_type, schema_version, |out| append(out, value))?;
+    finish(out);
+    Ok(())
 }
 
 /// Appends a value to a payload under construction.

@@ -288,10 +288,10 @@ pub(crate) struct StreamRow {
 }
 
 impl StreamRow {
-    pub(crate) fn seal(&self) -> Result<Vec<u8>, CodecError> {
+    pub(crate) fn seal_into(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let place = (self.index, self.slot, self.records, self.ends_entry);
         let fields = (place, self.event_count, self.first_position);
-        codec::seal(ValueType::Stream, SCHEMA, &fields)
+        codec::seal_into(out, ValueType::Stream, SCHEMA, &fields)
     }
 
     pub(crate) fn open(bytes: &[u8]) -> Result<Self, CodecError> {
@@ -321,9 +321,9 @@ pub(crate) struct DedupRow {
 }
 
 impl DedupRow {
-    pub(crate) fn seal(&self) -> Result<Vec<u8>, CodecError> {
+    pub(crate) fn seal_into(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let fields = (self.index, self.slot, self.nth, self.expires_us);
-        codec::seal(ValueType::Dedup, SCHEMA, &fields)
+        codec::seal_into(out, ValueType::Dedup, SCHEMA, &fields)
     }
 
     pub(crate) fn open(bytes: &[u8]) -> Result<Self, CodecError> {

@@ -79,7 +79,8 @@ fn values() {
         first_position: 70_000,
         ends_entry: true,
     };
-    let sealed = stream_row.seal().unwrap();
+    let mut sealed = Vec::new();
+    stream_row.seal_into(&mut sealed).unwrap();
     assert_eq!(
         hex(&sealed),
         "a7010801000c0000000a9c9d45fb2c0101020105fc70110100"
@@ -92,7 +93,7 @@ fn values() {
         nth: 2,
         expires_us: 1_700_000_000_000_000,
     };
-    let sealed = dedup.seal().unwrap();
+    dedup.seal_into(&mut sealed).unwrap();
     assert_eq!(
         hex(&sealed),
         "a7010601000e000000b1573d58fb2c010102fd00803c3048140c00"

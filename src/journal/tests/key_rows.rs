@@ -48,7 +48,9 @@ fn row(expires_us: i64) -> Vec<u8> {
         nth: 0,
         expires_us,
     };
-    row.seal().unwrap()
+    let mut sealed = Vec::new();
+    row.seal_into(&mut sealed).unwrap();
+    sealed
 }
 
 fn write_file(disk: &RocksDisk, rows: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {

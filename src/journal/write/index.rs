@@ -28,7 +28,7 @@ pub(crate) fn fill(
 ) -> Result<BTreeMap<ShardId, u64>, DiskError> {
     let mut applied: BTreeMap<ShardId, AppliedRow> = BTreeMap::new();
     let mut effects: BTreeMap<ShardId, EffectIndex<'_>> = BTreeMap::new();
-    let mut key = Vec::new();
+    let (mut key, mut value) = (Vec::with_capacity(64), Vec::with_capacity(64));
     for work in work {
         let life = work.life();
         let shard = &life.shard;
@@ -51,7 +51,14 @@ pub(crate) fn fill(
                     refuse(shared, *shard, error)?;
                     continue;
                 }
-                put_runs(batch, &mut key, shared.retention_us, *shard, records)?;
+                put_runs(
+                    batch,
+                    &mut key,
+                    &mut value,
+                    shared.retention_us,
+                    *shard,
+                    records,
+                )?;
                 let row = AppliedRow {
                     index: mark.index,
                     position,
@@ -169,6 +176,7 @@ pub(crate) fn runs(
 fn put_runs(
     batch: &mut Batch,
     key: &mut Vec<u8>,
+    value: &mut Vec<u8>,
     retention_us: i64,
     shard: ShardId,
     records: &[AppliedRecord],
@@ -176,7 +184,8 @@ fn put_runs(
     for (first, run, row) in runs(records) {
         let record = &first.record;
         rows::stream_key(key, shard, &record.stream, record.first_sequence);
-        batch.put(Table::Index, key, [&row.seal()?[..]]);
+        row.seal_into(value)?;
+        batch.put(Table::Index, key, [value.as_slice()]);
         for (nth, AppliedRecord { record, .. }) in (0..).zip(run) {
             if record.flags & FLAG_GENERATED_KEY != 0 {
                 continue;
@@ -198,7 +207,8 @@ fn put_runs(
                     false => record.time_us.saturating_add(retention_us),
                 },
             };
-            batch.put(Table::Index, key, [&row.seal()?[..]]);
+            row.seal_into(value)?;
+            batch.put(Table::Index, key, [value.as_slice()]);
         }
     }
     Ok(())
