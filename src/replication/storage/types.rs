@@ -178,8 +178,8 @@ enum StoredPayload {
     Membership(StoredConfig),
 }
 
-/// What is applied, as stored.
-#[derive(Serialize, Deserialize)]
+/// What is applied, as [`applied_to_bytes`] stores it.
+#[derive(Deserialize)]
 struct StoredApplied {
     last: Option<StoredLogId>,
     membership_log_id: Option<StoredLogId>,
@@ -254,11 +254,18 @@ pub(crate) fn applied_to_bytes(
     last: Option<RaftLogId>,
     membership: &RaftStoredMembership,
 ) -> Result<Bytes, CodecError> {
-    let stored = StoredApplied {
-        last: last.map(Into::into),
-        membership_log_id: membership.log_id().map(Into::into),
-        membership: membership.membership().into(),
-    };
+    // The fields of `StoredApplied`, borrowed: this runs for every entry. bincode writes a map as a list of pairs.
+    let config = membership.membership();
+    let addresses: Vec<(NodeId, &str)> = config
+        .nodes()
+        .map(|(id, node)| (*id, node.addr.as_str()))
+        .collect();
+    let stored = (
+        last.map(StoredLogId::from),
+        membership.log_id().map(StoredLogId::from),
+        config.get_joint_config(),
+        addresses,
+    );
     Ok(codec::seal(ValueType::Applied, 1, &stored)?.into())
 }
 
