@@ -23,10 +23,10 @@ pub fn required(record: &Record) -> u32 {
     if kind == SHAPES_TYPE
         || is_new_sample
         || has_step_id
-        || calls::is_in(record)
+        || record.stream.partition().is_some()
         || schedule_id::group(&record.stream).is_some()
         || group::members(record) > 0
-        || record.stream.partition().is_some()
+        || calls::is_in(record)
         || effects::section(record).is_ok_and(|section| names_partition(&section))
     {
         3

@@ -37,7 +37,7 @@ impl CommandModel {
         transaction: TransactionEnvelope,
         prepared: Prepared,
     ) -> Result<TransactionAnswer, Failure> {
-        let streams = prepared.streams().to_vec();
+        let streams = prepared.streams();
         let Some(home) = streams.first() else {
             return Err(Failure::new(FailureKind::Internal, "no participants"));
         };
@@ -46,13 +46,13 @@ impl CommandModel {
         let must_queue = streams.iter().any(|it| self.must_queue(&shard_term, it));
         let turns = if must_queue {
             // Boxed, so that the usual way stays small.
-            Box::pin(self.wait_for_turns(&shard_term, streams.clone())).await?
+            Box::pin(self.wait_for_turns(&shard_term, streams.to_vec())).await?
         } else {
             Vec::new()
         };
         let (mut reply, released) = Reply::new(permit);
         let mut lenders = Vec::with_capacity(streams.len());
-        for stream in &streams {
+        for stream in streams {
             let erased = self.erased(stream.aggregate_type())?;
             lenders.push(erased.lender(&shard_term, stream, &mut reply)?);
         }
