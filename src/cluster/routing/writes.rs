@@ -77,6 +77,15 @@ impl Router {
         within: Duration,
     ) -> Result<TransactionAnswer, RequestError> {
         let (name, request) = (transaction.name(), &transaction.request);
+        // Only routing and spans need the first participant, and the model makes the same checks.
+        if name.is_some() && self.0.cluster.is_none() && self.tracer().is_none() {
+            return match Box::pin(self.0.model.transact(None, transaction.clone())).await {
+                TransactionAnswer::Failed(failure) => {
+                    Err(unknown_if_key_unchecked(failure.into(), request))
+                }
+                answer => Ok(answer),
+            };
+        }
         let participants = match (self.types()).participants(name, &request.body, self.shards()) {
             Ok(participants) => participants,
             Err(invalid) => return Ok(TransactionAnswer::Invalid(invalid)),
