@@ -25,12 +25,13 @@ pub(crate) fn accepted(reply: &Accepted) -> Rendered {
     };
     let events: usize = reply.events.iter().map(|e| 80 + data(&e.data)).sum();
     let mut out = BytesMut::with_capacity(192 + reply.stream.as_str().len() + events);
-    put_identity(
-        &mut out,
-        &reply.stream,
-        reply.sequence_number,
-        reply.position,
-    );
+    put_accepted(&mut out, reply);
+    finish(out, reply.sequence_number, reply.position)
+}
+
+/// Appends the body of the reply to a command.
+pub(crate) fn put_accepted(out: &mut BytesMut, reply: &Accepted) {
+    put_identity(out, &reply.stream, reply.sequence_number, reply.position);
     out.put_slice(b",\"events\":[");
     for (at, event) in reply.events.iter().enumerate() {
         out.put_slice(if at == 0 {
@@ -40,7 +41,7 @@ pub(crate) fn accepted(reply: &Accepted) -> Rendered {
         });
         out.put_slice(event.event_type.as_bytes());
         out.put_slice(b"\",\"sequence_number\":");
-        put_number(&mut out, event.sequence_number);
+        put_number(out, event.sequence_number);
         if let Some(data) = &event.data {
             out.put_slice(b",\"data\":");
             out.put_slice(data.get().as_bytes());
@@ -48,7 +49,6 @@ pub(crate) fn accepted(reply: &Accepted) -> Rendered {
         out.put_u8(b'}');
     }
     out.put_slice(b"]}");
-    finish(out, reply.sequence_number, reply.position)
 }
 
 /// The state of an aggregate.

@@ -358,10 +358,12 @@ fn render_results(
         if index > 0 {
             out.put_u8(b',');
         }
-        let body = render::accepted(result).body;
         match settlements.and_then(|all| all.get(index)) {
-            Some(settlement) => out.put_slice(&wait::added_to(&body, settlement)),
-            None => out.put_slice(&body),
+            Some(settlement) => {
+                let body = render::accepted(result).body;
+                out.put_slice(&wait::added_to(&body, settlement));
+            }
+            None => render::put_accepted(&mut out, result),
         }
     }
     let is_settled = |all: &[Settlement]| all.iter().all(|it| matches!(it, Settlement::Settled(_)));
