@@ -1,4 +1,5 @@
-//! The entry of every request. Commands and reads of a state take a fast path; all others go through axum.
+//! The entry of every request. Commands, named transactions and reads of a state take a fast path; all others go
+//! through axum.
 //!
 //! The fast path applies the same rules and calls the same code as the axum route of its endpoint. It saves the
 //! allocations of routing, middleware and extractors.
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::body::{Body, HttpBody as _};
+use futures_util::FutureExt as _;
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{Method, Request, Response, Version};
@@ -18,7 +20,7 @@ use super::admission::admit;
 use super::layer::Route;
 use super::mounts::Mounts;
 use super::{router, spans};
-use crate::http::api::aggregates::{command, state};
+use crate::http::api::aggregates::{command, state, transaction};
 use crate::http::api::app::App;
 use crate::http::api::{body, segments, timeline};
 use crate::http::request::connection_state::ConnectionState;
@@ -40,6 +42,7 @@ struct Routes {
     mounts: Mounts,
     command: Option<Arc<Route>>,
     state: Option<Arc<Route>>,
+    transaction: Option<Arc<Route>>,
 }
 
 impl Site {
@@ -57,6 +60,7 @@ impl Site {
             mounts,
             command: find(command::PATH),
             state: find(state::PATH),
+            transaction: find(transaction::NAMED_PATH),
         });
         Self { app, routes }
     }
@@ -81,7 +85,7 @@ impl Site {
                 command: Some(_), ..
             }) => self.routes.command.as_deref(),
             Some(_) => self.routes.state.as_deref(),
-            None => None,
+            None => transaction_name(&parts).and(self.routes.transaction.as_deref()),
         };
         let mut response = if let Some(route) = fast {
             let started = Instant::now();
@@ -119,6 +123,12 @@ async fn answer(
 ) -> Answered {
     let app = &*route.app;
     admit(app, connection, &route.rules, parts).await?;
+    if let Some(name) = transaction_name(parts) {
+        // Boxed, so that commands stay small.
+        return transaction::answer_named(app, connection, parts, name, body)
+            .boxed()
+            .await;
+    }
     let target = Target::find(parts).unwrap_or_default();
     let stream = segments::stream(app, target.aggregate_type, target.id)?;
     match target.command {
@@ -127,7 +137,13 @@ async fn answer(
     }
 }
 
-/// The path parameters of a request on the fast path. Any of them may be empty.
+/// The name in the path of a request that runs a named transaction.
+fn transaction_name(parts: &Parts) -> Option<&str> {
+    let name = parts.uri.path().strip_prefix("/v1/transactions/")?;
+    (parts.method == Method::POST && !name.is_empty() && !name.contains('/')).then_some(name)
+}
+
+/// The path parameters of a command or a read on the fast path. Any of them may be empty.
 #[derive(Debug, Default)]
 struct Target<'p> {
     aggregate_type: &'p str,

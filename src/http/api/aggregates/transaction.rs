@@ -2,12 +2,15 @@
 //!
 //! A named transaction has one permission, which covers whatever it sends. In a client's list each item needs its own.
 
+use std::error::Error;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::future::join_all;
-use http::{HeaderMap, HeaderValue, request};
+use http::{HeaderMap, HeaderValue, Version, request};
+use hyper::body::Body;
 use phalanx_actors::names::Position;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView, Precondition};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
@@ -21,11 +24,13 @@ use crate::cluster::effects::outcome::Settlement;
 use crate::http::api::Endpoint;
 use crate::http::api::access::{self, limits};
 use crate::http::api::app::App;
+use crate::http::api::body;
 use crate::http::api::effects::wait;
-use crate::http::api::extract::{AppState, JsonText, Segments};
+use crate::http::api::extract::{AppState, Connection, JsonText, Segments};
 use crate::http::api::segments::decode;
+use crate::http::request::connection_state::ConnectionState;
 use crate::http::request::headers::{
-    CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
+    CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return, check_media_type,
 };
 use crate::http::request::query;
 use crate::http::response::answers::{timed_out, transaction_refusal};
@@ -35,6 +40,8 @@ use crate::http::response::{Answered, Reply, json, render};
 use crate::http::routes::operation::{JSON, Response, Tag, query, reference, slot, string};
 use crate::http::routes::{NodeRole, Permission};
 use crate::util::failpoints::crash_point;
+
+pub(crate) const NAMED_PATH: &str = "/v1/transactions/{transaction}";
 
 /// What a transaction shares with a command.
 const COMMAND_PARAMETERS: [&str; 4] = [
@@ -57,7 +64,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
              same partition, as in `acme!a-1`. The problem of an item has its `index`.",
         )
         .body_schema(reference("TransactionList"));
-    let named = Endpoint::post("/v1/transactions/{transaction}", run_named)
+    let named = Endpoint::post(NAMED_PATH, run_named)
         .access(Permission::Transaction, NodeRole::Gateway)
         .describe(
             "runTransaction",
@@ -155,18 +162,34 @@ fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
 
 async fn run_named(
     State(app): AppState,
+    Extension(connection): Connection,
     Segments([name]): Segments<1>,
     parts: request::Parts,
-    JsonText(body): JsonText,
+    mut body: axum::body::Body,
 ) -> Answered {
-    let described = decode(&name).and_then(|name| app.router.types().transaction(&name));
+    answer_named(&app, &connection, &parts, &name, &mut body).await
+}
+
+/// Answers a named transaction, also on the fast path. `name` is still percent-encoded.
+pub(crate) async fn answer_named(
+    app: &App,
+    connection: &ConnectionState,
+    parts: &request::Parts,
+    name: &str,
+    body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
+) -> Answered {
+    let body = body::read(app, &parts.headers, body, &mut connection.borrow_timer()).await?;
+    // It may take longer than an HTTP/2 connection may be silent.
+    let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
+    check_media_type(&parts.headers)?;
+    let described = decode(name).and_then(|name| app.router.types().transaction(&name));
     let name = described.map(|it| it.name).ok_or_else(|| {
         let detail = "this node has no such transaction; /v1/types lists them";
         Problem::new(Code::UnknownTransaction, detail)
     })?;
-    let options = Options::read(&app, &parts)?;
-    access::require_transaction(&app, &parts, name, &body)?;
-    run(&app, &parts, name, body, options).await
+    let options = Options::read(app, parts)?;
+    access::require_transaction(app, parts, name, &body)?;
+    run(app, parts, name, body, options).await
 }
 
 async fn run_list(
