@@ -52,8 +52,6 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) id: EffectId,
-    /// That of the event which set it off.
-    pub(super) position: u64,
     pub(super) is_timer: bool,
     /// The same for every effect of one cause with this command.
     pub(super) kind: u64,
@@ -84,7 +82,6 @@ impl Entry {
         let target_type = delivery.target.aggregate_type();
         Self {
             id: effect.id.clone(),
-            position: effect.position,
             is_timer: timer.is_some(),
             kind: hash((&effect.correlation_id, target_type, &delivery.command.name)),
             depth: effect.depth,

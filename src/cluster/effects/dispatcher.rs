@@ -3,16 +3,12 @@
 //! It reads them into two [`Backlog`]s, delivers what those choose, and stores the results in batches.
 //! Dropping it abandons deliveries midway, which is harmless: the next dispatcher repeats them under the
 //! same keys.
-//!
-//! While it keeps up, it takes new commands from their committed records, and does not wait for the index.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use phalanx_actors::format::effects::{Change, EffectId, PendingEffect, Update, changes};
-use phalanx_actors::format::record::Record;
+use phalanx_actors::format::effects::{EffectId, Update};
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Failure;
@@ -27,7 +23,7 @@ use super::loops::Loops;
 use super::metrics::ShardGauges;
 use super::parked;
 use super::service::Effects;
-use crate::journal::{EffectCounts, EffectRange, Journal, queue_key, queued_at_us};
+use crate::journal::{EffectCounts, EffectRange, Journal, queued_at_us};
 
 /// How far ahead timers are looked for. It also bounds how late a change of the clock is noticed.
 const TIMER_HORIZON: Duration = Duration::from_secs(1);
@@ -78,7 +74,10 @@ impl Reader {
         queue: &EffectRange,
         loops: &mut Loops,
     ) -> Result<(), JournalError> {
-        let mut seen = |entry: &Entry, is_taken| note(loops, entry, is_taken);
+        let mut seen = |entry: &Entry, is_taken| match is_taken {
+            true => loops.enter(entry.kind, entry.depth),
+            false => loops.see(entry.kind, entry.depth),
+        };
         let unread = queue.clone().starting_at(&self.head);
         let page = journal.fetch_effects(unread, PAGE_EFFECTS).await?;
         self.backlog.offer(&page.effects, &mut seen);
@@ -109,10 +108,6 @@ pub(super) struct Dispatcher<'a> {
     commands: Reader,
     timers: Reader,
     loops: Loops,
-    /// The position of the newest committed record that concerns effects.
-    committed: u64,
-    /// Commands that were just taken from their records. Those that do not start at once are read from the index.
-    unindexed: HashMap<EffectId, PendingEffect>,
     /// Each gives `None` for a timer that was cancelled while it waited.
     deliveries: JoinSet<(Entry, Result<Option<Delivered>, JournalError>)>,
     unsettled: Vec<Finished>,
@@ -139,8 +134,6 @@ impl<'a> Dispatcher<'a> {
             commands: reader(),
             timers: reader(),
             loops: Loops::new(effects.max_loop_width),
-            committed: 0,
-            unindexed: HashMap::new(),
             deliveries: JoinSet::new(),
             unsettled: Vec::new(),
         }
@@ -158,7 +151,7 @@ impl<'a> Dispatcher<'a> {
         // Those of an earlier leader or dispatcher, or of an operator.
         self.effects.announce_updates(self.shard);
         let mut settling: Option<BoxFuture<'static, Vec<Finished>>> = None;
-        let mut next_timer = self.refill(Some(Instant::now())).await?;
+        let mut next_timer = self.refill().await?;
         let mut next_aging = Instant::now() + AGING_INTERVAL;
         loop {
             while let Some(ended) = self.deliveries.try_join_next() {
@@ -176,7 +169,6 @@ impl<'a> Dispatcher<'a> {
                 next_aging = now + AGING_INTERVAL;
             }
             self.start_deliveries();
-            self.unindexed.clear();
             let has_more = self.commands.has_more() || self.timers.has_more();
             let wake_ups = [
                 (has_more && !self.counts.paused).then_some(now),
@@ -199,30 +191,15 @@ impl<'a> Dispatcher<'a> {
                 else => return Ok(()),
             }
             news.mark_unchanged();
-            next_timer = self.refill(next_timer).await?;
+            next_timer = self.refill().await?;
         }
     }
 
-    /// Reads more effects, from the index if `next_timer` has come. Returns when to look for timers again.
-    async fn refill(
-        &mut self,
-        next_timer: Option<Instant>,
-    ) -> Result<Option<Instant>, JournalError> {
+    /// Reads more effects. Returns when to look for timers again.
+    async fn refill(&mut self) -> Result<Option<Instant>, JournalError> {
         let journal = &self.effects.journal;
         let news = journal.take_effect_news(self.shard);
-        self.committed = self.committed.max(news.position);
-        let needs_index = self.counts.paused
-            || self.commands.has_more()
-            || self.timers.has_more()
-            || next_timer.is_some_and(|at| at <= Instant::now());
-        let records = news.records.filter(|_| !needs_index);
-        if let Some(commands) = records.and_then(|records| new_commands(&records)) {
-            self.offer_unindexed(commands);
-            self.gauges
-                .set(journal.fetch_effect_counts(self.shard).await?);
-            return Ok(next_timer);
-        }
-        journal.wait_indexed(self.shard, self.committed).await?;
+        journal.wait_indexed(self.shard, news.position).await?;
         let newest_timers = EffectRange::timers(self.shard, news.oldest_time_us, i64::MAX);
         if newest_timers.from < self.timers.head {
             self.timers.head = newest_timers.from;
@@ -241,24 +218,6 @@ impl<'a> Dispatcher<'a> {
         }
         let pause = self.read_timers().await?;
         Ok(Some(Instant::now() + pause))
-    }
-
-    /// Takes the commands that follow all that were read, as a read of the index would.
-    fn offer_unindexed(&mut self, commands: Vec<PendingEffect>) {
-        for effect in commands {
-            let mut key = queue_key(self.shard, &effect);
-            // The last read of the index may have been ahead of the news.
-            if key < self.commands.head {
-                continue;
-            }
-            key.push(0);
-            self.commands.head = key;
-            let seen = |entry: &Entry, is_taken| note(&mut self.loops, entry, is_taken);
-            self.commands
-                .backlog
-                .offer(std::slice::from_ref(&effect), seen);
-            self.unindexed.insert(effect.id.clone(), effect);
-        }
     }
 
     /// Returns the time until the next timer.
@@ -297,9 +256,8 @@ impl<'a> Dispatcher<'a> {
         let (effects, shard) = (Arc::clone(self.effects), self.shard);
         let has_parked = self.counts.parked > 0;
         let is_loop = self.loops.leave(entry.kind, entry.depth);
-        let known = self.unindexed.remove(&entry.id).map(Box::new);
         let delivery = async move {
-            let result = deliver(&effects, shard, &entry, known, has_parked, is_loop).await;
+            let result = deliver(&effects, shard, &entry.id, has_parked, is_loop).await;
             (entry, result)
         };
         self.deliveries
@@ -348,46 +306,16 @@ impl<'a> Dispatcher<'a> {
     }
 }
 
-/// Shows `loops` an effect that was offered to a backlog.
-fn note(loops: &mut Loops, entry: &Entry, is_taken: bool) {
-    match is_taken {
-        true => loops.enter(entry.kind, entry.depth),
-        false => loops.see(entry.kind, entry.depth),
-    }
-}
-
-/// The commands that these records send; `None` if one is damaged, or does more than send and settle.
-fn new_commands(records: &[Record]) -> Option<Vec<PendingEffect>> {
-    let mut commands = Vec::new();
-    for record in records {
-        for change in changes(record).ok()? {
-            match change {
-                Change::Add(effect) if effect.delivery.timer.is_none() => commands.push(*effect),
-                Change::Update(Update::Settle(_)) => {}
-                Change::Add(_) | Change::Cancel(..) | Change::Update(_) => return None,
-            }
-        }
-    }
-    Some(commands)
-}
-
 /// Delivers an effect whose turn has come; `None` if it is gone.
 async fn deliver(
     effects: &Effects,
     shard: ShardId,
-    entry: &Entry,
-    known: Option<Box<PendingEffect>>,
+    id: &EffectId,
     has_parked: bool,
     is_loop: bool,
 ) -> Result<Option<Delivered>, JournalError> {
     let journal = &effects.journal;
-    let effect = if known.is_some() {
-        known
-    } else {
-        journal.wait_indexed(shard, entry.position).await?;
-        journal.fetch_effect(shard, &entry.id).await?.map(Box::new)
-    };
-    let Some(effect) = effect else {
+    let Some(effect) = journal.fetch_effect(shard, id).await? else {
         return Ok(None);
     };
     if has_parked && parked::is_behind(journal, shard, &effect).await? {

@@ -26,9 +26,6 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Effects that are read at once by those who need all of a range.
 const PAGE_EFFECTS: usize = 1024;
 
-/// Bytes of a shard's records that are kept for its dispatcher. Beyond that, it reads the index.
-const NEWS_BYTES: usize = 256 << 10;
-
 /// Some effects of a range, in its order.
 #[derive(Debug, Default)]
 pub(crate) struct EffectPage {
@@ -47,18 +44,10 @@ impl Shard {
         if with_effects.peek().is_none() {
             return;
         }
-        let is_watched = self.effect_news.receiver_count() > 0;
         self.effect_news.send_modify(|news| {
             for record in with_effects {
                 news.position = record.last_position();
                 news.oldest_time_us = news.oldest_time_us.min(record.time_us);
-                news.bytes = news.bytes.saturating_add(record.bytes.len());
-                if !is_watched || news.bytes > NEWS_BYTES {
-                    news.records = None;
-                }
-                if let Some(records) = &mut news.records {
-                    records.push(record.clone());
-                }
             }
         });
     }
@@ -76,7 +65,6 @@ impl Journal {
         if let Some(shard) = self.0.shared.shard(shard) {
             shard.effect_news.send_if_modified(|news| {
                 taken = std::mem::replace(news, EffectNews::NONE);
-                news.records = Some(Vec::new());
                 false
             });
         }

@@ -225,45 +225,6 @@ fn a_reader_sees_the_effects_that_a_crash_left_unindexed() {
     assert_is_after_history(&Journal::open_read_only(&bench.path()).unwrap().0);
 }
 
-#[test]
-fn a_dispatcher_gets_all_new_records_or_none_of_them() {
-    let bench = Bench::memory(MemoryDisk::inline());
-    let journal = bench.open();
-    commit(&journal, 1, vec![blank(0)]);
-    let mut last = 0;
-    let mut store = |body_bytes: usize| {
-        last += 1;
-        let command = JsonCommand {
-            body: " ".repeat(body_bytes),
-            ..command("Do")
-        };
-        let action = Action::Deliver(Box::new(Delivery::new(stream("b"), command)));
-        let key = format!("k-{last}");
-        let stored = record(&stream("a"), last, last, &key, &section(vec![action]));
-        commit(&journal, 1, vec![entry(last, vec![stored.clone()])]);
-        stored
-    };
-    let take = || journal.take_effect_news(1).records;
-
-    let watching = journal.watch_effects(1);
-    store(2);
-    assert_eq!(take(), None, "nothing is kept before the first call");
-    let small = vec![store(2), store(2)];
-    assert_eq!(take(), Some(small));
-    assert_eq!(take(), Some(Vec::new()));
-
-    for body_bytes in [100_000, 100_000, 100_000, 2] {
-        store(body_bytes);
-    }
-    assert_eq!(take(), None, "they are too large together");
-    let next = vec![store(2)];
-    assert_eq!(take(), Some(next));
-
-    drop(watching);
-    store(2);
-    assert_eq!(take(), None, "a follower keeps none");
-}
-
 fn receipt(refusal: Option<Refusal>) -> Section {
     Section {
         receipt: Some(Receipt {

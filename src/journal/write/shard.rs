@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::watch;
@@ -187,24 +186,18 @@ impl Shard {
 }
 
 /// Sums up committed records that concern effects.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct EffectNews {
     /// Position number of the newest one's last event.
     pub(crate) position: u64,
     /// The earliest of their times: none of their timers is queued before it.
     pub(crate) oldest_time_us: i64,
-    /// All of them, in order; `None` if they were too large to keep, or the shard had no dispatcher.
-    pub(crate) records: Option<Vec<Record>>,
-    /// Their size.
-    pub(crate) bytes: usize,
 }
 
 impl EffectNews {
     pub(crate) const NONE: Self = Self {
         position: 0,
         oldest_time_us: i64::MAX,
-        records: None,
-        bytes: 0,
     };
 }
 

@@ -81,28 +81,6 @@ fn of_thirty_who_ask_for_five_shares_each_is_told_whether_it_got_one() {
     assert_eq!(balance(&fixture, "b"), 100);
 }
 
-/// A timer makes the dispatcher read the index, so its two ways to find commands alternate.
-#[test]
-fn each_step_is_delivered_once_while_timers_are_set_in_its_shard() {
-    let fixture = bank();
-    let cent = json!({"amount_cents": 1});
-    for round in 0..5 {
-        let transfers = (0..16).map(|n| transfer(&format!("{round}-{n}"), "wait=9s", "b", 1));
-        let timers =
-            (0..8).map(|n| command("account", &format!("x-{n}"), "Deposit?delay=1d", &cent));
-        for reply in &in_parallel(&fixture, transfers.chain(timers))[..16] {
-            let events = ["TransferDebited", "TransferCompleted"];
-            assert_eq!(event_types(&reply.json()["outcome"]), events);
-        }
-    }
-    let totals = get(&fixture, "/v1/effects")["totals"].take();
-    assert_eq!(totals["commands"], 0);
-    assert_eq!(totals["timers"], 40);
-    assert_eq!(balance(&fixture, "b"), 80);
-    let delivered = fixture.node.metric("phalanx_effects_delivered_total");
-    assert_eq!(delivered, Some(160.0));
-}
-
 #[test]
 fn a_taken_address_is_told_from_a_free_one_and_after_covers_the_view() {
     let fixture = Fixture::new();
