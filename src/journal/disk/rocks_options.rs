@@ -33,9 +33,6 @@ const MIN_BLOB_BYTES: u64 = 64;
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// Of tables and of the index table's blocks.
 const BLOCK_BYTES: usize = 4 << 10;
-/// The block cache holds this many partitions of the index table's filters, within the bound below.
-const PARTITIONS_PER_CACHE: usize = 8192;
-const MAX_PARTITION_BYTES: usize = 32 << 10;
 /// Flushed files of a table that may wait to be merged.
 const MAX_UNMERGED: i32 = 100_000;
 /// The same in bytes.
@@ -171,18 +168,9 @@ fn index(options: &JournalOptions, cache: &Cache, clock: &Arc<dyn Clock>) -> Opt
     ));
     cf.set_memtable_prefix_bloom_ratio(0.05);
     cf.set_memtable_whole_key_filtering(true);
-    let mut table = blocks(cache, true);
-    table.set_metadata_block_size(partition_bytes(options));
-    cf.set_block_based_table_factory(&table);
+    cf.set_block_based_table_factory(&blocks(cache, true));
     cf.set_compaction_filter_factory(ExpiryFilterFactory(Arc::clone(clock)));
     cf
-}
-
-/// The size of a partition of a file's filter and block index. A new idempotency key probes a filter in every
-/// sorted run, and finding the partition costs more than the probe, so there should be few. But one that is
-/// not cached is read whole, so a small cache gets small ones.
-fn partition_bytes(options: &JournalOptions) -> usize {
-    (options.block_cache_bytes / PARTITIONS_PER_CACHE).clamp(BLOCK_BYTES, MAX_PARTITION_BYTES)
 }
 
 fn snapshot(options: &JournalOptions, cache: &Cache) -> Options {

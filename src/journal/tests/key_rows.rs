@@ -1,5 +1,6 @@
 //! The index rows of idempotency keys in RocksDB's table files.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,7 +9,6 @@ use phalanx_actors::format::record::hash_key;
 use phalanx_actors::replay::ports::Clock;
 
 use super::kit::{self, stream};
-use crate::journal::JournalOptions;
 use crate::journal::disk::rocks::RocksDisk;
 use crate::journal::format::disk::{Batch, Disk as _, Durability, Table};
 use crate::journal::format::rows::{self, DedupRow};
@@ -30,9 +30,9 @@ impl Clock for CountingClock {
     }
 }
 
-fn open(options: &JournalOptions, clock: Arc<dyn Clock>) -> RocksDisk {
+fn open(dir: &Path, clock: Arc<dyn Clock>) -> RocksDisk {
     let mark = tempfile::tempfile().unwrap();
-    RocksDisk::open(options, options.data_dir.join("db"), mark, &clock).unwrap()
+    RocksDisk::open(&kit::options(dir), dir.join("db"), mark, &clock).unwrap()
 }
 
 fn key(number: usize) -> Vec<u8> {
@@ -66,7 +66,7 @@ fn write_file(disk: &RocksDisk, rows: impl IntoIterator<Item = (Vec<u8>, Vec<u8>
 fn a_compaction_removes_only_expired_keys_and_reads_the_clock_once() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Arc::<CountingClock>::default();
-    let disk = open(&kit::options(dir.path()), clock.clone());
+    let disk = open(dir.path(), clock.clone());
     let mut damaged = row(NOW_US);
     damaged[9] ^= 1;
     let mut of_events = Vec::new();
@@ -90,35 +90,4 @@ fn a_compaction_removes_only_expired_keys_and_reads_the_clock_once() {
         assert_eq!(disk.get(Table::Index, &key).unwrap().unwrap(), value);
     }
     assert_eq!(clock.0.load(Ordering::SeqCst), 1);
-}
-
-#[test]
-fn a_larger_cache_gets_fewer_partitions_and_either_reads_the_files_of_the_other() {
-    const KEYS: usize = 30_000;
-    let dir = tempfile::tempdir().unwrap();
-    let open_with = |block_cache_bytes| {
-        let options = JournalOptions {
-            block_cache_bytes,
-            ..kit::options(dir.path())
-        };
-        open(&options, Arc::<CountingClock>::default())
-    };
-    let value = row(i64::MAX);
-    let mut partitions = Vec::new();
-    for (cache_bytes, first) in [(4 << 20, 0), (256 << 20, KEYS)] {
-        let rows = (first..first + KEYS).map(|number| (key(number), value.clone()));
-        write_file(&open_with(cache_bytes), rows);
-        let log = std::fs::read_to_string(dir.path().join("db/LOG")).unwrap();
-        let (_, rest) = log.rsplit_once("\"index_partitions\": ").unwrap();
-        let count: usize = rest.split_once(',').unwrap().0.parse().unwrap();
-        partitions.push(count);
-    }
-    assert!(partitions[1] * 2 <= partitions[0], "{partitions:?}");
-    for cache_bytes in [4 << 20, 256 << 20] {
-        let disk = open_with(cache_bytes);
-        for number in (0..3 * KEYS).step_by(7) {
-            let found = disk.get(Table::Index, &key(number)).unwrap();
-            assert_eq!(found.is_some(), number < 2 * KEYS, "{number}");
-        }
-    }
 }
