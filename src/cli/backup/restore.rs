@@ -112,6 +112,10 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
     if *shards != settings.cluster.shards {
         writeln!(text, "- set cluster.shards = {shards}").ok();
     }
+    if restored.cut.len() != *shards as usize {
+        text += "- every position has changed: consumers of /v1/events must drop their ids, and share \
+                 the new shards\n";
+    }
     if matches!(
         StoreAddress::parse(&settings.projections.store.0),
         Ok(StoreAddress::Postgres(_))

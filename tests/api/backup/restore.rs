@@ -177,6 +177,7 @@ fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
             said.contains(&format!("set cluster.shards = {shards}")),
             "{said}"
         );
+        assert!(said.contains("must drop their ids"), "{said}");
         let setup = setup.set("CLUSTER__SHARDS", shards);
         let mut node = setup.start();
         let mut http = node.client();

@@ -9,6 +9,8 @@
 //! cannot resume them; releases up to 0.2.0 refuse it as malformed. Ids of disjoint selections,
 //! joined by a comma, are an id of their union.
 
+use std::collections::BTreeSet;
+
 use bytes::{BufMut as _, BytesMut};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
@@ -26,6 +28,8 @@ const PARTIAL: &str = "only";
 pub(super) enum IdError {
     #[error("positions are `start`, `now` or a list such as 0:17,3:204, each shard once")]
     Malformed,
+    #[error("it names shard {0} twice: join only ids of consumers that have no shard in common")]
+    Repeated(ShardId),
     #[error(
         "the id is of a stream with other `shards`, and has no position in the shards {0:?}. Leave \
          those out of `shards`, or append a comma and the last id of their consumer, or `,SHARD:0` \
@@ -102,6 +106,11 @@ pub(super) fn elements(id: &str) -> impl Iterator<Item = &str> {
 /// selection is dropped.
 pub(super) fn read(id: &str, selection: &Selection) -> Result<Vec<Seen>, IdError> {
     let (marks, places): (Vec<&str>, Vec<&str>) = elements(id).partition(|it| *it == PARTIAL);
+    let mut named = BTreeSet::new();
+    let mut shards = places.iter().filter_map(|place| Seen::parse(place));
+    if let Some((shard, _)) = shards.find(|(shard, _)| !marks.is_empty() && !named.insert(*shard)) {
+        return Err(IdError::Repeated(shard));
+    }
     let places = query::by_shard(&places.join(","), Seen::parse).ok_or(IdError::Malformed)?;
     if places.keys().any(|shard| *shard >= selection.shard_count()) {
         return Err(IdError::Malformed);
@@ -221,7 +230,9 @@ mod tests {
         let uncovered = |shards: &[ShardId]| Err(IdError::Uncovered(shards.to_vec()));
         assert_eq!(resumed("only,0:0,1:9", ""), uncovered(&[2, 3]));
         assert_eq!(resumed("only,0:0,1:9", "shards=1,3"), uncovered(&[3]));
-        for bad in ["only", "only,0:1,only,0:2", "only,0:1,4:0"] {
+        let overlapping = resumed("only,0:1,1:2,only,1:3", "shards=0,1");
+        assert_eq!(overlapping, Err(IdError::Repeated(1)));
+        for bad in ["only", "only,0:1,4:0"] {
             assert_eq!(resumed(bad, "shards=0"), Err(IdError::Malformed), "{bad}");
         }
     }
