@@ -50,7 +50,7 @@ enum Command {
     /// Drive an etcd cluster directly over gRPC, and print a report.
     EtcdBench(etcd::Args),
     /// Measure every peer and Phalanx in turns and print the ratios.
-    Compare(compare::Args),
+    Compare(Box<compare::Args>),
 }
 
 #[derive(Debug, clap::Args)]
