@@ -25,10 +25,10 @@ pub fn required(record: &Record) -> u32 {
         || has_step_id
         || erasure::is_in(record)
         || kind == erasure::PURGE_REQUEST_TYPE
-        || calls::is_in(record)
+        || record.stream.partition().is_some()
         || schedule_id::group(&record.stream).is_some()
         || group::members(record) > 0
-        || record.stream.partition().is_some()
+        || calls::is_in(record)
         || effects::section(record).is_ok_and(|section| names_partition(&section))
     {
         3
