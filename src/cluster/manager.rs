@@ -240,6 +240,11 @@ impl ClusterManager {
         self.node.member_ids()
     }
 
+    /// This node's `cluster.replication_factor`.
+    pub(crate) fn replication_factor(&self) -> usize {
+        self.node.membership.replication_factor
+    }
+
     /// Gives `consent` once this node may found the shards of which it is to have a copy. `placed` has their
     /// voters, by shard.
     pub async fn bootstrap(
@@ -368,7 +373,9 @@ impl ClusterManager {
 
     /// Looks every `interval`, and sooner while there is something to do, until it is dropped.
     pub async fn sync_membership(self: Arc<Self>, router: Router, interval: Duration) {
-        self.sync.sync_membership(router, interval).await;
+        // Concurrently, because a look at the membership may itself wait for an election.
+        let misses = Box::pin(self.sync.discovery.follow_misses());
+        tokio::join!(self.sync.sync_membership(router, interval), misses);
     }
 
     /// Which of these shards count no copy of this node any more, by whose word, and where that leader's log
@@ -469,7 +476,11 @@ impl ClusterManager {
                 if request == protocol::WITH_DAMAGE {
                     self.sync.heard_of_damage.store(true, Ordering::Release);
                 }
-                protocol::node_view(&self.node.node_view(), self.node.peers.protocol(from))
+                let view = match protocol::read_about_shards(request) {
+                    Some(shards) => self.node.view_about(&shards),
+                    None => self.node.node_view(),
+                };
+                protocol::node_view(&view, self.node.peers.protocol(from))
             }
         };
         answer.map_err(|error| error.to_string())

@@ -5,6 +5,8 @@
 //! members only, and the loads of the members differ by at most one.
 
 mod alone;
+mod few_shards;
+mod growth;
 mod haste;
 mod join;
 mod leave;
