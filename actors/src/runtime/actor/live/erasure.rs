@@ -29,7 +29,7 @@ impl<A: Aggregate> Live<A> {
         };
         let planned = checked_effects(term, effects).and_then(|effects| {
             let sequence = self.folded.sequence + 1;
-            let accepted = self.accepted(stream, term, vec![tombstone_event(sequence)]);
+            let accepted = self.accepted(stream, term, [tombstone_event(sequence)].into());
             if request.dry_run {
                 return Ok(Plan::Answer(Answer::Accepted(accepted)));
             }
