@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use phalanx_actors::Aggregate as _;
+use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Failure, FailureKind};
 use tokio::time::Instant;
@@ -51,8 +52,8 @@ impl Router {
         }
     }
 
-    /// As [`Self::check_id`], and likewise any transaction. The leader's format gate would refuse them too, but
-    /// only after a wait, and without naming the member.
+    /// As [`Self::check_id`], and likewise any transaction or erasure. The leader's format gate would refuse
+    /// them too, but only after a wait, and without naming the member.
     pub(super) fn check_members(
         &self,
         stream: &StreamName,
@@ -60,6 +61,9 @@ impl Router {
     ) -> Result<(), Failure> {
         match question {
             OperationRef::Transaction(_) => self.refuse_beside_older_member("transactions"),
+            OperationRef::Command(it) if it.is_internal && it.request.command == ERASE_COMMAND => {
+                self.refuse_beside_older_member("erasures")
+            }
             _ => self.check_id(stream),
         }
     }

@@ -55,6 +55,8 @@ fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stor
             });
         }
     }
+    let refused = cluster.ask(1, &erase(""));
+    assert!(refused.text().contains("node 3"), "{}", refused.text());
     let refused = cluster.ask(1, &erase("?delay=0"));
     assert!(refused.text().contains("format 3"), "{}", refused.text());
     for aggregate in PERSON {
