@@ -157,6 +157,8 @@ pub(super) fn is_visible(stream: &StreamName) -> bool {
 pub(crate) struct Erasures {
     /// When each was erased.
     pub(super) times_us: BTreeMap<StreamName, i64>,
+    /// For those that this timeline has not erased, a timeline that has.
+    pub(super) other_timelines: HashMap<StreamName, u64>,
     /// Other timelines' erasures up to this time were undone when this one, or an ancestor, was restored.
     pub(super) undone_until_us: Option<i64>,
     /// The notes that cannot be read.
@@ -169,6 +171,7 @@ impl Erasures {
         let own = Notes::read(store, timeline).await?;
         let mut erasures = Self {
             times_us: BTreeMap::new(),
+            other_timelines: HashMap::new(),
             undone_until_us: own.undone_until_us,
             damaged: Vec::new(),
         };
@@ -176,17 +179,19 @@ impl Erasures {
         for other in Manifest::list(store).await? {
             if other != timeline {
                 let notes = Notes::read(store, other).await?;
-                erasures.add(notes, erasures.undone_until_us);
+                erasures.add(notes, Some(other));
             }
         }
         Ok(erasures)
     }
 
-    fn add(&mut self, notes: Notes, after_us: Option<i64>) {
+    fn add(&mut self, notes: Notes, other_timeline: Option<u64>) {
+        let after_us = other_timeline.and(self.undone_until_us);
         for tombstone in notes.tombstones {
-            if Some(tombstone.time_us) > after_us {
-                let entry = self.times_us.entry(tombstone.stream);
-                entry.or_insert(tombstone.time_us);
+            if Some(tombstone.time_us) > after_us && !self.contains(&tombstone.stream) {
+                let other = other_timeline.map(|timeline| (tombstone.stream.clone(), timeline));
+                self.other_timelines.extend(other);
+                self.times_us.insert(tombstone.stream, tombstone.time_us);
             }
         }
         self.damaged.extend(notes.damaged);

@@ -4,7 +4,7 @@
 //! tombstone is not among them gets a new one, and the restored cluster hides and purges it like any other. Its
 //! `erase` hook cannot run, so its claims are released here.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
@@ -32,12 +32,22 @@ pub(crate) struct ErasureReport {
     pub(crate) erased: u64,
     /// Those of them that were erased after the cut, or in another timeline.
     pub(crate) erased_later: u64,
+    /// Those of the latter that have events in the cut, so the restored state lacks what they held.
+    pub(crate) withheld: Vec<Withheld>,
     pub(crate) undone: u64,
     pub(crate) released_claims: u64,
     /// Commands and calls that were pending at the cut, and whose bodies are purged.
     pub(crate) lost_effects: u64,
     /// The notes of tombstones that could not be read.
     pub(crate) damaged_notes: Vec<String>,
+}
+
+/// An aggregate that exists at the cut, and that a later erasure hides.
+#[derive(Debug, Serialize)]
+pub(crate) struct Withheld {
+    pub(crate) aggregate: String,
+    /// Where it was erased, unless that is the restored timeline.
+    pub(crate) other_timeline: Option<u64>,
 }
 
 /// An erased stream, as far as the cut has been read.
@@ -74,6 +84,7 @@ struct Held {
 #[derive(Debug)]
 pub(in crate::backup) struct ErasedAggregates {
     streams: BTreeMap<StreamName, Erased>,
+    other_timelines: HashMap<StreamName, u64>,
     undone: HashSet<StreamName>,
     undone_until_us: Option<i64>,
     claims: BTreeMap<StreamName, Held>,
@@ -89,6 +100,7 @@ impl ErasedAggregates {
         let streams = streams.map(|(stream, time_us)| (stream, Erased::at(time_us)));
         Self {
             streams: streams.collect(),
+            other_timelines: erasures.other_timelines,
             undone: HashSet::new(),
             undone_until_us: erasures.undone_until_us,
             claims: BTreeMap::new(),
@@ -236,9 +248,16 @@ impl ErasedAggregates {
 
     pub(in crate::backup) fn report(&self) -> ErasureReport {
         let later = self.without_tombstone().map(|(stream, _)| stream);
+        let withheld = (self.without_tombstone())
+            .filter(|(stream, erased)| erased.sequence > 0 && is_visible(stream))
+            .map(|(stream, _)| Withheld {
+                aggregate: stream.to_string(),
+                other_timeline: self.other_timelines.get(stream).copied(),
+            });
         ErasureReport {
             erased: count_visible(self.streams.keys()),
             erased_later: count_visible(later),
+            withheld: withheld.collect(),
             undone: count_visible(self.undone.iter()),
             released_claims: self.released().count() as u64,
             lost_effects: self.lost_effects.len() as u64,

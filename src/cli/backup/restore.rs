@@ -1,5 +1,6 @@
 //! `phalanx restore`: fills a node's empty data directory from a backup, and prints the cut.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,6 +12,9 @@ use crate::backup::{self, ErasureReport, RestoreOptions, Restored};
 use crate::cli::{self, output, table};
 use crate::settings::Settings;
 use crate::settings::values::store_address::StoreAddress;
+
+/// How many aggregates a warning names. `--json` has all.
+const NAMED_AGGREGATES: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(
@@ -90,6 +94,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
             report.erased
         ));
     }
+    warn_of_withheld(report);
     if report.lost_effects > 0 {
         cli::settings::warn(&format!(
             "pending commands and calls of erased aggregates that will not be sent, because their bodies are \
@@ -102,6 +107,30 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
             "{}. The aggregates that it names may be back; erase them again",
             output::printable(damage)
         ));
+    }
+}
+
+fn warn_of_withheld(report: &ErasureReport) {
+    let mut by_timeline: BTreeMap<Option<u64>, Vec<&str>> = BTreeMap::new();
+    for withheld in &report.withheld {
+        let names = by_timeline.entry(withheld.other_timeline).or_default();
+        names.push(&withheld.aggregate);
+    }
+    for (timeline, names) in by_timeline {
+        let mut list = names[..names.len().min(NAMED_AGGREGATES)].join(", ");
+        if names.len() > NAMED_AGGREGATES {
+            write!(list, " and {} more", names.len() - NAMED_AGGREGATES).ok();
+        }
+        cli::settings::warn(&match timeline {
+            None => format!(
+                "these aggregates exist in the restored state, but were erased later, so what they held then \
+                 (a balance, say) is missing: {list}. Until their purge, `restore --undo-erasures` keeps them"
+            ),
+            Some(timeline) => format!(
+                "these aggregates are missing because timeline {timeline} has erased them: {list}. If that was \
+                 a drill, delete the backup's folder timeline-{timeline} and restore again"
+            ),
+        });
     }
 }
 
@@ -161,6 +190,10 @@ fn describe(restored: &Restored, settings: &Settings) -> String {
         Ok(StoreAddress::Postgres(_))
     ) {
         text += "- give it a PostgreSQL database without the original's schema `phalanx`\n";
+    }
+    if !settings.backup.url.trim().is_empty() {
+        text += "- for a drill, do not use the original's backup.url: the drill's erasures would apply to every \
+                 restore from there\n";
     }
     text += "- start it, and add empty nodes with `phalanx cluster join`\n\
              - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) \

@@ -114,6 +114,11 @@ fn an_earlier_point_keeps_the_aggregate_erased_and_frees_its_claim() {
         let report = restored(&setup, &site, &["--point", target, "--shards", shards]);
         assert_eq!(report["erased_later"], 1, "{report}");
         assert_eq!(report["released_claims"], claims, "{report}");
+        let withheld = match target {
+            "before" => json!([{"aggregate": "customer/ada", "other_timeline": null}]),
+            _ => json!([]),
+        };
+        assert_eq!(report["withheld"], withheld);
         let mut node = setup.start();
         let mut http = node.client();
         assert!(is_ada_erased(&mut http));
@@ -207,6 +212,51 @@ fn a_restored_cluster_purges_its_own_timeline_and_names_the_other() {
     fs::remove_dir_all(site.store.join("timeline-0")).unwrap();
     wait_for_only(&mut http, &[]);
     assert!(!holds(&site.store, "name of ada") && holds(&site.store, "name of bob"));
+}
+
+#[test]
+fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    erase_ada(&mut node.client());
+    drop(node);
+
+    let drill = small(site.node("drill"));
+    let ran = restore(&drill, &site.url, &["--point", "before"]);
+    assert!(ran.err.contains("is missing: customer/ada."), "{ran:?}");
+    assert!(ran.ok().contains("for a drill"));
+    let node = drill.start();
+    let mut http = node.client();
+    client::store(
+        &mut http,
+        &Request::new("POST", "/v1/aggregates/customer/bob/erase"),
+    );
+    point(&mut http, "drilled");
+    drop(node);
+
+    let ran = restore(&small(site.plain("b")), &site.url, &["--timeline", "0"]);
+    ran.fails(0, "has erased them: customer/bob. If that was a drill");
+    assert!(!ran.err.contains("customer/ada"), "{ran:?}");
+}
+
+#[test]
+fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
+    let site = Site::new();
+    let node = small(site.node("a")).start();
+    let mut http = node.client();
+    let later = format!("{ADA}/commands/RegisterCustomer?delay=30d");
+    let later = Request::post(&later, r#"{"name": "a", "email": "a@example.com"}"#);
+    assert_eq!(http.send_until_answered(&later).status, 202);
+    erase_ada(&mut http);
+    purge(&mut http);
+    wait_for_only(&mut http, &[]);
+    drop(node);
+
+    let setup = small(site.plain("b")).set("CLUSTER__SHARDS", 3);
+    restored(&setup, &site, &["--shards", "3"]);
+    let node = setup.start();
+    let progress = (node.client()).send_until_answered(&Request::get("/v1/erasures"));
+    assert_eq!(progress.json()["erased"], 1);
 }
 
 #[test]
