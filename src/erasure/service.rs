@@ -159,7 +159,7 @@ impl Service {
         while let Some(page) = awaiting.next_page().await? {
             for erased in page {
                 newest = newest.max(Some(erased.position));
-                aggregates += u64::from(erased.stream.aggregate_type() != SCHEDULE_TYPE);
+                aggregates += as_aggregates(&erased);
             }
         }
         if let Some(through) = newest {
@@ -206,23 +206,31 @@ impl Service {
     async fn progress(&self, shard: ShardId, timeout: Duration) -> Result<ShardProgress, Failure> {
         let request = request::load(self, shard).await?;
         let mut progress = ShardProgress::default();
+        let (mut is_due, mut is_blocked) = (false, false);
         let mut awaiting = Awaiting::new(&self.journal, shard);
         while let Some(page) = awaiting.next_page().await? {
             for erased in page {
                 if !request.includes(&erased) {
-                    progress.erased += 1;
+                    progress.erased += as_aggregates(&erased);
                 } else if has_effects(&self.journal, shard, &erased.stream).await? {
-                    progress.blocked += 1;
+                    progress.blocked += as_aggregates(&erased);
+                    is_blocked = true;
                 } else {
-                    progress.due += 1;
+                    progress.due += as_aggregates(&erased);
+                    is_due = true;
                 }
             }
         }
         progress.waiting_for = completion::obstacles(self, shard, u64::MAX, timeout).await?;
-        (progress.waiting_for).extend((progress.due > 0).then_some(Obstacle::Purge));
-        (progress.waiting_for).extend((progress.blocked > 0).then_some(Obstacle::Effects));
+        (progress.waiting_for).extend(is_due.then_some(Obstacle::Purge));
+        (progress.waiting_for).extend(is_blocked.then_some(Obstacle::Effects));
         Ok(progress)
     }
+}
+
+/// What the stream adds to a count of aggregates: a schedule is part of its target.
+fn as_aggregates(erased: &ErasedStream) -> u64 {
+    u64::from(erased.stream.aggregate_type() != SCHEDULE_TYPE)
 }
 
 impl LeaderService for Service {

@@ -95,7 +95,7 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// # Errors
     /// Why it must stay. A client gets that as the `detail` of the problem `erasure-refused`.
     fn erase(_state: &Self::State, _effects: &mut Effects<'_, Self>) -> Result<(), &'static str> {
-        Err("aggregates of this type cannot be erased")
+        Err(crate::format::erasure::NOT_ERASABLE)
     }
 
     /// The upcasters that convert stored events to their current form: one chain for each event type whose

@@ -33,6 +33,8 @@ pub const ERASED_EVENT: &str = "Erased";
 pub const ERASED_CODE: &str = "aggregate-erased";
 /// The rejection of an erasure that the aggregate refuses.
 pub const REFUSED_CODE: &str = "erasure-refused";
+/// The reason with which a type that has no `erase` function refuses.
+pub const NOT_ERASABLE: &str = "aggregates of this type cannot be erased";
 /// The rejection of an effect that would erase an aggregate without events.
 pub const NOT_FOUND_CODE: &str = "aggregate-not-found";
 /// The hidden type that holds a shard's running purge.

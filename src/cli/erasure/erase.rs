@@ -1,6 +1,7 @@
 //! `phalanx erase`: erases one aggregate, now or later, or shows whether it is purged.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 use phalanx_actors::format::erasure::REFUSED_CODE;
@@ -10,6 +11,7 @@ use serde::Deserialize;
 use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, obstacles};
 use crate::cli::entity::{self, aggregate_path, encoded};
 use crate::cli::output::printable;
+use crate::util::duration;
 
 /// For the erasure's effects: a purge that starts before a cascade has arrived does not cover it.
 const EFFECTS_WAIT: &str = "5s";
@@ -27,8 +29,8 @@ pub(crate) struct Erase {
     #[arg(long, group = "mode", value_name = "TIME")]
     at: Option<String>,
     /// Erase it after this time, as in 30m or 7d
-    #[arg(long, group = "mode", value_name = "DURATION")]
-    delay: Option<String>,
+    #[arg(long, group = "mode", value_name = "DURATION", value_parser = duration::parse_argument)]
+    delay: Option<Duration>,
     /// Erase nothing; show what the purge of the erased aggregate waits for
     #[arg(long, group = "mode")]
     status: bool,
@@ -64,13 +66,13 @@ impl Erase {
         let (stream, connection) = (&self.stream, &self.connection);
         let erase =
             |query: &str| connection.post(&aggregate_path(stream, &format!("/erase?{query}")));
-        let at = self.at.as_deref().map(|time| ("at", time));
-        let delay = self.delay.as_deref().map(|time| ("delay", time));
+        let at = self.at.clone().map(|time| ("at", time));
+        let delay = (self.delay).map(|delay| ("delay", format!("{}ms", delay.as_millis())));
         if self.status {
             let answer = connection.get(&aggregate_path(stream, "/erasure"));
             connection.show(answer, |status: Status| status.render(stream))
         } else if self.dry_run {
-            let text = format!("{stream} can be erased; nothing was stored");
+            let text = format!("erasing {stream} would succeed; nothing was stored");
             connection.show(erase("dry_run=true"), |_: Erased| (text, 0))
         } else if let Some((name, time)) = at.or(delay) {
             let answer = erase(&format!("{name}={}", encoded(time.trim())));
@@ -85,7 +87,7 @@ impl Erase {
 impl Erased {
     fn render(self, stream: &StreamName) -> (String, u8) {
         let mut text = format!(
-            "{stream} is erased; the next purge removes its data, and `phalanx purge` starts one now"
+            "{stream} is erased; --status shows whether its data is purged, and `phalanx purge` starts a purge now"
         );
         let rejections = self.outcome.map(|it| it.rejections).unwrap_or_default();
         let is_refused = rejections.iter().any(|code| code == REFUSED_CODE);
@@ -107,7 +109,7 @@ impl Scheduled {
     fn render(self, stream: &StreamName) -> (String, u8) {
         let (due, id) = (printable(&self.due), printable(&self.schedule_id));
         let text = format!(
-            "{stream} will be erased at {due}, if its type allows that then; the schedule is {id}"
+            "{stream} will be erased at {due}, if its type allows that then; DELETE /v1/scheduled/{id} cancels that"
         );
         (text, 0)
     }

@@ -79,8 +79,10 @@ impl Connection {
 /// The entries of `waiting_for`, with what the operator can do about those that may not end by themselves.
 fn obstacles(waiting_for: &[String]) -> String {
     let explain = |name: &String| match name.as_str() {
-        "effects" => "effects (see `phalanx effects list --parked`)".to_owned(),
-        _ if name.starts_with("timeline-") => format!("{name} (delete that folder of the backup)"),
+        "effects" => "effects (parked or paused? See `phalanx effects list`)".to_owned(),
+        _ if name.starts_with("timeline-") => format!(
+            "{name} (another cluster's backup: delete that folder only if that cluster is gone for good)"
+        ),
         _ => name.clone(),
     };
     let names: Vec<String> = waiting_for.iter().map(explain).collect();

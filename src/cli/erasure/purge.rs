@@ -135,8 +135,9 @@ mod tests {
         };
         assert_eq!(
             progress.describe(""),
-            "3 of 8 shards are purged; waiting for effects (see `phalanx effects list --parked`), node-2, \
-             timeline-0 (delete that folder of the backup)\nleft for the next purge: 1 aggregate"
+            "3 of 8 shards are purged; waiting for effects (parked or paused? See `phalanx effects list`), node-2, \
+             timeline-0 (another cluster's backup: delete that folder only if that cluster is gone for good)\n\
+             left for the next purge: 1 aggregate"
         );
     }
 }

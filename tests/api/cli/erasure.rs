@@ -58,7 +58,8 @@ fn a_refusal_or_a_wrong_argument_erases_nothing_and_says_why() {
         ("erase account/a", 1, "the account is open"),
         ("erase account/a --dry-run", 1, "erasure-refused"),
         ("erase account/b", 1, "aggregate-not-found"),
-        ("erase account/a --delay soon", 1, "such as 250ms"),
+        ("erase account/a --delay soon", 2, "such as 500ms"),
+        ("erase account/b --delay 60", 1, "aggregate-not-found"),
         ("erase account", 2, "TYPE/ID"),
         (
             "erase account/a --dry-run --delay 1d",

@@ -44,7 +44,6 @@ fn a_scheduled_erasure_has_the_reply_of_an_immediate_one() {
     assert_eq!(refusals(), Some(0.0));
     for (request, code) in [
         (erase("account/open", "?delay=1ms"), "erasure-refused"),
-        (erase("account/none", "?delay=1ms"), "aggregate-not-found"),
         (
             erase("account/a", "?delay=1ms").header("If-Match", "\"1\""),
             "sequence-mismatch",
@@ -70,6 +69,25 @@ fn a_scheduled_erasure_has_the_reply_of_an_immediate_one() {
         410,
         "aggregate-erased",
     );
+}
+
+#[test]
+fn an_erasure_that_can_never_succeed_is_not_scheduled() {
+    let fixture = Fixture::new();
+    let mut http = fixture.node.client();
+    let start = json!({"from": "a", "to": "b", "amount_cents": 1}).to_string();
+    client::store(
+        &mut http,
+        &Request::command("transfer", "t", "StartTransfer", start),
+    );
+    for (aggregate, status, code) in [
+        ("account/none", 404, "aggregate-not-found"),
+        ("transfer/t", 409, "erasure-refused"),
+    ] {
+        let answer = http.send_until_answered(&erase(aggregate, "?delay=1d"));
+        assert_problem(&answer, status, code);
+    }
+    assert_eq!(ok(&http.get("/v1/scheduled"))["schedules"], json!([]));
 }
 
 #[test]

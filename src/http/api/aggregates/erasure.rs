@@ -7,10 +7,10 @@ use axum::extract::State;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode, request};
-use phalanx_actors::format::erasure::ERASE_COMMAND;
+use phalanx_actors::format::erasure::{ERASE_COMMAND, NOT_ERASABLE};
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::request::{Accepted, Answer, FailureKind};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -150,6 +150,7 @@ async fn erase(
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {
         app.router.require_format_3().await.map_err(Problem::from)?;
+        Box::pin(refuse_impossible(&app, &command)).await?;
         return Box::pin(command.schedule(&app, when)).await;
     }
     command.envelope = CommandEnvelope::erase(command.envelope.request);
@@ -176,6 +177,23 @@ async fn erase(
         None => reply,
         Some(settled) => reply.map(|body| Content(wait::added_to(&body, &settled).into())),
     })
+}
+
+/// Refuses to schedule the erasure of an id without events, or of a type that never allows one.
+async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> {
+    let dry_run = CommandEnvelope::erase(CommandRequest {
+        dry_run: true,
+        idempotency_key: None,
+        precondition: Precondition::Any,
+        ..command.envelope.request.clone()
+    });
+    let within = app.limits.answer_within();
+    match app.router.submit(&command.stream, &dry_run, within).await? {
+        Answer::Accepted(_) => Ok(()),
+        // Its state may allow the erasure by then.
+        Answer::Rejected { detail, .. } if detail != NOT_ERASABLE => Ok(()),
+        other => Err(erasure_refusal(other)),
+    }
 }
 
 /// Neither an erasure nor a purge may ignore a body such as `{"dry_run": true}`.
