@@ -358,7 +358,10 @@ mod tests {
             told.to_string().ends_with("no answer within 50ms"),
             "{told}"
         );
-        drop(listener);
+        // Bound, but not listening. A dropped listener can live on in a child that another test has just forked.
+        let bound = tokio::net::TcpSocket::new_v4().unwrap();
+        bound.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = format!("http://{}", bound.local_addr().unwrap());
         let told = get(&url, "/x", PATIENCE).unwrap_err().to_string();
         assert!(told.contains("refused") && told.contains("--url"), "{told}");
     }
