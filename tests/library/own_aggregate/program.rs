@@ -30,7 +30,7 @@ enum GuestListCommand {
     InviteGuest { name: String },
 }
 
-/// What happened: past tense. These are stored for ever.
+/// What happened: past tense. These are stored, and never edited.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 enum GuestListEvent {
     /// The list was opened.
