@@ -9,5 +9,6 @@ pub mod import;
 pub(crate) mod metrics;
 pub mod ports;
 pub mod refresh;
+pub(crate) mod rules;
 mod snapshots;
 pub mod verify;

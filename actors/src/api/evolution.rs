@@ -553,10 +553,3 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
 pub fn needs_newer_build(reason: &str) -> bool {
     reason.contains("a newer build wrote it")
 }
-
-/// The version that snapshots and state hashes of `A` carry: its `STATE_SCHEMA_VERSION`, unless the state has
-/// had another shape under that.
-pub(crate) fn state_version<A: Aggregate>() -> u16 {
-    let translated = schema_of::<A>().translation.state_version();
-    translated.unwrap_or(A::STATE_SCHEMA_VERSION)
-}

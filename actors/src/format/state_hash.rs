@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::codec::CodecError;
 use super::payload::Encoding;
 use crate::api::aggregate::Aggregate;
-use crate::api::evolution::state_version;
 use crate::replay::fold::guarded;
+use crate::replay::rules::{Native, Rules};
 
 /// Bytes of state that a record may cost, on average.
 const BYTES_PER_RECORD: usize = 256;
@@ -34,7 +34,12 @@ impl StateHash {
     /// # Errors
     /// When the state cannot be represented.
     pub fn of<A: Aggregate>(state: &A::State) -> Result<Self, CodecError> {
-        Ok(Self::of_bytes(state_version::<A>(), &encode(state, 0)?))
+        Self::by(&Native::<A>::new(), state)
+    }
+
+    pub(crate) fn by<R: Rules>(rules: &R, state: &R::State) -> Result<Self, CodecError> {
+        let bytes = rules.state_bytes(state, 0)?;
+        Ok(Self::of_bytes(rules.state_version(), &bytes))
     }
 
     fn of_bytes(state_version: u16, bytes: &[u8]) -> Self {
@@ -76,26 +81,28 @@ impl Hasher {
     }
 
     /// The hash of a state that a record led to; `None` when it is not due, or cannot be taken.
-    pub(crate) fn next<A: Aggregate>(&mut self, state: &A::State) -> Option<StateHash> {
+    pub(crate) fn next<R: Rules>(&mut self, rules: &R, state: &R::State) -> Option<StateHash> {
         self.saved = self.saved.saturating_add(BYTES_PER_RECORD);
         if self.saved < self.last {
             return None;
         }
         self.saved = 0;
-        let bytes = guarded(|| encode(state, self.last).map_err(|error| error.to_string())).ok()?;
+        let bytes = guarded(|| Ok(rules.state_bytes(state, self.last).ok())).ok()??;
         self.last = bytes.len();
-        let version = *self.state_version.get_or_insert_with(state_version::<A>);
+        let version = *self
+            .state_version
+            .get_or_insert_with(|| rules.state_version());
         Some(StateHash::of_bytes(version, &bytes))
     }
 }
 
 /// The size of a state's encoding; 0 if it has none.
-pub(crate) fn encoded_len<S: Serialize>(state: &S) -> usize {
-    guarded(|| encode(state, 0).map_err(|error| error.to_string())).map_or(0, |bytes| bytes.len())
+pub(crate) fn encoded_len<R: Rules>(rules: &R, state: &R::State) -> usize {
+    guarded(|| Ok(rules.state_bytes(state, 0).map_or(0, |bytes| bytes.len()))).unwrap_or(0)
 }
 
 /// The bytes are never decoded, so it does not matter whether they could be.
-fn encode<S: Serialize>(state: &S, capacity: usize) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn encode<S: Serialize>(state: &S, capacity: usize) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::with_capacity(capacity.max(64));
     if Encoding::Bincode.append(&mut bytes, state).is_err() {
         bytes.clear();

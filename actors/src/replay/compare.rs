@@ -5,24 +5,23 @@
 //! history fails only that request and says nothing about the aggregate.
 //!
 //! Invariant: the two histories differ only because of the inserted events. Recorded events are
-//! derived again ([`Aggregate::reconsider`]) from the first insertion on, never before it.
+//! derived again ([`Rules::evolve_reconsidered`]) from the first insertion on, never before it.
 
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
-use super::fold::{self, Bound, CHUNK, Folded, LoadError};
+use super::fold::{self, Bound, CHUNK, LoadError, Replayed};
 use super::history::Compared;
 use super::ports::{self, Journal};
-use crate::api::aggregate::Aggregate;
+use super::rules::{RuleError, Rules};
 use crate::api::evolution::Upcast;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{EventView, Failure, FailureKind, StateView};
 use crate::format::record::{Record, RecordView};
-use crate::format::variant;
 
 mod request;
 
-pub(crate) use self::request::{parse, parse_event};
+pub(crate) use self::request::{parse, parse_event, parse_variant};
 
 /// So many events are named between two moments, and no more but for the parts of one that was split;
 /// the history shows all of them.
@@ -39,10 +38,10 @@ pub(crate) struct Inserted<E> {
 }
 
 /// A history with insertions, folded beside the recorded one.
-#[derive(Debug)]
-pub(crate) struct Line<A: Aggregate> {
-    pub(crate) state: A::State,
-    waiting: Peekable<IntoIter<Inserted<A::Event>>>,
+pub(crate) struct Line<R: Rules> {
+    rules: R,
+    pub(crate) state: R::State,
+    waiting: Peekable<IntoIter<Inserted<R::Event>>>,
     added: u64,
 }
 
@@ -54,16 +53,18 @@ pub(crate) struct Broken {
     reason: String,
 }
 
-impl<A: Aggregate> Line<A> {
+impl<R: Rules> Line<R> {
     /// A line that leaves the recorded one after `sequence` events in this state, before the first of
     /// the insertions. Those at one place stay in their order.
     pub(crate) fn new(
-        state: A::State,
+        rules: R,
+        state: R::State,
         sequence: u64,
-        mut inserted: Vec<Inserted<A::Event>>,
+        mut inserted: Vec<Inserted<R::Event>>,
     ) -> Result<Self, Broken> {
         inserted.sort_by_key(|insertion| insertion.after_sequence);
         let mut line = Self {
+            rules,
             state,
             waiting: inserted.into_iter().peekable(),
             added: 0,
@@ -73,32 +74,24 @@ impl<A: Aggregate> Line<A> {
     }
 
     /// Folds what is recorded at a place, derived again, and what was inserted behind it.
-    pub(crate) fn step(&mut self, sequence: u64, recorded: &[A::Event]) -> Result<(), Broken> {
-        let state = &mut self.state;
-        fold::guarded(|| {
-            for event in recorded {
-                let event = A::reconsider(state, event);
-                A::evolve(state, &event);
-            }
-            Ok(())
-        })
-        .map_err(|reason| Broken {
-            at: Err(sequence),
-            reason,
-        })?;
+    pub(crate) fn step(&mut self, sequence: u64, recorded: &[R::Event]) -> Result<(), Broken> {
+        fold::guarded(|| Ok(self.rules.evolve_reconsidered(&mut self.state, recorded)?)).map_err(
+            |reason| Broken {
+                at: Err(sequence),
+                reason,
+            },
+        )?;
         self.insert(sequence)
     }
 
     fn insert(&mut self, sequence: u64) -> Result<(), Broken> {
         while let Some(insertion) = self.waiting.next_if(|i| i.after_sequence == sequence) {
-            let state = &mut self.state;
-            fold::guarded(|| {
-                A::evolve(state, &insertion.event);
-                Ok(())
-            })
-            .map_err(|reason| Broken {
-                at: Ok(insertion.place),
-                reason,
+            let event = std::slice::from_ref(&insertion.event);
+            fold::guarded(|| Ok(self.rules.evolve(&mut self.state, event)?)).map_err(|reason| {
+                Broken {
+                    at: Ok(insertion.place),
+                    reason,
+                }
             })?;
             self.added += 1;
         }
@@ -106,7 +99,7 @@ impl<A: Aggregate> Line<A> {
     }
 
     /// An insertion that no recorded event came before.
-    pub(crate) fn left_over(&mut self) -> Option<&Inserted<A::Event>> {
+    pub(crate) fn left_over(&mut self) -> Option<&Inserted<R::Event>> {
         self.waiting.peek()
     }
 }
@@ -130,21 +123,28 @@ impl From<Broken> for Failure {
 
 /// The state as it is, and as it would be with these events; `None` when nothing has happened to the
 /// aggregate.
-pub(crate) async fn what_if<A: Aggregate>(
+pub(crate) async fn what_if<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    inserted: Vec<Inserted<A::Event>>,
+    inserted: Vec<Inserted<R::Event>>,
 ) -> Result<Option<Compared>, Failure> {
     let first = inserted.iter().map(|insertion| insertion.after_sequence);
     let bound = Bound {
         sequence: first.min().unwrap_or(u64::MAX),
         ..Bound::NEWEST
     };
-    let loaded = fold::load::<A>(journal, shard, stream, bound).await;
+    let loaded = fold::replay(rules, journal, shard, stream, bound).await;
     let (mut actual, _) = loaded.map_err(|error| error.into_failure(stream))?;
-    let mut line = Line::<A>::new(actual.state.clone(), actual.sequence, inserted)?;
+    let mut line = Line::new(
+        rules.clone(),
+        actual.state.clone(),
+        actual.sequence,
+        inserted,
+    )?;
     walk(
+        rules,
         journal,
         shard,
         stream,
@@ -168,8 +168,8 @@ pub(crate) async fn what_if<A: Aggregate>(
             )
         });
     }
-    let before = view(shard, stream, &actual)?;
-    let state = fold::to_json(&line.state).map_err(|reason| {
+    let before = view(rules, shard, stream, &actual)?;
+    let state = rules.state_json(&line.state).map_err(|reason| {
         let detail = format!("the hypothetical state cannot be shown: {reason}");
         Failure::new(FailureKind::Hypothesis, detail)
     })?;
@@ -187,7 +187,8 @@ pub(crate) async fn what_if<A: Aggregate>(
 
 /// The states after `from` and after `to` events, or the newest where the history ends before; `None`
 /// when nothing has happened to the aggregate.
-pub(crate) async fn between<A: Aggregate>(
+pub(crate) async fn between<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
@@ -198,28 +199,28 @@ pub(crate) async fn between<A: Aggregate>(
         sequence: from,
         ..Bound::NEWEST
     };
-    let loaded = fold::load::<A>(journal, shard, stream, bound).await;
+    let loaded = fold::replay(rules, journal, shard, stream, bound).await;
     let (mut folded, _) = loaded.map_err(|error| error.into_failure(stream))?;
     if folded.sequence == 0 {
         return Ok(None);
     }
-    let before = view(shard, stream, &folded)?;
+    let before = view(rules, shard, stream, &folded)?;
     let mut events = Vec::new();
     let mut reached = from;
     // Upcasters may drop events, so one stretch need not fill the list.
     while folded.sequence == reached && reached < to && events.len() < MAX_EVENTS_BETWEEN {
         reached = to.min(reached.saturating_add(MAX_EVENTS_BETWEEN as u64));
-        let name = |sequence_number, recorded: &[A::Event]| {
+        let name = |sequence_number, recorded: &[R::Event]| {
             if events.len() < MAX_EVENTS_BETWEEN {
                 events.extend(recorded.iter().map(|event| EventView {
-                    event_type: variant::variant_name(event).unwrap_or_default().into(),
+                    event_type: rules.event_name(event).unwrap_or_default().into(),
                     sequence_number,
                     data: None,
                 }));
             }
             Ok(())
         };
-        walk(journal, shard, stream, &mut folded, reached, name).await?;
+        walk(rules, journal, shard, stream, &mut folded, reached, name).await?;
     }
     if folded.sequence == reached && reached < to {
         // The remaining events are not named, so the later state can start from a snapshot.
@@ -227,10 +228,10 @@ pub(crate) async fn between<A: Aggregate>(
             sequence: to,
             ..Bound::NEWEST
         };
-        let loaded = fold::load::<A>(journal, shard, stream, bound).await;
+        let loaded = fold::replay(rules, journal, shard, stream, bound).await;
         (folded, _) = loaded.map_err(|error| error.into_failure(stream))?;
     }
-    let after = view(shard, stream, &folded)?;
+    let after = view(rules, shard, stream, &folded)?;
     Ok(Some(Compared {
         before,
         after,
@@ -240,13 +241,14 @@ pub(crate) async fn between<A: Aggregate>(
 
 /// Folds on from `folded` to `until` events, and shows what is at each place to `see` before: one
 /// event, unless upcasters made several of it or none.
-async fn walk<A: Aggregate>(
+async fn walk<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    folded: &mut Folded<A>,
+    folded: &mut Replayed<R::State>,
     until: u64,
-    mut see: impl FnMut(u64, &[A::Event]) -> Result<(), Failure>,
+    mut see: impl FnMut(u64, &[R::Event]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     while folded.sequence < until {
         let records = journal
@@ -257,20 +259,16 @@ async fn walk<A: Aggregate>(
             if folded.sequence >= until {
                 return Ok(());
             }
-            let events = rest_of(record, folded).map_err(|error| error.into_failure(stream))?;
+            let events =
+                rest_of(rules, record, folded).map_err(|error| error.into_failure(stream))?;
             for (sequence, recorded) in events {
                 if sequence > until {
                     return Ok(());
                 }
                 let recorded = recorded.events();
                 see(sequence, recorded)?;
-                fold::guarded(|| {
-                    for event in recorded {
-                        A::evolve(&mut folded.state, event);
-                    }
-                    Ok(())
-                })
-                .map_err(|reason| LoadError::Fold { sequence, reason }.into_failure(stream))?;
+                fold::guarded(|| Ok(rules.evolve(&mut folded.state, recorded)?))
+                    .map_err(|reason| LoadError::Fold { sequence, reason }.into_failure(stream))?;
                 folded.position = record.first_position + (sequence - record.first_sequence);
                 folded.sequence = sequence;
                 folded.last_time_us = record.time_us;
@@ -286,11 +284,15 @@ async fn walk<A: Aggregate>(
 }
 
 /// What is recorded at a sequence number.
-type Place<A> = (u64, Upcast<<A as Aggregate>::Event>);
+type Place<R> = (u64, Upcast<<R as Rules>::Event>);
 
 /// The events of a record that are not folded yet, with their sequence numbers. The fold may stand
 /// within the record.
-fn rest_of<A: Aggregate>(record: &Record, folded: &Folded<A>) -> Result<Vec<Place<A>>, LoadError> {
+fn rest_of<R: Rules>(
+    rules: &R,
+    record: &Record,
+    folded: &Replayed<R::State>,
+) -> Result<Vec<Place<R>>, LoadError> {
     fold::check_not_erased(record)?;
     let broken = |reason: String| LoadError::Fold {
         sequence: record.first_sequence,
@@ -302,20 +304,22 @@ fn rest_of<A: Aggregate>(record: &Record, folded: &Folded<A>) -> Result<Vec<Plac
     }
     let events = fold::guarded(|| {
         let view = RecordView::open(&record.bytes).map_err(|error| error.to_string())?;
-        fold::decode_events::<A>(&view).map_err(|error| error.to_string())
+        rules.decode_all(&view).map_err(|error| error.to_string())
     });
     let numbered = (record.first_sequence..).zip(events.map_err(broken)?);
     Ok(numbered.filter(|(at, _)| *at >= expected).collect())
 }
 
-fn view<A: Aggregate>(
+fn view<R: Rules>(
+    rules: &R,
     shard: ShardId,
     stream: &StreamName,
-    folded: &Folded<A>,
+    folded: &Replayed<R::State>,
 ) -> Result<StateView, Failure> {
     let sequence = folded.sequence;
-    let state = fold::to_json(&folded.state)
-        .map_err(|reason| LoadError::Fold { sequence, reason }.into_failure(stream))?;
+    let state = rules
+        .state_json(&folded.state)
+        .map_err(|RuleError(reason)| LoadError::Fold { sequence, reason }.into_failure(stream))?;
     Ok(StateView {
         stream: stream.clone(),
         sequence_number: sequence,

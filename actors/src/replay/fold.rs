@@ -2,23 +2,26 @@
 //!
 //! Sequence numbers must be contiguous; a gap is corruption and is never skipped.
 
+mod typed;
+
 use std::any::Any;
+use std::borrow::{Borrow, BorrowMut};
+use std::cmp::Ordering;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::typed::{Folded, decode_events, load};
 use super::metrics::REPLAYED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
+use super::rules::Rules;
 use super::{builds, snapshots};
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution::{self, Upcast};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError, ValueType};
 use crate::format::erasure;
-use crate::format::payload::{self, Encoding};
-use crate::format::record::{Record, RecordView};
+use crate::format::record::Record;
 
 /// Records per read; between reads other tasks get their turn.
 pub(crate) const CHUNK: usize = 256;
@@ -79,126 +82,98 @@ pub(crate) fn check_not_erased(record: &Record) -> Result<(), LoadError> {
     })
 }
 
-/// A state and how far it was folded.
-#[derive(Debug)]
-pub struct Folded<A: Aggregate> {
-    /// The state.
-    pub state: A::State,
+/// A state and how far it was folded. Serialized, it is the content of a snapshot.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Replayed<S> {
     /// Number of events folded.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
     /// Position number of the last one; 0 before the first.
-    pub position: u64,
+    pub(crate) position: u64,
     /// When the last one was decided, in microseconds since the Unix epoch.
-    pub last_time_us: i64,
+    pub(crate) last_time_us: i64,
+    pub(crate) state: S,
 }
 
-impl<A: Aggregate> Default for Folded<A> {
-    fn default() -> Self {
+impl<S> Replayed<S> {
+    /// Before the first event.
+    pub(crate) fn new(state: S) -> Self {
         Self {
-            state: A::State::default(),
             sequence: 0,
             position: 0,
             last_time_us: i64::MIN,
+            state,
         }
     }
-}
 
-#[derive(Serialize)]
-struct SnapshotOut<'a, S> {
-    sequence: u64,
-    position: u64,
-    last_time_us: i64,
-    state: &'a S,
-}
-
-#[derive(Deserialize)]
-struct SnapshotIn<S> {
-    sequence: u64,
-    position: u64,
-    last_time_us: i64,
-    state: S,
-}
-
-impl<A: Aggregate> Folded<A> {
-    /// The stored form.
-    ///
-    /// # Errors
-    /// When the state would not be read back as it is.
-    pub fn to_snapshot(&self) -> Result<Vec<u8>, CodecError> {
-        let snapshot = SnapshotOut {
+    /// The stored form. Fails for a state that would not be read back as it is.
+    pub(crate) fn to_snapshot<R: Rules>(&self, rules: &R) -> Result<Vec<u8>, CodecError>
+    where
+        S: Borrow<R::State>,
+    {
+        let snapshot = Replayed {
             sequence: self.sequence,
             position: self.position,
             last_time_us: self.last_time_us,
-            state: &self.state,
+            state: self.state.borrow(),
         };
-        let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, &snapshot);
-        let read = |bytes: &[u8]| Ok(payload::decode::<SnapshotIn<A::State>>(bytes)?.state);
-        let version = evolution::state_version::<A>();
-        let mut sealed = codec::draft(ValueType::Snapshot, version, 64, |out| {
-            payload::append_checked(out, &self.state, write, read, payload::debug_eq)?;
-            Ok(())
-        })?;
+        let append = |out: &mut Vec<u8>| rules.append_snapshot(out, &snapshot);
+        let mut sealed = codec::draft(ValueType::Snapshot, rules.state_version(), 64, append)?;
         codec::finish(&mut sealed);
         Ok(sealed)
     }
 
-    /// Reads a snapshot; `None` when it is damaged, of another version or shape, or the domain's code fails
-    /// on it.
-    #[must_use]
-    pub fn from_snapshot(bytes: &[u8]) -> Option<Self> {
+    /// `None` when the snapshot is damaged, of another version or shape, or the domain's code fails on it.
+    pub(crate) fn from_snapshot(rules: &impl Rules<State = S>, bytes: &[u8]) -> Option<Self> {
         let (envelope, _) = builds::split(bytes);
         let (version, content) = codec::open(ValueType::Snapshot, envelope).ok()?;
-        if version != evolution::state_version::<A>() {
+        if version != rules.state_version() {
             return None;
         }
-        let read = || payload::decode(content).map_err(|error| error.to_string());
-        let snapshot: SnapshotIn<A::State> = guarded(read).ok()?;
-        Some(Self {
-            state: snapshot.state,
-            sequence: snapshot.sequence,
-            position: snapshot.position,
-            last_time_us: snapshot.last_time_us,
-        })
+        guarded(|| Ok(rules.read_snapshot(content).ok())).ok()?
     }
 
-    /// Folds a record that begins where the last one ended, up to `until` events in all.
-    ///
-    /// # Errors
-    /// A gap or an overlap, an event of an unknown shape, a panic in the domain's code, or an
-    /// [erased](LoadError::is_erased) stream. The state is unusable then.
-    pub fn fold(&mut self, record: &Record, until: u64) -> Result<(), LoadError> {
-        check_not_erased(record)?;
-        let broken = |reason: String| LoadError::Fold {
-            sequence: record.first_sequence,
-            reason,
-        };
-        let expected = self.sequence + 1;
-        if record.first_sequence > expected {
-            return Err(broken(format!("event {expected} is missing")));
+    /// Folds records that begin where the last one ended, up to `until` events in all. After an error the state
+    /// is unusable.
+    pub(crate) fn fold<R: Rules>(
+        &mut self,
+        rules: &R,
+        records: &[Record],
+        until: u64,
+    ) -> Result<(), LoadError>
+    where
+        S: BorrowMut<R::State>,
+    {
+        let mut reached = self.sequence;
+        for record in records {
+            check_follows(record, reached)?;
+            reached += u64::from(record.event_count);
         }
-        if record.first_sequence < expected {
-            return Err(broken(format!("event {} appears twice", self.sequence)));
-        }
-        guarded(|| self.fold_events(record, until)).map_err(broken)
-    }
-
-    fn fold_events(&mut self, record: &Record, until: u64) -> Result<(), String> {
-        let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-        let events = decode_events::<A>(&view).map_err(|e| e.to_string())?;
-        let numbers = (record.first_sequence..).zip(record.first_position..);
-        for ((sequence, position), upcast) in numbers.zip(&events) {
-            if sequence > until {
-                break;
+        rules.fold(self.state.borrow_mut(), records, until)?;
+        for record in records {
+            let count = u64::from(record.event_count).min(until.saturating_sub(self.sequence));
+            if count > 0 {
+                self.sequence += count;
+                self.position = record.first_position + (count - 1);
+                self.last_time_us = record.time_us;
             }
-            for event in upcast.events() {
-                A::evolve(&mut self.state, event);
-            }
-            self.sequence = sequence;
-            self.position = position;
-            self.last_time_us = record.time_us;
         }
         Ok(())
     }
+}
+
+/// Fails unless the record has the events that come after number `sequence`.
+fn check_follows(record: &Record, sequence: u64) -> Result<(), LoadError> {
+    check_not_erased(record)?;
+    let expected = sequence + 1;
+    let reason = match record.first_sequence.cmp(&expected) {
+        Ordering::Equal => return Ok(()),
+        Ordering::Greater => format!("event {expected} is missing"),
+        Ordering::Less => format!("event {sequence} appears twice"),
+    };
+    Err(LoadError::Fold {
+        sequence: record.first_sequence,
+        reason,
+    })
 }
 
 /// How far to fold: whichever comes first.
@@ -220,20 +195,18 @@ impl Bound {
 
 /// Loads a stream's state at a bound, from the last snapshot that is not beyond it; also gives the
 /// sequence number of that snapshot.
-///
-/// # Errors
-/// See [`LoadError`].
-pub async fn load<A: Aggregate>(
+pub(crate) async fn replay<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
     bound: Bound,
-) -> Result<(Folded<A>, u64), LoadError> {
-    let start = snapshots::nearest::<A>(journal, shard, stream, bound).await?;
+) -> Result<(Replayed<R::State>, u64), LoadError> {
+    let start = snapshots::nearest(rules, journal, shard, stream, bound).await?;
     if let Some(start) = start {
         let at = start.sequence;
         // The record that the snapshot ends in must be there, or the snapshot is of another world.
-        match resume(journal, shard, stream, start, bound).await {
+        match resume(rules, journal, shard, stream, start, bound).await {
             Ok(Some(folded)) => return Ok((folded, at)),
             Ok(None) => {}
             // Perhaps the snapshot does not fit the code any more; the events decide.
@@ -243,22 +216,23 @@ pub async fn load<A: Aggregate>(
             Err(error) => return Err(error),
         }
     }
-    let initial = guarded(|| Ok(Folded::default()));
+    let initial = guarded(|| Ok(Replayed::new(rules.initial())));
     let mut folded = initial.map_err(|reason| LoadError::Fold {
         sequence: 1,
         reason,
     })?;
-    fold_from_journal(journal, shard, stream, &mut folded, bound).await?;
+    fold_from_journal(rules, journal, shard, stream, &mut folded, bound).await?;
     Ok((folded, 0))
 }
 
-async fn resume<A: Aggregate>(
+async fn resume<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    mut start: Folded<A>,
+    mut start: Replayed<R::State>,
     bound: Bound,
-) -> Result<Option<Folded<A>>, LoadError> {
+) -> Result<Option<Replayed<R::State>>, LoadError> {
     let at = start.sequence;
     let covering = journal.fetch_stream(shard, stream, at, 1).await?;
     covering.iter().try_for_each(check_not_erased)?;
@@ -267,16 +241,17 @@ async fn resume<A: Aggregate>(
         tracing::warn!(%stream, "a snapshot does not match its stream; replaying from the start");
         return Ok(None);
     }
-    fold_from_journal(journal, shard, stream, &mut start, bound).await?;
+    fold_from_journal(rules, journal, shard, stream, &mut start, bound).await?;
     Ok(Some(start))
 }
 
 /// Folds what the journal has beyond `folded`, up to `bound`.
-async fn fold_from_journal<A: Aggregate>(
+async fn fold_from_journal<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    folded: &mut Folded<A>,
+    folded: &mut Replayed<R::State>,
     bound: Bound,
 ) -> Result<(), LoadError> {
     loop {
@@ -286,36 +261,23 @@ async fn fold_from_journal<A: Aggregate>(
         // Also where the bound lies before the first event.
         records.first().map_or(Ok(()), check_not_erased)?;
         let before = folded.sequence;
-        let mut is_done = ports::reached_end(&records, CHUNK);
-        for record in &records {
-            if folded.sequence >= bound.sequence || record.time_us > bound.time_us {
-                is_done = true;
-                break;
-            }
-            folded.fold(record, bound.sequence)?;
-        }
+        let mut reached = before;
+        let is_within = |record: &&Record| {
+            let is_within = reached < bound.sequence && record.time_us <= bound.time_us;
+            reached += u64::from(record.event_count);
+            is_within
+        };
+        let within = records.iter().take_while(is_within).count();
+        folded.fold(rules, &records[..within], bound.sequence)?;
         if folded.sequence > before {
             metrics::counter!(REPLAYED_EVENTS_TOTAL).increment(folded.sequence - before);
         }
-        if is_done {
+        if within < records.len() || ports::reached_end(&records, CHUNK) {
             return Ok(());
         }
         drop(records);
         tokio::task::yield_now().await;
     }
-}
-
-/// What a record's events are today: one entry for each that is stored, in order. A stub or a tombstone has none.
-///
-/// # Errors
-/// When one is of a newer schema version or of an unknown shape.
-pub fn decode_events<A: Aggregate>(
-    view: &RecordView<'_>,
-) -> Result<Vec<Upcast<A::Event>>, CodecError> {
-    if erasure::is_erased_version(view.event_schema_version) {
-        return Ok(Vec::new());
-    }
-    evolution::schema_of::<A>().decode_all(view)
 }
 
 /// A state as JSON.

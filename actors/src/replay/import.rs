@@ -2,19 +2,17 @@
 
 use serde_json::value::RawValue;
 
+use super::rules::Rules;
 use super::{compare, fold};
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::effects::{self, Section};
 use crate::format::lasting::Cause;
 use crate::format::record::{
-    CommandMetadata, Draft, EncodedEvents, FLAG_CREATED, FLAG_EFFECTS, FLAG_GENERATED_KEY,
-    RecordHead, RecordTrailer, flag_if,
+    CommandMetadata, Draft, FLAG_CREATED, FLAG_EFFECTS, FLAG_GENERATED_KEY, RecordHead,
+    RecordTrailer, flag_if,
 };
 use crate::format::state_hash::Hasher;
-use crate::format::variant;
 
 /// An event in JSON, in the current version of its type. Unknown texts are empty.
 #[derive(Debug)]
@@ -63,23 +61,25 @@ pub trait StreamImport {
     }
 }
 
-pub(crate) struct Importing<A: Aggregate> {
-    state: A::State,
+pub(crate) struct Importing<R: Rules> {
+    rules: R,
+    state: R::State,
     sequence: u64,
     hasher: Hasher,
 }
 
-impl<A: Aggregate> Default for Importing<A> {
-    fn default() -> Self {
+impl<R: Rules> Importing<R> {
+    pub(crate) fn new(rules: R) -> Self {
         Self {
-            state: A::State::default(),
+            state: rules.initial(),
+            rules,
             sequence: 0,
             hasher: Hasher::default(),
         }
     }
 }
 
-impl<A: Aggregate> StreamImport for Importing<A> {
+impl<R: Rules> StreamImport for Importing<R> {
     fn append(&mut self, foreign: &ForeignEvent<'_>) -> Result<Draft, Failure> {
         self.append_correlated(foreign, None)
     }
@@ -89,14 +89,14 @@ impl<A: Aggregate> StreamImport for Importing<A> {
         foreign: &ForeignEvent<'_>,
         correlation_id: Option<&str>,
     ) -> Result<Draft, Failure> {
-        let event = parse::<A>(foreign)?;
+        let mut events = [parse(&self.rules, foreign)?];
         self.sequence += 1;
         let draft = fold::guarded(|| {
-            A::evolve(&mut self.state, &event);
+            self.rules.evolve(&mut self.state, &events)?;
             let trailer = RecordTrailer {
                 circumstances: foreign.metadata,
                 request_id: None,
-                state: self.hasher.next::<A>(&self.state),
+                state: self.hasher.next(&self.rules, &self.state),
             };
             let created = flag_if(self.sequence == 1, FLAG_CREATED);
             let mut head = RecordHead {
@@ -114,7 +114,7 @@ impl<A: Aggregate> StreamImport for Importing<A> {
                 .filter(|given| *given != effects::correlation_id(&head, None))
                 .map(|given| correlated(foreign, given));
             head.flags |= flag_if(section.is_some(), FLAG_EFFECTS);
-            let events = EncodedEvents::new::<A>(evolution::schema_of::<A>(), &mut [event]);
+            let events = self.rules.encode(&mut events);
             let events = events.map_err(|(_, error)| error.to_string())?;
             let section = section.as_ref().map(|section| (section, None));
             Draft::build(&head, &events, trailer, None, section).map_err(|error| error.to_string())
@@ -147,20 +147,20 @@ fn correlated(foreign: &ForeignEvent<'_>, correlation_id: &str) -> Section {
     }
 }
 
-fn parse<A: Aggregate>(foreign: &ForeignEvent<'_>) -> Result<A::Event, Failure> {
+fn parse<R: Rules>(rules: &R, foreign: &ForeignEvent<'_>) -> Result<R::Event, Failure> {
     let name = foreign.event_type;
-    let names = variant::variant_names::<A::Event>().unwrap_or_default();
+    let names = rules.event_names();
     let malformed = |detail: String| Failure::new(FailureKind::MalformedBody, detail);
     if !names.contains(&name) {
         let known = names.join(", ");
         return Err(malformed(format!(
             "`{}` has no event `{name}`; it has {known}",
-            A::TYPE
+            rules.name()
         )));
     }
     let data = match foreign.data {
         Some(data) => data,
         None => serde_json::from_str("{}").map_err(|error| malformed(error.to_string()))?,
     };
-    compare::parse_event::<A>(name, data, "/data")
+    compare::parse_event(rules, name, data, "/data")
 }

@@ -4,15 +4,14 @@
 //! Invariants: past snapshots are added in order, so the last usable one shows how far they go; and
 //! nothing is saved after a state that differs from the hash which the leader recorded.
 
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 
-use super::fold::{CHUNK, Folded, LoadError, check_not_erased, guarded};
+use super::fold::{CHUNK, LoadError, Replayed, check_not_erased, guarded};
 use super::metrics::REFRESHED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
+use super::rules::Rules;
 use super::snapshots::{ends_in, is_trusted};
 use super::verify::{has_hash, recorded_hash};
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution::state_version;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 
@@ -88,12 +87,12 @@ impl Target {
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct Refresh<A: Aggregate> {
+pub(crate) struct Refresh<R: Rules> {
+    rules: R,
     target: Target,
     /// While the last usable past snapshot is searched: it is not behind this sequence number.
     search: Option<u64>,
-    folded: Folded<A>,
+    folded: Replayed<R::State>,
     /// Sequence number of the newest snapshot; 0 without a usable one.
     newest: u64,
     /// Sequence number from which the next past snapshot is due.
@@ -102,7 +101,16 @@ pub(crate) struct Refresh<A: Aggregate> {
     compares_hashes: bool,
 }
 
-impl<A: Aggregate> SnapshotRefresh for Refresh<A> {
+impl<R: Rules> Debug for Refresh<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Refresh")
+            .field("target", &self.target)
+            .field("sequence", &self.folded.sequence)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<R: Rules> SnapshotRefresh for Refresh<R> {
     fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
         match self.advance(journal) {
             Err(RefreshError::Load(error)) if error.is_erased() => Ok(false),
@@ -111,15 +119,16 @@ impl<A: Aggregate> SnapshotRefresh for Refresh<A> {
     }
 }
 
-impl<A: Aggregate> Refresh<A> {
-    pub(crate) fn new(target: Target) -> Self {
+impl<R: Rules> Refresh<R> {
+    pub(crate) fn new(rules: R, target: Target) -> Self {
         Self {
             search: Some(u64::MAX),
-            folded: Folded::default(),
+            folded: Replayed::new(rules.initial()),
             newest: 0,
             next_past: target.spacing(0),
             compares_hashes: true,
             target,
+            rules,
         }
     }
 
@@ -177,15 +186,15 @@ impl<A: Aggregate> Refresh<A> {
         &self,
         journal: &dyn Journal,
         snapshot: &[u8],
-    ) -> Result<Option<Folded<A>>, LoadError> {
-        let Some(folded) = Folded::<A>::from_snapshot(snapshot) else {
+    ) -> Result<Option<Replayed<R::State>>, LoadError> {
+        let Some(folded) = Replayed::from_snapshot(&self.rules, snapshot) else {
             return Ok(None);
         };
         let Target { shard, stream, .. } = &self.target;
         let covering = journal.peek_stream(*shard, stream, folded.sequence, 1)?;
         covering.iter().try_for_each(check_not_erased)?;
         let maker = journal.builds().maker_of(snapshot);
-        let fits = |last| ends_in(&folded, last) && is_trusted(&folded, maker, last);
+        let fits = |last| ends_in(&folded, last) && is_trusted(&self.rules, &folded, maker, last);
         let fits = covering.first().is_some_and(fits);
         Ok(fits.then_some(folded))
     }
@@ -201,7 +210,8 @@ impl<A: Aggregate> Refresh<A> {
         let Target { shard, stream, .. } = &self.target;
         let records = journal.peek_stream(*shard, stream, before + 1, limit)?;
         for record in &records {
-            self.folded.fold(record, u64::MAX)?;
+            self.folded
+                .fold(&self.rules, std::slice::from_ref(record), u64::MAX)?;
             self.check_hash(record)?;
             self.save_past_if_due(journal)?;
         }
@@ -211,13 +221,13 @@ impl<A: Aggregate> Refresh<A> {
 
     /// Notices a build that folds differently from the leader, where the record allows it.
     fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
-        let is_comparable = |version| self.compares_hashes && version == state_version::<A>();
+        let is_comparable = |version| self.compares_hashes && version == self.rules.state_version();
         let recorded = recorded_hash(record).filter(|hash| is_comparable(hash.state_version));
         let Some(recorded) = recorded else {
             return Ok(());
         };
         let sequence = self.folded.sequence;
-        match guarded(|| Ok(has_hash(&self.folded, recorded))) {
+        match guarded(|| Ok(has_hash(&self.rules, &self.folded, recorded))) {
             Ok(Some(true)) => {}
             Ok(None) => self.compares_hashes = false,
             Ok(Some(false)) => return Err(RefreshError::Diverged { sequence }),
@@ -248,8 +258,12 @@ impl<A: Aggregate> Refresh<A> {
 
     fn encode(&self, journal: &dyn Journal) -> Result<Vec<u8>, RefreshError> {
         let sequence = self.folded.sequence;
-        guarded(|| self.folded.to_snapshot().map_err(|error| error.to_string()))
-            .map(|snapshot| journal.builds().sign(snapshot))
-            .map_err(|reason| RefreshError::Unstorable { sequence, reason })
+        guarded(|| {
+            self.folded
+                .to_snapshot(&self.rules)
+                .map_err(|error| error.to_string())
+        })
+        .map(|snapshot| journal.builds().sign(snapshot))
+        .map_err(|reason| RefreshError::Unstorable { sequence, reason })
     }
 }

@@ -10,14 +10,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::builds::Maker;
-use super::fold::{Folded, LoadError, guarded};
+use super::fold::{LoadError, Replayed, guarded};
 use super::ports::{self, Journal, JournalError};
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution::{Upcast, schema_of, state_version};
+use super::rules::Rules;
+use crate::api::evolution::Upcast;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::{Record, RecordView};
 use crate::format::state_hash::StateHash;
-use crate::format::{codec, payload, variant};
 
 /// Records per read.
 const CHUNK: usize = 256;
@@ -109,14 +108,15 @@ pub struct StreamCheck {
 ///
 /// # Errors
 /// When the journal cannot be read.
-pub(crate) fn check<A: Aggregate>(
+pub(crate) fn check<R: Rules>(
+    rules: &R,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
 ) -> Result<StreamCheck, JournalError> {
     let snapshot = journal.read_snapshot(shard, stream)?;
     let snapshot = snapshot.filter(|bytes| journal.builds().maker_of(bytes) != Maker::RolledBack);
-    let mut checker = Checker::<A>::new(snapshot.as_deref());
+    let mut checker = Checker::new(rules, snapshot.as_deref());
     loop {
         let records = journal.read_stream(shard, stream, checker.folded.sequence + 1, CHUNK)?;
         for record in &records {
@@ -136,35 +136,38 @@ pub(crate) fn check<A: Aggregate>(
     }
 }
 
-struct Checker<A: Aggregate> {
-    folded: Folded<A>,
-    snapshot: Option<Folded<A>>,
+struct Checker<'a, R: Rules> {
+    rules: &'a R,
+    folded: Replayed<R::State>,
+    snapshot: Option<Replayed<R::State>>,
     found: StreamCheck,
     /// The last sequence number at which a recorded state agreed, and the state there.
-    agreed: (u64, A::State),
+    agreed: (u64, R::State),
     /// Records since then, for the report.
     since: Vec<Record>,
 }
 
-impl<A: Aggregate> Checker<A> {
-    fn new(snapshot: Option<&[u8]>) -> Self {
+impl<'a, R: Rules> Checker<'a, R> {
+    fn new(rules: &'a R, snapshot: Option<&[u8]>) -> Self {
         let mut found = StreamCheck::default();
-        let readable = snapshot.and_then(Folded::<A>::from_snapshot);
+        let readable = snapshot.and_then(|bytes| Replayed::from_snapshot(rules, bytes));
         if snapshot.is_some() && readable.is_none() {
             found.not_comparable += 1;
         }
         Self {
-            folded: Folded::default(),
+            rules,
+            folded: Replayed::new(rules.initial()),
             snapshot: readable,
             found,
-            agreed: (0, A::State::default()),
+            agreed: (0, rules.initial()),
             since: Vec::new(),
         }
     }
 
     fn take(&mut self, record: &Record) -> Result<(), LoadError> {
         self.count(record);
-        self.folded.fold(record, u64::MAX)?;
+        self.folded
+            .fold(self.rules, std::slice::from_ref(record), u64::MAX)?;
         self.found.events = self.folded.sequence;
         if self.found.divergence.is_some() {
             self.describe_at_snapshot();
@@ -174,7 +177,7 @@ impl<A: Aggregate> Checker<A> {
         let mut same = true;
         let mut compared = 0;
         if let Some(recorded) = recorded_hash(record) {
-            match has_hash(&self.folded, recorded) {
+            match has_hash(self.rules, &self.folded, recorded) {
                 Some(agrees) => {
                     compared += 1;
                     same &= agrees;
@@ -184,7 +187,7 @@ impl<A: Aggregate> Checker<A> {
         }
         if let Some(snapshot) = self.snapshot_here() {
             compared += 1;
-            same &= is_same::<A>(&snapshot.state, &self.folded);
+            same &= is_same(self.rules, &snapshot.state, &self.folded);
         }
         self.found.compared += compared;
         if !same {
@@ -197,25 +200,25 @@ impl<A: Aggregate> Checker<A> {
     }
 
     /// The snapshot, if it is of this moment.
-    fn snapshot_here(&self) -> Option<&Folded<A>> {
+    fn snapshot_here(&self) -> Option<&Replayed<R::State>> {
         let (sequence, position) = (self.folded.sequence, self.folded.position);
         let snapshot = self.snapshot.as_ref();
         snapshot.filter(|s| s.sequence == sequence && s.position == position)
     }
 
     fn count(&mut self, record: &Record) {
-        let schema = schema_of::<A>();
+        let rules = self.rules;
         let Ok(view) = RecordView::open(&record.bytes) else {
             // Folding says what is wrong.
             return;
         };
         for stored in view.events().flatten() {
-            let known = schema.identify(&stored);
+            let known = rules.identify(&stored);
             let (name, version) = known.unwrap_or(("unknown", stored.version));
             let key = (name.to_owned(), version);
             let count = self.found.types.entry(key).or_default();
             count.events += 1;
-            let upcast = guarded(|| schema.decode(&stored).map_err(|error| error.to_string()));
+            let upcast = guarded(|| rules.decode(&stored).map_err(|error| error.to_string()));
             match upcast {
                 Ok(Upcast::Parts(_)) => count.split += 1,
                 Ok(Upcast::Dropped(reason)) => {
@@ -228,15 +231,18 @@ impl<A: Aggregate> Checker<A> {
     }
 
     fn diverge(&mut self) {
-        let events = self.since.iter().flat_map(shown_events::<A>);
+        let events = self
+            .since
+            .iter()
+            .flat_map(|record| shown_events(self.rules, record));
         let (event_types, events) = events.unzip();
         self.found.divergence = Some(Divergence {
             sequence_number: self.folded.sequence,
             agrees_up_to: self.agreed.0,
             event_types,
             events,
-            state_before: as_json(&self.agreed.1),
-            state_after: as_json(&self.folded.state),
+            state_before: as_json(self.rules, &self.agreed.1),
+            state_after: as_json(self.rules, &self.folded.state),
             compared_at: None,
             difference: Vec::new(),
         });
@@ -249,7 +255,10 @@ impl<A: Aggregate> Checker<A> {
         let Some(snapshot) = self.snapshot_here() else {
             return;
         };
-        let (recorded, replayed) = (as_json(&snapshot.state), as_json(&self.folded.state));
+        let (recorded, replayed) = (
+            as_json(self.rules, &snapshot.state),
+            as_json(self.rules, &self.folded.state),
+        );
         let mut difference = Vec::new();
         compare(
             String::new(),
@@ -270,20 +279,24 @@ pub(super) fn recorded_hash(record: &Record) -> Option<StateHash> {
 
 /// Whether a state has the recorded hash; `None` when the hash is of another schema version, or when equal
 /// states have different hashes, as those with a `HashMap` do.
-pub(super) fn has_hash<A: Aggregate>(folded: &Folded<A>, recorded: StateHash) -> Option<bool> {
-    if recorded.state_version != state_version::<A>() {
+pub(super) fn has_hash<R: Rules>(
+    rules: &R,
+    folded: &Replayed<R::State>,
+    recorded: StateHash,
+) -> Option<bool> {
+    if recorded.state_version != rules.state_version() {
         return None;
     }
-    let agrees = StateHash::of::<A>(&folded.state).ok() == Some(recorded);
-    (agrees || has_stable_order(folded)).then_some(agrees)
+    let agrees = StateHash::by(rules, &folded.state).ok() == Some(recorded);
+    (agrees || has_stable_order(rules, folded)).then_some(agrees)
 }
 
 /// Whether copies of the state list their entries in the same order.
-fn has_stable_order<A: Aggregate>(folded: &Folded<A>) -> bool {
-    let hash = |of: &Folded<A>| StateHash::of::<A>(&of.state).ok();
+fn has_stable_order<R: Rules>(rules: &R, folded: &Replayed<R::State>) -> bool {
+    let hash = |of: &Replayed<R::State>| StateHash::by(rules, &of.state).ok();
     let original = hash(folded);
-    let snapshot = guarded(|| folded.to_snapshot().map_err(|error| error.to_string()));
-    let copies = std::iter::from_fn(|| Folded::<A>::from_snapshot(snapshot.as_ref().ok()?));
+    let snapshot = guarded(|| folded.to_snapshot(rules).map_err(|error| error.to_string()));
+    let copies = std::iter::from_fn(|| Replayed::from_snapshot(rules, snapshot.as_ref().ok()?));
     copies
         .take(ORDER_PROBES)
         .all(|copy| hash(&copy) == original)
@@ -291,29 +304,32 @@ fn has_stable_order<A: Aggregate>(folded: &Folded<A>) -> bool {
 
 /// By their stored form; where that differs, by what they hold, for the order of the entries of a hash map
 /// or set says nothing.
-fn is_same<A: Aggregate>(recorded: &A::State, replayed: &Folded<A>) -> bool {
-    let same_bytes = match (codec::to_bytes(recorded), codec::to_bytes(&replayed.state)) {
+fn is_same<R: Rules>(rules: &R, recorded: &R::State, replayed: &Replayed<R::State>) -> bool {
+    let same_bytes = match (
+        rules.state_bytes(recorded, 0),
+        rules.state_bytes(&replayed.state, 0),
+    ) {
         (Ok(recorded), Ok(replayed)) => recorded == replayed,
         _ => false,
     };
     same_bytes
-        || as_json(recorded) == as_json(&replayed.state)
-        || (payload::debug_eq(recorded, &replayed.state) && !has_stable_order(replayed))
+        || as_json(rules, recorded) == as_json(rules, &replayed.state)
+        || (rules.has_same_entries(recorded, &replayed.state) && !has_stable_order(rules, replayed))
 }
 
-fn as_json<T: Serialize>(value: &T) -> Value {
-    let json = guarded(|| serde_json::to_value(value).map_err(|error| error.to_string()));
+fn as_json<R: Rules>(rules: &R, state: &R::State) -> Value {
+    let json = guarded(|| Ok(rules.state_value(state)?));
     json.unwrap_or_else(|reason| Value::String(format!("not representable: {reason}")))
 }
 
 /// Today's names and fields of a record's events.
-fn shown_events<A: Aggregate>(record: &Record) -> Vec<(String, Value)> {
+fn shown_events<R: Rules>(rules: &R, record: &Record) -> Vec<(String, Value)> {
     let view = RecordView::open(&record.bytes).ok();
-    let upcasts = view.and_then(|view| schema_of::<A>().decode_all(&view).ok());
+    let upcasts = view.and_then(|view| rules.decode_all(&view).ok());
     let events = upcasts.into_iter().flatten().flat_map(Upcast::into_events);
     let shown = events.map(|event| {
-        let name = variant::variant_name(&event).unwrap_or_default();
-        let fields = variant::variant_fields(&event, name);
+        let name = rules.event_name(&event).unwrap_or_default();
+        let fields = rules.event_data(&event, name);
         let fields = fields.ok().and_then(|f| serde_json::from_str(f.get()).ok());
         (name.to_owned(), fields.unwrap_or_default())
     });

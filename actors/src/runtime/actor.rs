@@ -38,23 +38,24 @@ use super::admission::Occupancy;
 use super::metrics::CommandMetrics;
 use super::shard_term::ShardTerm;
 use super::state_cache::CachedState;
-use crate::api::aggregate::Aggregate;
+use super::types::decider::Decider;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::replay::fold::LoadError;
 
 /// The behaviour; the data lives in [`AggregateState`].
 #[derive(Debug)]
-pub(crate) struct AggregateActor<A>(std::marker::PhantomData<fn() -> A>);
+pub(crate) struct AggregateActor<R>(std::marker::PhantomData<fn() -> R>);
 
-impl<A> AggregateActor<A> {
+impl<R> AggregateActor<R> {
     pub(crate) fn new() -> Self {
         Self(std::marker::PhantomData)
     }
 }
 
 /// What an actor is started with.
-pub(crate) struct AggregateArguments {
+pub(crate) struct AggregateArguments<R> {
+    pub(crate) rules: R,
     pub(crate) stream: StreamName,
     pub(crate) shard_term: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
@@ -63,19 +64,21 @@ pub(crate) struct AggregateArguments {
 }
 
 /// What an actor holds.
-pub(crate) struct AggregateState<A: Aggregate> {
+pub(crate) struct AggregateState<R: Decider> {
+    rules: R,
     pub(crate) stream: StreamName,
     pub(crate) shard_term: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
-    pub(crate) phase: Phase<A>,
+    pub(crate) phase: Phase<R>,
     /// For the first activation only.
     cached: Option<CachedState>,
 }
 
-impl<A: Aggregate> From<AggregateArguments> for AggregateState<A> {
-    fn from(arguments: AggregateArguments) -> Self {
+impl<R: Decider> From<AggregateArguments<R>> for AggregateState<R> {
+    fn from(arguments: AggregateArguments<R>) -> Self {
         Self {
+            rules: arguments.rules,
             stream: arguments.stream,
             shard_term: arguments.shard_term,
             metrics: arguments.metrics,
@@ -86,18 +89,18 @@ impl<A: Aggregate> From<AggregateArguments> for AggregateState<A> {
     }
 }
 
-impl<A: Aggregate> Drop for AggregateState<A> {
+impl<R: Decider> Drop for AggregateState<R> {
     fn drop(&mut self) {
         self.shard_term.services().resize(&self.occupancy, 0);
     }
 }
 
 /// How far an actor is.
-pub(crate) enum Phase<A: Aggregate> {
+pub(crate) enum Phase<R: Decider> {
     /// Nothing is loaded yet; the first message does it.
     Cold,
     /// Serving.
-    Live(Box<Live<A>>),
+    Live(Box<Live<R>>),
     /// Its code or its stream failed; the text says how. What was answered before stays true. The last is the
     /// ticket of the newest record that the state had which it failed over.
     Quarantined(String, Keys, u64),
@@ -105,10 +108,10 @@ pub(crate) enum Phase<A: Aggregate> {
     Erased(Box<Erased>),
 }
 
-impl<A: Aggregate> Actor for AggregateActor<A> {
-    type Msg = AggregateMessage<A>;
-    type State = AggregateState<A>;
-    type Arguments = AggregateArguments;
+impl<R: Decider> Actor for AggregateActor<R> {
+    type Msg = AggregateMessage<R>;
+    type State = AggregateState<R>;
+    type Arguments = AggregateArguments<R>;
 
     async fn pre_start(
         &self,
@@ -127,7 +130,7 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
         let message = match message {
             AggregateMessage::Passivate => {
                 state.passivate();
-                (state.shard_term).offer_spare(TypeId::of::<A>(), myself.get_cell());
+                (state.shard_term).offer_spare(TypeId::of::<R>(), myself.get_cell());
                 return Ok(());
             }
             AggregateMessage::Assign(arguments) => {
@@ -175,9 +178,9 @@ impl<A: Aggregate> Actor for AggregateActor<A> {
     }
 }
 
-impl<A: Aggregate> AggregateState<A> {
+impl<R: Decider> AggregateState<R> {
     /// If the aggregate must be loaded again for this message, the ticket that must be committed first.
-    fn reloads_after(&self, message: &AggregateMessage<A>) -> Option<u64> {
+    fn reloads_after(&self, message: &AggregateMessage<R>) -> Option<u64> {
         match &self.phase {
             Phase::Live(live) if live.is_stale => Some(live.ticket),
             // The hook needs a state, and the stored events may well fold.
@@ -191,10 +194,17 @@ impl<A: Aggregate> AggregateState<A> {
     }
 
     async fn activate(&mut self) -> Result<(), Failure> {
-        if A::TYPE != self.stream.aggregate_type() {
+        if self.rules.name() != self.stream.aggregate_type() {
             return self.stand_in().await;
         }
-        match Live::activate(&self.stream, &self.shard_term, self.cached.take()).await {
+        match Live::activate(
+            &self.rules,
+            &self.stream,
+            &self.shard_term,
+            self.cached.take(),
+        )
+        .await
+        {
             Ok(live) => self.phase = Phase::Live(Box::new(live)),
             Err(failure) if failure.is_erased() => {
                 let erased = Box::pin(Erased::load(&self.stream, &self.shard_term)).await?;
@@ -231,14 +241,20 @@ impl<A: Aggregate> AggregateState<A> {
         Lookup::of(key, keys.hashes_to_look_up(&self.shard_term, key))
     }
 
-    fn handle(&mut self, message: AggregateMessage<A>, stored: &Stored) {
+    fn handle(&mut self, message: AggregateMessage<R>, stored: &Stored) {
         let live = match &mut self.phase {
             Phase::Live(live) => live,
             Phase::Quarantined(reason, keys, ticket) => {
                 let (stream, term) = (&self.stream, &self.shard_term);
                 if let AggregateMessage::Command(command) = message {
-                    let again =
-                        keys.answer_again(stream, term, &self.metrics, command, &stored.records);
+                    let again = keys.answer_again(
+                        &self.rules,
+                        stream,
+                        term,
+                        &self.metrics,
+                        command,
+                        &stored.records,
+                    );
                     if let Some(command) = again {
                         refusal::store_or_fail(stream, term, (reason, keys, ticket), *command);
                     }
@@ -250,7 +266,14 @@ impl<A: Aggregate> AggregateState<A> {
             }
             Phase::Erased(erased) => {
                 let (stream, term) = (&self.stream, &self.shard_term);
-                return erased.handle(stream, term, &self.metrics, message, &stored.records);
+                return erased.handle(
+                    &self.rules,
+                    stream,
+                    term,
+                    &self.metrics,
+                    message,
+                    &stored.records,
+                );
             }
             Phase::Cold => {
                 return message.fail(Failure::new(FailureKind::Internal, "not activated"));

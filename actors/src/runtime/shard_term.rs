@@ -22,7 +22,7 @@ use super::sequencer::{Reply, Sequencer, closed};
 use super::spare_actors::SpareActors;
 use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
-use crate::api::aggregate::Aggregate;
+use super::types::decider::Decider;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind, StateView};
 use crate::replay::ports::{Clock, Journal};
@@ -296,14 +296,15 @@ impl ShardTerm {
     }
 
     /// Puts a message into the mailbox of the stream's actor, starting it if need be.
-    pub(crate) fn deliver<A: Aggregate>(
+    pub(crate) fn deliver<R: Decider>(
         self: &Arc<Self>,
+        rules: &R,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         mut reply: Reply,
-        message: impl FnOnce(Reply) -> AggregateMessage<A>,
+        message: impl FnOnce(Reply) -> AggregateMessage<R>,
     ) {
-        let cell = match self.actor::<A>(stream, metrics, &mut reply) {
+        let cell = match self.actor(rules, stream, metrics, &mut reply) {
             Ok(cell) => cell,
             Err(failure) => return reply.fail(failure),
         };
@@ -314,17 +315,18 @@ impl ShardTerm {
     }
 
     /// Adds a participant to the permit of a transaction, starting its actor if need be.
-    pub(crate) fn lender<A: Aggregate>(
+    pub(crate) fn lender<R: Decider>(
         self: &Arc<Self>,
+        rules: &R,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         reply: &mut Reply,
     ) -> Result<Lender, Failure> {
         Ok(Lender {
-            cell: self.actor::<A>(stream, metrics, reply)?,
+            cell: self.actor(rules, stream, metrics, reply)?,
             send: |cell, lend| {
                 // A message that is dropped tells its transaction so.
-                let _stopped = cell.send_message(AggregateMessage::<A>::Lend(lend));
+                let _stopped = cell.send_message(AggregateMessage::<R>::Lend(lend));
             },
         })
     }
@@ -339,8 +341,9 @@ impl ShardTerm {
     }
 
     /// Finds or starts the stream's actor, and adds its share to the permit.
-    fn actor<A: Aggregate>(
+    fn actor<R: Decider>(
         self: &Arc<Self>,
+        rules: &R,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         reply: &mut Reply,
@@ -349,7 +352,7 @@ impl ShardTerm {
             Some(resident) => self.enter(&resident, reply),
             None => match self.registry.entry(stream.clone()) {
                 Entry::Occupied(entry) => self.enter(entry.get(), reply),
-                Entry::Vacant(entry) => match self.start::<A>(stream, metrics) {
+                Entry::Vacant(entry) => match self.start(rules, stream, metrics) {
                     Ok(resident) => {
                         let entered = self.enter(&resident, reply);
                         // Counted before anybody else can see it and count it out.
@@ -374,8 +377,9 @@ impl ShardTerm {
 
     /// Call it while the registry entry is locked: [`ShardTerm::retire`] closes the sequencer and
     /// then visits every entry, so that nothing can be started behind its back.
-    fn start<A: Aggregate>(
+    fn start<R: Decider>(
         self: &Arc<Self>,
+        rules: &R,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
     ) -> Result<Resident, Failure> {
@@ -384,6 +388,7 @@ impl ShardTerm {
         }
         let occupancy = Arc::<Occupancy>::default();
         let arguments = AggregateArguments {
+            rules: rules.clone(),
             stream: stream.clone(),
             shard_term: Arc::clone(self),
             metrics: Arc::clone(metrics),
@@ -391,25 +396,28 @@ impl ShardTerm {
             cached: self.services.cache.take(&self.cached, stream),
         };
         Ok(Resident {
-            cell: self.actor_for::<A>(arguments)?,
+            cell: self.actor_for(arguments)?,
             occupancy,
             passivate: |cell| {
                 // An actor that is gone already needs no farewell.
-                let _gone = cell.send_message(AggregateMessage::<A>::Passivate);
+                let _gone = cell.send_message(AggregateMessage::<R>::Passivate);
             },
         })
     }
 
-    fn actor_for<A: Aggregate>(&self, arguments: AggregateArguments) -> Result<ActorCell, Failure> {
-        if let Some(spare) = self.spares.take(TypeId::of::<A>()) {
-            let assign = AggregateMessage::<A>::Assign(Box::new(arguments));
+    fn actor_for<R: Decider>(
+        &self,
+        arguments: AggregateArguments<R>,
+    ) -> Result<ActorCell, Failure> {
+        if let Some(spare) = self.spares.take(TypeId::of::<R>()) {
+            let assign = AggregateMessage::<R>::Assign(Box::new(arguments));
             // A spare stops only with its shard.
             spare.send_message(assign).map_err(|_| closed())?;
             return Ok(spare);
         }
         let (actor, _started) = ActorRuntime::spawn_linked_instant(
             None,
-            AggregateActor::<A>::new(),
+            AggregateActor::<R>::new(),
             arguments,
             self.supervisor.clone(),
         )

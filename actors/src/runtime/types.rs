@@ -2,6 +2,7 @@
 //! behind a type-erased interface.
 
 mod calls;
+pub(super) mod decider;
 mod erased;
 mod guard;
 mod transactions;
@@ -35,6 +36,7 @@ use crate::replay::history::RecordedEvent;
 use crate::replay::import::StreamImport;
 use crate::replay::ports::{Journal, JournalError};
 use crate::replay::refresh::{SnapshotRefresh, Target};
+use crate::replay::rules::Native;
 use crate::replay::verify::StreamCheck;
 
 /// A type's description, derived from its code.
@@ -100,7 +102,7 @@ impl TypeRegistry {
             return Err(RegistrationError::Taken { name });
         }
         let description = describe::<A>()?;
-        let typed = Typed::<A>::new(&description);
+        let typed = Typed::new(Native::<A>::new(), &description);
         self.types.insert(name, (description, Arc::new(typed)));
         self.shapes.register::<A>();
         Ok(())
@@ -119,7 +121,7 @@ impl TypeRegistry {
         if self.hidden.contains_key(name) {
             return Err(RegistrationError::Taken { name });
         }
-        let typed = Typed::<A>::new(&describe::<A>()?);
+        let typed = Typed::new(Native::<A>::new(), &describe::<A>()?);
         self.hidden.insert(name, Arc::new(typed));
         Ok(())
     }

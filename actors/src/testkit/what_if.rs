@@ -3,6 +3,7 @@
 use crate::api::aggregate::Aggregate;
 use crate::format::json_patch::{Operation, diff};
 use crate::replay::compare::{Inserted, Line};
+use crate::replay::rules::Native;
 use crate::testkit::given;
 
 /// Folds a history twice: as recorded, and with events inserted. Each insertion pairs an event with the
@@ -35,7 +36,7 @@ pub fn what_if<A: Aggregate>(
         .min(history.len());
     let before = given::<A>(history[..shared].iter().cloned());
     let fork = u64::try_from(shared).unwrap_or(u64::MAX);
-    let mut line = Line::<A>::new(before.state().clone(), fork, inserted)
+    let mut line = Line::new(Native::<A>::new(), before.state().clone(), fork, inserted)
         .unwrap_or_else(|broken| panic!("{broken:?}"));
     for (sequence, event) in (fork + 1..).zip(&history[shared..]) {
         line.step(sequence, std::slice::from_ref(event))

@@ -190,7 +190,7 @@ impl TranslationSlot {
         self.current.read().0.clone().filter(|it| !it.is_native())
     }
 
-    pub(super) fn state_version(&self) -> Option<u16> {
+    pub(crate) fn state_version(&self) -> Option<u16> {
         self.current.read().0.as_ref().map(|it| it.state_version)
     }
 }

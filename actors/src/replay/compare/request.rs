@@ -13,6 +13,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::variant;
 use crate::replay::fold;
+use crate::replay::rules::Rules;
 
 /// The most events in one question.
 pub(crate) const MAX_INSERTS: usize = 1000;
@@ -36,10 +37,11 @@ struct Insertion {
 }
 
 /// Reads a question about an aggregate whose events have these names.
-pub(crate) fn parse<A: Aggregate>(
+pub(crate) fn parse<R: Rules>(
+    rules: &R,
     body: &[u8],
     names: &[String],
-) -> Result<Vec<Inserted<A::Event>>, Failure> {
+) -> Result<Vec<Inserted<R::Event>>, Failure> {
     const FORM: &str = "expected {\"insert\": [{\"after_sequence\": 4, \"type\": \"<an event>\", \
                         \"data\": {<its fields>}}]}";
     let Body { insert } = variant::parse_object(body)
@@ -59,12 +61,12 @@ pub(crate) fn parse<A: Aggregate>(
             if !names.contains(&event_type) {
                 let detail = format!(
                     "`{}` has no event `{event_type}`; it has {}",
-                    A::TYPE,
+                    rules.name(),
                     names.join(", ")
                 );
                 return Err(malformed(format!("/insert/{place}/type"), detail));
             }
-            let event = parse_event::<A>(&event_type, &data, &format!("/insert/{place}/data"))?;
+            let event = parse_event(rules, &event_type, &data, &format!("/insert/{place}/data"))?;
             Ok(Inserted {
                 after_sequence,
                 event,
@@ -75,16 +77,26 @@ pub(crate) fn parse<A: Aggregate>(
 }
 
 /// Reads an event by its own type. `pointer` is where its data stands, for errors.
-pub(crate) fn parse_event<A: Aggregate>(
+pub(crate) fn parse_event<R: Rules>(
+    rules: &R,
+    name: &str,
+    data: &RawValue,
+    pointer: &str,
+) -> Result<R::Event, Failure> {
+    if !data.get().starts_with('{') {
+        let detail = "an event's data must be a JSON object; `{}` for one without fields";
+        return Err(malformed(pointer.to_owned(), detail));
+    }
+    rules.parse_event(name, data, pointer)
+}
+
+/// [`Rules::parse_event`] for the event enum of `A`.
+pub(crate) fn parse_variant<A: Aggregate>(
     name: &str,
     data: &RawValue,
     pointer: &str,
 ) -> Result<A::Event, Failure> {
     let at = |rest: &str| format!("{pointer}{rest}");
-    if !data.get().starts_with('{') {
-        let detail = "an event's data must be a JSON object; `{}` for one without fields";
-        return Err(malformed(at(""), detail));
-    }
     let read = fold::guarded(|| {
         let read = variant::parse_variant::<A::Event>(name, data.get().as_bytes());
         Ok(read.map(|event| {

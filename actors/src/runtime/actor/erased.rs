@@ -9,7 +9,6 @@ use super::keys::Keys;
 use super::message::{AggregateMessage, CommandMessage, Instruction};
 use super::refusal::store_receipt;
 use super::request::Request;
-use crate::api::aggregate::Aggregate;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure};
 use crate::format::erasure::{ERASED_CODE, ERASED_EVENT};
@@ -20,6 +19,7 @@ use crate::replay::erasure::last_record;
 use crate::replay::fold::LoadError;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::Decider;
 
 /// Where an aggregate was erased.
 #[derive(Clone, Copy)]
@@ -57,19 +57,20 @@ impl Erased {
     }
 
     /// Answers a command or a read. `stored` is what the journal has under the key of an effect.
-    pub(super) fn handle<A: Aggregate>(
+    pub(super) fn handle<R: Decider>(
         &mut self,
+        rules: &R,
         stream: &StreamName,
         term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: AggregateMessage<A>,
+        message: AggregateMessage<R>,
         stored: &[Record],
     ) {
         match message {
             AggregateMessage::Command(command) if command.key.is_of_effect() => {
                 let new = self
                     .keys
-                    .answer_again(stream, term, metrics, command, stored);
+                    .answer_again(rules, stream, term, metrics, command, stored);
                 if let Some(command) = new {
                     self.answer_effect(stream, term, *command);
                 }
@@ -93,11 +94,11 @@ impl Erased {
     }
 
     /// Gives an effect its outcome: an erasure is done, and anything else is rejected.
-    fn answer_effect<A: Aggregate>(
+    fn answer_effect<R: Decider>(
         &mut self,
         stream: &StreamName,
         term: &ShardTerm,
-        message: CommandMessage<A>,
+        message: CommandMessage<R>,
     ) {
         // The tombstone has cancelled every timer, so one that is on its way is dropped.
         let is_timer = message.key.timer().is_some();

@@ -14,16 +14,16 @@ use std::sync::Arc;
 pub(super) use self::transaction::Earlier;
 use super::erased::tombstone_event;
 use super::message::{CommandMessage, Key};
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, EventView, Failure, FailureKind, Origin};
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::{FLAG_CREATED, FLAG_REPRESENTATION, Record, RecordView, hash_key};
 use crate::format::{erasure, lasting};
 use crate::replay::fold;
+use crate::replay::rules::Rules;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::Decider;
 
 /// The idempotency keys of one aggregate's answered commands.
 #[derive(Default)]
@@ -73,15 +73,16 @@ impl Keys {
 
     /// Answers a command that was answered before, or gives it back. `stored` is what the journal has
     /// under its key.
-    pub(crate) fn answer_again<A: Aggregate>(
+    pub(crate) fn answer_again<R: Decider>(
         &self,
+        rules: &R,
         stream: &StreamName,
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: Box<CommandMessage<A>>,
+        message: Box<CommandMessage<R>>,
         stored: &[Record],
-    ) -> Option<Box<CommandMessage<A>>> {
-        match self.earlier_reply(stream, shard_term, &message, stored) {
+    ) -> Option<Box<CommandMessage<R>>> {
+        match self.earlier_reply(rules, stream, shard_term, &message, stored) {
             Ok(None) => return Some(message),
             Ok(Some((ticket, answer))) => {
                 metrics.replayed.increment(1);
@@ -104,37 +105,45 @@ impl Keys {
     }
 
     /// What an earlier command with the same key was answered, and the ticket it depends on.
-    fn earlier_reply<A: Aggregate>(
+    fn earlier_reply<R: Decider>(
         &self,
+        rules: &R,
         stream: &StreamName,
         shard_term: &ShardTerm,
-        message: &CommandMessage<A>,
+        message: &CommandMessage<R>,
         stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
         if self.pending.is_empty() && stored.is_empty() {
             return Ok(None);
         }
         let key = &message.key;
-        let earlier =
-            self.reply_under((&key.text, key.hash), stream, shard_term, message, stored)?;
+        let earlier = self.reply_under(
+            rules,
+            (&key.text, key.hash),
+            stream,
+            shard_term,
+            message,
+            stored,
+        )?;
         if earlier.is_some() {
             return Ok(earlier);
         }
         match key.other_spelling() {
             Some((text, hash)) => {
-                self.reply_under((&text, hash), stream, shard_term, message, stored)
+                self.reply_under(rules, (&text, hash), stream, shard_term, message, stored)
             }
             None => Ok(None),
         }
     }
 
     /// The same for one spelling of the key.
-    fn reply_under<A: Aggregate>(
+    fn reply_under<R: Decider>(
         &self,
+        rules: &R,
         (text, hash): (&str, u128),
         stream: &StreamName,
         shard_term: &ShardTerm,
-        message: &CommandMessage<A>,
+        message: &CommandMessage<R>,
         stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
         let key = &message.key;
@@ -153,7 +162,7 @@ impl Keys {
             return Ok(None);
         };
         let answer =
-            fold::guarded(|| replay_answer::<A>(stream, shard_term, record, text, message))
+            fold::guarded(|| replay_answer(rules, stream, shard_term, record, text, message))
                 .map_err(|reason| Failure::new(FailureKind::Internal, reason))?;
         Ok(answer.map(|answer| (0, answer)))
     }
@@ -185,9 +194,9 @@ pub(super) fn principal_hash(principal: &str) -> u128 {
 }
 
 /// Whether a command repeats the earlier one under its key, and may be given its reply.
-fn is_retry<A: Aggregate>(
+fn is_retry<R: Decider>(
     term: &ShardTerm,
-    message: &CommandMessage<A>,
+    message: &CommandMessage<R>,
     fingerprint: &Fingerprint,
     principal: u128,
 ) -> bool {
@@ -208,12 +217,13 @@ fn is_foreign(term: &ShardTerm, key: &Key, origin: Option<&Origin>, principal: u
 }
 
 /// Renders the stored reply of a record; `None` when another key happens to have the same hash.
-fn replay_answer<A: Aggregate>(
+fn replay_answer<R: Decider>(
+    rules: &R,
     stream: &StreamName,
     shard_term: &ShardTerm,
     record: &Record,
     key: &str,
-    message: &CommandMessage<A>,
+    message: &CommandMessage<R>,
 ) -> Result<Option<Answer>, String> {
     let view = RecordView::open(&record.bytes).map_err(|error| error.to_string())?;
     if view.head.key != key {
@@ -241,10 +251,10 @@ fn replay_answer<A: Aggregate>(
     let representation = view.head.flags & FLAG_REPRESENTATION != 0;
     let events = if erasure::is_tombstone(record) {
         vec![tombstone_event(record.first_sequence)]
-    } else if erasure::is_stub(record) || A::TYPE != stream.aggregate_type() {
+    } else if erasure::is_stub(record) || rules.name() != stream.aggregate_type() {
         nameless_views(record)
     } else {
-        stored_views::<A>(&view, representation)?
+        stored_views(rules, &view, representation)?
     };
     Ok(Some(Answer::Accepted(Accepted {
         stream: stream.clone(),
@@ -267,20 +277,20 @@ fn nameless_views(record: &Record) -> Vec<EventView> {
 }
 
 /// The events of a stored record as the first reply showed them, whatever became of their types since.
-pub(crate) fn stored_views<A: Aggregate>(
+pub(crate) fn stored_views(
+    rules: &impl Rules,
     view: &RecordView<'_>,
     representation: bool,
 ) -> Result<Vec<EventView>, String> {
-    let schema = evolution::schema_of::<A>();
     (view.head.first_sequence..)
         .zip(view.events())
         .map(|(sequence_number, stored)| {
             let stored = stored.map_err(|error| error.to_string())?;
             let (event_type, data) = if representation {
-                let (event_type, data) = schema.as_stored(&stored)?;
+                let (event_type, data) = rules.as_stored(&stored)?;
                 (event_type, Some(data))
             } else {
-                let known = schema.identify(&stored);
+                let known = rules.identify(&stored);
                 (known.ok_or("an event of an unknown type")?.0, None)
             };
             Ok(EventView {

@@ -21,31 +21,29 @@ use super::request::{Content, Request, circumstances, receipt_record};
 use super::room::{check_effect_gate, check_format_gate, check_room};
 use super::size::StateSize;
 use super::timers::{RecentTimers, is_early};
-use crate::api::aggregate::{Aggregate, Context};
-use crate::api::effects::{EffectError, Effects, Reactor};
-use crate::api::evolution::EventSchema;
+use crate::api::aggregate::Context;
+use crate::api::effects::EffectError;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Precondition, StateView,
 };
-use crate::api::transaction::members::rejected;
 use crate::format::codec::CodecError;
 use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
-use crate::format::record::EncodedEvents;
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
-use crate::format::variant;
-use crate::replay::fold::{self, Folded};
+use crate::replay::fold::{self, Replayed};
+use crate::replay::rules::{RuleError, Rules};
 use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::{NewRecord, Reply};
 use crate::runtime::shard_term::{ShardTerm, overloaded};
+use crate::runtime::types::decider::{Decider, Declared, Refused};
 
 /// A serving aggregate.
-pub(crate) struct Live<A: Aggregate> {
-    folded: Folded<A>,
-    schema: &'static EventSchema<A::Event>,
+pub(crate) struct Live<R: Decider> {
+    rules: R,
+    folded: Replayed<R::State>,
     hasher: Hasher,
     size: StateSize,
     /// Ticket of the newest record in the state; 0 when all of it was loaded.
@@ -55,7 +53,6 @@ pub(crate) struct Live<A: Aggregate> {
     /// The commands that it has answered.
     pub(crate) keys: Keys,
     timers: RecentTimers,
-    reactors: Option<Arc<Vec<Reactor<A>>>>,
     /// The state includes events that were refused afterwards, so the aggregate must be loaded again.
     pub(crate) is_stale: bool,
 }
@@ -78,7 +75,7 @@ impl Plan {
     }
 }
 
-impl<A: Aggregate> Live<A> {
+impl<R: Decider> Live<R> {
     /// Answers the state, once it is committed and this node is known to lead.
     pub(crate) fn read(
         &mut self,
@@ -90,9 +87,9 @@ impl<A: Aggregate> Live<A> {
         let answer = if self.folded.sequence == 0 {
             Answer::NotFound
         } else {
-            let state = match fold::to_json(&self.folded.state) {
+            let state = match self.rules.state_json(&self.folded.state) {
                 Ok(state) => state,
-                Err(reason) => {
+                Err(RuleError(reason)) => {
                     shard_term
                         .sequencer()
                         .answer_after(self.ticket, quarantined(&reason), reply);
@@ -134,12 +131,17 @@ impl<A: Aggregate> Live<A> {
         stream: &StreamName,
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: Box<CommandMessage<A>>,
+        message: Box<CommandMessage<R>>,
         stored: &Stored,
     ) -> Result<Option<Tombstone>, String> {
-        let again = self
-            .keys
-            .answer_again(stream, shard_term, metrics, message, &stored.records);
+        let again = self.keys.answer_again(
+            &self.rules,
+            stream,
+            shard_term,
+            metrics,
+            message,
+            &stored.records,
+        );
         let Some(message) = again else {
             return Ok(None);
         };
@@ -166,7 +168,7 @@ impl<A: Aggregate> Live<A> {
         stream: &StreamName,
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: CommandMessage<A>,
+        message: CommandMessage<R>,
     ) -> Result<Option<Tombstone>, String> {
         let CommandMessage {
             command,
@@ -264,24 +266,24 @@ impl<A: Aggregate> Live<A> {
         &mut self,
         stream: &StreamName,
         shard_term: &ShardTerm,
-        command: A::Command,
+        command: R::Command,
         request: &Request<'_>,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
         let is_alone = request.group_time_us.is_none();
         let context = self.context(stream, shard_term, request);
         let now_us = context.now.as_microsecond();
-        let mut events = match A::decide(&self.folded.state, command, &context) {
-            Ok(events) => events,
-            Err(rejection) => {
-                let answer = rejected(&rejection).map_err(|error| error.to_string())?;
-                return Ok(Plan::Answer(answer));
-            }
+        let mut decision = match self.rules.decide(&self.folded.state, command, &context) {
+            Ok(decision) => decision,
+            Err(Refused::Answer(answer)) => return Ok(Plan::Answer(*answer)),
+            Err(Refused::Broken(error)) => return Err(error.into()),
         };
-        let encoded = match EncodedEvents::new::<A>(self.schema, &mut events) {
+        let events = decision.as_mut();
+        let encoded = match self.rules.encode(events) {
             Ok(encoded) => encoded,
             Err((index, error)) => {
-                return Ok(Plan::Answer(unstorable(stream, &events, index, &error)));
+                let event = events.get(index).and_then(|it| self.rules.event_name(it));
+                return Ok(Plan::Answer(unstorable(stream, event, index, &error)));
             }
         };
         let store = !events.is_empty() && !request.dry_run;
@@ -293,13 +295,19 @@ impl<A: Aggregate> Live<A> {
             // A newer leader may have stored the command without this node knowing.
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
-        let views = event_views::<A>(&events, self.folded.sequence + 1, request.representation)?;
+        let views = event_views(
+            &self.rules,
+            events,
+            self.folded.sequence + 1,
+            request.representation,
+        )?;
         let mut accepted = self.accepted(stream, shard_term, views);
         if !store {
             return Ok(Plan::Answer(Answer::Accepted(accepted)));
         }
         accepted.created = self.folded.sequence == 0;
-        let effects = match self.evolve(shard_term, &events, &context) {
+        let declared = self.rules.apply(&mut self.folded.state, decision, &context);
+        let effects = match checked_effects(shard_term, stream, declared) {
             Ok(effects) => effects,
             Err(failure) => {
                 self.is_stale = true;
@@ -315,7 +323,7 @@ impl<A: Aggregate> Live<A> {
         let record = request.record(&Content {
             stream,
             first_sequence: self.folded.sequence + 1,
-            event_count: u32::try_from(events.len()).map_err(|_| "too many events")?,
+            event_count: u32::try_from(accepted.events.len()).map_err(|_| "too many events")?,
             time_us: now_us,
             events: &encoded,
             state: self.state_hash(shard_term, accepted.sequence_number),
@@ -330,7 +338,8 @@ impl<A: Aggregate> Live<A> {
                 "its events take {weight} bytes, but at most {most} can be replicated"
             ));
         }
-        self.size.note_record(weight, &self.folded.state);
+        self.size
+            .note_record(weight, &self.rules, &self.folded.state);
         self.folded.sequence = accepted.sequence_number;
         self.folded.last_time_us = now_us;
         Ok(Plan::Store(record, accepted, section.effects))
@@ -351,22 +360,6 @@ impl<A: Aggregate> Live<A> {
             replayed: false,
             events,
         }
-    }
-
-    /// Folds decided events and collects their effects. The events are in the state even on an error.
-    fn evolve(
-        &mut self,
-        term: &ShardTerm,
-        events: &[A::Event],
-        context: &Context<'_>,
-    ) -> Result<Vec<StoredEffect>, Failure> {
-        let reactors = self.reactors.as_deref().map_or(&[][..], Vec::as_slice);
-        let mut effects = Effects::<A>::new(context);
-        for event in events {
-            A::evolve(&mut self.folded.state, event);
-            effects.collect(reactors, &self.folded.state, event);
-        }
-        checked_effects(term, effects)
     }
 
     /// Replies to a command without events. Under a lasting key, its outcome is stored first.
@@ -439,13 +432,14 @@ impl<A: Aggregate> Live<A> {
 }
 
 /// The effects that a hook has declared, if they can be stored.
-fn checked_effects<A: Aggregate>(
+fn checked_effects(
     term: &ShardTerm,
-    effects: Effects<'_, A>,
+    source: &StreamName,
+    effects: Declared,
 ) -> Result<Vec<StoredEffect>, Failure> {
-    let effects = match effects.finish() {
+    let effects = match effects {
         // The node that took a scheduled command had its target's type. This one may not have it yet.
-        Ok(list) if A::TYPE != SCHEDULE_TYPE => deliverable(term, list),
+        Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list),
         effects => effects,
     };
     let effects = effects.map_err(|(index, error)| {
@@ -489,16 +483,16 @@ fn deliverable(
     Ok(effects)
 }
 
-fn event_views<A: Aggregate>(
-    events: &[A::Event],
+fn event_views<R: Rules>(
+    rules: &R,
+    events: &[R::Event],
     first_sequence: u64,
     representation: bool,
 ) -> Result<Arc<[EventView]>, String> {
-    let view = |sequence_number: u64, event: &A::Event| -> Result<EventView, String> {
-        let event_type = variant::variant_name(event).ok_or("an event must be an enum")?;
+    let view = |sequence_number: u64, event: &R::Event| -> Result<EventView, String> {
+        let event_type = rules.event_name(event).ok_or("an event must be an enum")?;
         let data = if representation {
-            let fields = variant::variant_fields(event, event_type);
-            Some(fields.map_err(|error| error.to_string())?)
+            Some(rules.event_data(event, event_type)?)
         } else {
             None
         };
@@ -520,13 +514,12 @@ fn event_views<A: Aggregate>(
 }
 
 /// The answer to a command whose event at `index` would not be read back. The state is untouched.
-fn unstorable<E: serde::Serialize>(
+fn unstorable(
     stream: &StreamName,
-    events: &[E],
+    event: Option<&str>,
     index: usize,
     error: &CodecError,
 ) -> Answer {
-    let event = events.get(index).and_then(variant::variant_name);
     let event = event.unwrap_or_default();
     tracing::error!(%stream, event, "refused an event that would not be read back");
     let detail = format!("nothing was stored: event `{event}`: {error}");

@@ -7,20 +7,20 @@ use super::keys::{Keys, PendingKey, principal_hash};
 use super::message::{CommandMessage, Instruction};
 use super::quarantined;
 use super::request::{Request, circumstances, receipt_record};
-use crate::api::aggregate::Aggregate;
 use crate::api::names::{Position, StreamName};
 use crate::api::request::Answer;
 use crate::format::lasting::Receipt;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::Decider;
 
 /// Answers a command whose key has no outcome, for an aggregate that is quarantined for this reason. `ticket`
 /// is that of the aggregate's newest record.
-pub(super) fn store_or_fail<A: Aggregate>(
+pub(super) fn store_or_fail<R: Decider>(
     stream: &StreamName,
     term: &ShardTerm,
     (reason, keys, ticket): (&str, &mut Keys, &mut u64),
-    message: CommandMessage<A>,
+    message: CommandMessage<R>,
 ) {
     let sequencer = term.sequencer();
     let receipt = match &message.command {

@@ -1,8 +1,7 @@
 //! Follows the encoded size of a resident state, at a cost that is proportional to its new events.
 
-use serde::Serialize;
-
 use crate::format::state_hash::encoded_len;
+use crate::replay::rules::Rules;
 
 /// Smaller states weigh less than their actors, whose number is bounded.
 const LARGE_STATE_BYTES: usize = 4096;
@@ -22,15 +21,20 @@ impl StateSize {
         }
     }
 
-    pub(super) fn of(state: &impl Serialize) -> Self {
-        Self::new(encoded_len(state))
+    pub(super) fn of<R: Rules>(rules: &R, state: &R::State) -> Self {
+        Self::new(encoded_len(rules, state))
     }
 
     /// Measures again once the records since the last time could have added a quarter.
-    pub(super) fn note_record(&mut self, record_bytes: usize, state: &impl Serialize) {
+    pub(super) fn note_record<R: Rules>(
+        &mut self,
+        record_bytes: usize,
+        rules: &R,
+        state: &R::State,
+    ) {
         self.appended += record_bytes;
         if self.appended >= LARGE_STATE_BYTES.max(self.measured / 4) {
-            *self = Self::of(state);
+            *self = Self::of(rules, state);
         }
     }
 

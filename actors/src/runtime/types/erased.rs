@@ -6,9 +6,7 @@ use jiff::Timestamp;
 use tokio::sync::oneshot;
 
 use super::{CommandSchemas, SchemaError, TypeDescription, VariantDescription};
-use crate::api::aggregate::Aggregate;
 use crate::api::effects::guard::{Guard, GuardError, Stop};
-use crate::api::evolution;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{Answer, CommandRequest, EventView, Failure, FailureKind, StateView};
 use crate::api::transaction::members::AnyCommand;
@@ -16,7 +14,7 @@ use crate::format::effects::correlation_id;
 use crate::format::erasure::ERASE_COMMAND;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
-use crate::format::variant::{self, Mismatch};
+use crate::format::variant::Mismatch;
 use crate::format::version::NEW_SAMPLE_COMMAND;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError};
@@ -24,12 +22,14 @@ use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
 use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
+use crate::replay::rules::{RuleError, Rules};
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::room::check_format_3_gate;
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{Lender, ShardTerm};
+use crate::runtime::types::decider::Decider;
 
 /// What the model asks of a type that it does not know statically.
 pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
@@ -124,17 +124,17 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-pub(crate) struct Typed<A> {
+pub(crate) struct Typed<R> {
+    rules: R,
     commands: Vec<String>,
     events: Vec<String>,
     /// Set if they are enforced.
     schemas: OnceLock<CommandSchemas>,
     metrics: Arc<CommandMetrics>,
-    _type: std::marker::PhantomData<fn() -> A>,
 }
 
-impl<A: Aggregate> Typed<A> {
-    pub(crate) fn new(description: &TypeDescription) -> Self {
+impl<R: Decider> Typed<R> {
+    pub(crate) fn new(rules: R, description: &TypeDescription) -> Self {
         let names = |variants: &[VariantDescription]| {
             variants
                 .iter()
@@ -145,26 +145,24 @@ impl<A: Aggregate> Typed<A> {
             commands: names(&description.commands),
             events: names(&description.events),
             schemas: OnceLock::new(),
-            metrics: Arc::new(CommandMetrics::new(A::TYPE)),
-            _type: std::marker::PhantomData,
+            metrics: Arc::new(CommandMetrics::new(rules.name())),
+            rules,
         }
     }
 
     /// Commands without a schema are for effects and the in-process client only.
-    fn parse(&self, name: &str, body: &[u8], is_effect: bool) -> Result<A::Command, Failure> {
-        let is_internal =
-            || variant::variant_names::<A::Command>().is_some_and(|n| n.contains(&name));
-        if !(self.commands.iter().any(|known| known == name) || (is_effect && is_internal())) {
+    fn parse(&self, name: &str, body: &[u8], is_effect: bool) -> Result<R::Command, Failure> {
+        if !(self.commands.iter().any(|known| known == name)
+            || (is_effect && self.rules.has_command(name)))
+        {
             let detail = format!(
                 "`{}` has no command `{name}`; it has {}",
-                A::TYPE,
+                self.rules.name(),
                 self.commands.join(", ")
             );
             return Err(Failure::new(FailureKind::UnknownCommand, detail));
         }
-        fold::guarded(|| Ok(variant::parse_variant(name, body)))
-            .map_err(|reason| Failure::new(FailureKind::Internal, reason))?
-            .map_err(malformed)
+        self.rules.parse_command(name, body)
     }
 
     /// Effects are not checked: they are stored, and their sender cannot correct them.
@@ -181,7 +179,7 @@ impl<A: Aggregate> Typed<A> {
         shard_term: &ShardTerm,
         request: &CommandRequest,
         key: &Key,
-    ) -> Result<Instruction<A>, Failure> {
+    ) -> Result<Instruction<R>, Failure> {
         let (name, body) = (&*request.command, &*request.body);
         let is_trusted = key.is_of_effect() || key.is_internal;
         if let Some(rejection) = key.refusal(request) {
@@ -192,7 +190,7 @@ impl<A: Aggregate> Typed<A> {
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
-        if (A::TYPE, name) == NEW_SAMPLE_COMMAND
+        if (self.rules.name(), name) == NEW_SAMPLE_COMMAND
             && !shard_term.services().journal.accepts_format_3()
         {
             let detail = format!(
@@ -217,7 +215,7 @@ pub(super) fn malformed(mismatch: Mismatch) -> Failure {
     }
 }
 
-impl<A: Aggregate> ErasedType for Typed<A> {
+impl<R: Decider> ErasedType for Typed<R> {
     fn command(
         &self,
         shard_term: &Arc<ShardTerm>,
@@ -236,7 +234,7 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         } else {
             key.fingerprint(&request.command, &request.body)
         };
-        shard_term.deliver::<A>(stream, &self.metrics, reply, |reply| {
+        shard_term.deliver(&self.rules, stream, &self.metrics, reply, |reply| {
             AggregateMessage::Command(Box::new(CommandMessage {
                 command,
                 name: request.command,
@@ -273,18 +271,24 @@ impl<A: Aggregate> ErasedType for Typed<A> {
     }
 
     fn validate_commands(&self) -> Result<(), SchemaError> {
-        let schemas = CommandSchemas::of::<A>()?;
+        let schemas = self.rules.command_schemas()?;
         self.schemas.get_or_init(|| schemas);
         Ok(())
     }
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
-        fold::guarded(|| Ok(A::guard(guard)))
+        fold::guarded(|| Ok(self.rules.guard(guard)))
             .unwrap_or_else(|panic| Err(GuardError(Stop::Failed(panic))))
     }
 
     fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
-        shard_term.deliver::<A>(stream, &self.metrics, reply, AggregateMessage::Read);
+        shard_term.deliver(
+            &self.rules,
+            stream,
+            &self.metrics,
+            reply,
+            AggregateMessage::Read,
+        );
     }
 
     fn lender(
@@ -293,7 +297,7 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         stream: &StreamName,
         reply: &mut Reply,
     ) -> Result<Lender, Failure> {
-        shard_term.lender::<A>(stream, &self.metrics, reply)
+        shard_term.lender(&self.rules, stream, &self.metrics, reply)
     }
 
     fn replayed_events(
@@ -301,7 +305,7 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         view: &RecordView<'_>,
         representation: bool,
     ) -> Result<Vec<EventView>, Failure> {
-        fold::guarded(|| stored_views::<A>(view, representation))
+        fold::guarded(|| stored_views(&self.rules, view, representation))
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))
     }
 
@@ -311,7 +315,7 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         record: &crate::format::record::Record,
         from: u64,
     ) -> Result<Vec<RecordedEvent>, String> {
-        fold::guarded(|| recorded_events::<A>(shard, record, from))
+        fold::guarded(|| recorded_events(&self.rules, shard, record, from))
     }
 
     fn verify(
@@ -320,19 +324,19 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         shard: ShardId,
         stream: &StreamName,
     ) -> Result<StreamCheck, JournalError> {
-        verify::check::<A>(journal, shard, stream)
+        verify::check(&self.rules, journal, shard, stream)
     }
 
     fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh> {
-        Box::new(Refresh::<A>::new(target))
+        Box::new(Refresh::new(self.rules.clone(), target))
     }
 
     fn import(&self) -> Box<dyn StreamImport> {
-        Box::new(Importing::<A>::default())
+        Box::new(Importing::new(self.rules.clone()))
     }
 
     fn event_version(&self, event: &str) -> u16 {
-        evolution::schema_of::<A>().version(event)
+        self.rules.event_version(event)
     }
 
     fn state_at<'a>(
@@ -353,14 +357,17 @@ impl<A: Aggregate> ErasedType for Typed<A> {
                     ..Bound::NEWEST
                 },
             };
-            let (folded, _) = fold::load::<A>(journal, shard, stream, bound).await?;
+            let (folded, _) = fold::replay(&self.rules, journal, shard, stream, bound).await?;
             if folded.sequence == 0 {
                 return Ok(None);
             }
-            let state = fold::to_json(&folded.state).map_err(|reason| LoadError::Fold {
-                sequence: folded.sequence,
-                reason,
-            })?;
+            let state = self
+                .rules
+                .state_json(&folded.state)
+                .map_err(|RuleError(reason)| LoadError::Fold {
+                    sequence: folded.sequence,
+                    reason,
+                })?;
             Ok(Some(StateView {
                 stream: stream.clone(),
                 sequence_number: folded.sequence,
@@ -385,42 +392,42 @@ impl<A: Aggregate> ErasedType for Typed<A> {
         Box::pin(async move {
             match comparison {
                 Comparison::Between { from, to } => {
-                    compare::between::<A>(journal, shard, stream, *from, *to).await
+                    compare::between(&self.rules, journal, shard, stream, *from, *to).await
                 }
                 Comparison::WhatIf(body) => {
-                    let inserted = compare::parse::<A>(body, &self.events)?;
-                    compare::what_if::<A>(journal, shard, stream, inserted).await
+                    let inserted = compare::parse(&self.rules, body, &self.events)?;
+                    compare::what_if(&self.rules, journal, shard, stream, inserted).await
                 }
             }
         })
     }
 }
 
-fn recorded_events<A: Aggregate>(
+fn recorded_events<R: Rules>(
+    rules: &R,
     shard: ShardId,
     record: &crate::format::record::Record,
     from: u64,
 ) -> Result<Vec<RecordedEvent>, String> {
     let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-    let events = fold::decode_events::<A>(&view).map_err(|e| e.to_string())?;
+    let events = rules.decode_all(&view).map_err(|e| e.to_string())?;
     let circumstances = view.metadata().map_err(|e| e.to_string())?;
     let cause = view.effects().map_err(|e| e.to_string())?.cause;
     let causation_id = cause.as_ref().map_or(view.head.key, |c| &c.event_id);
-    let schema = evolution::schema_of::<A>();
     let numbered = (record.first_sequence..).zip(record.first_position..);
     numbered
         .zip(&events)
         .filter(|((sequence, _), _)| *sequence >= from)
         .flat_map(|(numbers, upcast)| upcast.events().iter().map(move |event| (numbers, event)))
         .map(|((sequence_number, number), event)| {
-            let event_type = variant::variant_name(event).ok_or("an event must be an enum")?;
-            let data = variant::variant_fields(event, event_type).map_err(|e| e.to_string())?;
+            let event_type = rules.event_name(event).ok_or("an event must be an enum")?;
+            let data = rules.event_data(event, event_type)?;
             Ok(RecordedEvent {
                 event_type: event_type.into(),
                 sequence_number,
                 position: Position { shard, number },
                 time: Timestamp::from_microsecond(view.head.time_us).unwrap_or_default(),
-                schema_version: schema.version(event_type),
+                schema_version: rules.event_version(event_type),
                 data,
                 command: view.head.command.to_owned(),
                 causation_id: causation_id.to_owned(),

@@ -1,8 +1,6 @@
 //! Decides the built-in command that erases an aggregate.
 
 use super::{Live, Plan, checked_effects};
-use crate::api::aggregate::Aggregate;
-use crate::api::effects::Effects;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::format::effects::Section;
@@ -13,8 +11,9 @@ use crate::runtime::actor::message::Key;
 use crate::runtime::actor::request::{Content, Request};
 use crate::runtime::actor::room::check_room;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::Decider;
 
-impl<A: Aggregate> Live<A> {
+impl<R: Decider> Live<R> {
     /// Runs the aggregate's hook, and drafts the tombstone. The state stays as it is.
     pub(super) fn plan_erasure(
         &self,
@@ -23,11 +22,11 @@ impl<A: Aggregate> Live<A> {
         request: &Request<'_>,
     ) -> Plan {
         let context = self.context(stream, term, request);
-        let effects = match Effects::<A>::of_erasure(&self.folded.state, &context) {
+        let effects = match self.rules.erase(&self.folded.state, &context) {
             Ok(effects) => effects,
-            Err(reason) => return Plan::Answer(refused(stream, request, reason)),
+            Err(reason) => return Plan::Answer(refused(stream, request, &reason)),
         };
-        let planned = checked_effects(term, effects).and_then(|effects| {
+        let planned = checked_effects(term, stream, effects).and_then(|effects| {
             let sequence = self.folded.sequence + 1;
             let accepted = self.accepted(stream, term, [tombstone_event(sequence)].into());
             if request.dry_run {
@@ -67,7 +66,7 @@ pub(super) fn not_found(key: &Key) -> Answer {
     Refusal::rejection(NOT_FOUND_CODE, "the aggregate has no events").into_answer(0)
 }
 
-fn refused(stream: &StreamName, request: &Request<'_>, reason: &'static str) -> Answer {
+fn refused(stream: &StreamName, request: &Request<'_>, reason: &str) -> Answer {
     // A cascade or a timer usually has no reader for its rejection.
     if request.key.is_of_effect() && !request.dry_run {
         tracing::warn!(%stream, reason, "an aggregate refused its erasure by an effect, and stays");

@@ -9,19 +9,19 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::{Live, Plan};
-use crate::api::aggregate::Aggregate;
 use crate::api::names::StreamName;
 use crate::api::request::Answer;
 use crate::api::transaction::members::{AnyCommand, internal};
 use crate::format::effects::StoredEffect;
 use crate::format::state_hash::Hasher;
-use crate::replay::fold::{self, Folded};
+use crate::replay::fold::{self, Replayed};
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::request::Request;
 use crate::runtime::actor::size::StateSize;
 use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
+use crate::runtime::types::decider::Decider;
 
 /// What a transaction asks of a participant whose type it does not know statically.
 pub(in crate::runtime::actor) trait Loan: Send {
@@ -66,24 +66,24 @@ pub(in crate::runtime::actor) struct Progress {
     pub(in crate::runtime::actor) ticket: u64,
 }
 
-struct Lent<A: Aggregate> {
-    live: Box<Live<A>>,
+struct Lent<R: Decider> {
+    live: Box<Live<R>>,
     stream: StreamName,
     metrics: Arc<CommandMetrics>,
     occupancy: Arc<Occupancy>,
-    before: Option<Before<A>>,
-    owner: oneshot::Sender<Box<Live<A>>>,
+    before: Option<Before<R>>,
+    owner: oneshot::Sender<Box<Live<R>>>,
 }
 
 /// Everything that [`Live::plan`] changes.
-struct Before<A: Aggregate> {
-    folded: Folded<A>,
+struct Before<R: Decider> {
+    folded: Replayed<R::State>,
     hasher: Hasher,
     size: StateSize,
     is_stale: bool,
 }
 
-impl<A: Aggregate> Live<A> {
+impl<R: Decider> Live<R> {
     /// Returns the loan, and where the aggregate comes back.
     pub(in crate::runtime::actor) fn lend(
         self: Box<Self>,
@@ -103,14 +103,9 @@ impl<A: Aggregate> Live<A> {
         (loan, returned)
     }
 
-    fn save(&self) -> Before<A> {
+    fn save(&self) -> Before<R> {
         Before {
-            folded: Folded {
-                state: self.folded.state.clone(),
-                sequence: self.folded.sequence,
-                position: self.folded.position,
-                last_time_us: self.folded.last_time_us,
-            },
+            folded: self.folded.clone(),
             hasher: self.hasher.clone(),
             size: self.size.clone(),
             is_stale: self.is_stale,
@@ -118,7 +113,7 @@ impl<A: Aggregate> Live<A> {
     }
 }
 
-impl<A: Aggregate> Loan for Lent<A> {
+impl<R: Decider> Loan for Lent<R> {
     fn stream(&self) -> &StreamName {
         &self.stream
     }
@@ -150,7 +145,7 @@ impl<A: Aggregate> Loan for Lent<A> {
     }
 
     fn plan(&mut self, term: &ShardTerm, command: AnyCommand, request: &Request<'_>) -> Plan {
-        let Ok(command) = command.downcast::<A::Command>() else {
+        let Ok(command) = command.downcast::<R::Command>() else {
             return failed(&self.stream, "the command is of another type");
         };
         let plan = fold::guarded(|| {

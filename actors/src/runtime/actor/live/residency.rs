@@ -1,28 +1,31 @@
 //! How an aggregate enters and leaves memory: the state cache, the journal and snapshots.
 
 use super::Live;
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution;
 use crate::api::names::StreamName;
 use crate::api::request::Failure;
 use crate::format::state_hash::{Hasher, StateHash};
-use crate::replay::fold::{self, Bound, Folded, LoadError};
+use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::size::StateSize;
 use crate::runtime::actor::timers::RecentTimers;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::state_cache::CachedState;
+use crate::runtime::types::decider::Decider;
 
-impl<A: Aggregate> Live<A> {
+impl<R: Decider> Live<R> {
     /// Starts from a cached state, or else loads the newest snapshot and the events after it.
     pub(crate) async fn activate(
+        rules: &R,
         stream: &StreamName,
         term: &ShardTerm,
         cached: Option<CachedState>,
     ) -> Result<Self, Failure> {
-        let decoded = cached.and_then(|it| Some((Folded::from_snapshot(&it.snapshot)?, it)));
+        let types = term.services().types();
+        let rules = types.map_or_else(|| rules.clone(), |types| rules.resolve(types));
+        let decoded =
+            cached.and_then(|it| Some((Replayed::from_snapshot(&rules, &it.snapshot)?, it)));
         let Some((folded, cached)) = decoded else {
-            return Box::pin(Self::load(stream, term)).await;
+            return Box::pin(Self::load(rules, stream, term)).await;
         };
         let services = term.services();
         // The previous actor knew keys and timers that the journal must know now. It usually does.
@@ -31,10 +34,10 @@ impl<A: Aggregate> Live<A> {
         indexed.map_err(|error| LoadError::from(error).into_failure(stream))?;
         services.cache.metrics.cache_hits.increment(1);
         let size = StateSize::new(cached.snapshot.len());
-        Ok(Self::new(term, folded, cached.saved_sequence, size))
+        Ok(Self::new(rules, folded, cached.saved_sequence, size))
     }
 
-    async fn load(stream: &StreamName, term: &ShardTerm) -> Result<Self, Failure> {
+    async fn load(rules: R, stream: &StreamName, term: &ShardTerm) -> Result<Self, Failure> {
         let services = term.services();
         let asked_ns = services.clock.monotonic_ns();
         // Everything that anybody was told about this stream must be visible. Nothing new is told of it
@@ -45,30 +48,34 @@ impl<A: Aggregate> Live<A> {
             .await
             .map_err(|error| LoadError::from(error).into_failure(stream))?;
         let _slot = services.activations.slot().await;
-        let (folded, snapshot_sequence) =
-            fold::load::<A>(&*services.journal, term.shard(), stream, Bound::NEWEST)
-                .await
-                .map_err(|error| error.into_failure(stream))?;
+        let (folded, snapshot_sequence) = fold::replay(
+            &rules,
+            &*services.journal,
+            term.shard(),
+            stream,
+            Bound::NEWEST,
+        )
+        .await
+        .map_err(|error| error.into_failure(stream))?;
         let waited_ns = services.clock.monotonic_ns().saturating_sub(asked_ns);
         services.activations.loaded(waited_ns as f64 / 1e9);
-        let size = StateSize::of(&folded.state);
-        let mut live = Self::new(term, folded, snapshot_sequence, size);
+        let size = StateSize::of(&rules, &folded.state);
+        let mut live = Self::new(rules, folded, snapshot_sequence, size);
         // This node may not have led the shard before. The next time it need not replay everything again.
         live.snapshot_if_due(stream, term);
         Ok(live)
     }
 
-    fn new(term: &ShardTerm, folded: Folded<A>, snapshot_sequence: u64, size: StateSize) -> Self {
+    fn new(rules: R, folded: Replayed<R::State>, snapshot_sequence: u64, size: StateSize) -> Self {
         Self {
             keys: Keys::default(),
             folded,
-            schema: evolution::schema_of::<A>(),
+            rules,
             hasher: Hasher::default(),
             size,
             ticket: 0,
             snapshot_sequence,
             timers: RecentTimers::default(),
-            reactors: (term.services().types()).and_then(|types| types.reactors::<A>()),
             is_stale: false,
         }
     }
@@ -86,7 +93,7 @@ impl<A: Aggregate> Live<A> {
         if passes_multiple || sequence - self.snapshot_sequence >= every {
             self.hasher.make_due();
         }
-        self.hasher.next::<A>(&self.folded.state)
+        self.hasher.next(&self.rules, &self.folded.state)
     }
 
     pub(super) fn snapshot_if_due(&mut self, stream: &StreamName, term: &ShardTerm) {
@@ -98,7 +105,11 @@ impl<A: Aggregate> Live<A> {
 
     /// Fails for a state that would not be read back unchanged.
     fn encode(&self) -> Result<Vec<u8>, String> {
-        fold::guarded(|| self.folded.to_snapshot().map_err(|e| e.to_string()))
+        fold::guarded(|| {
+            self.folded
+                .to_snapshot(&self.rules)
+                .map_err(|e| e.to_string())
+        })
     }
 
     /// Saves a snapshot once the state is committed. A state that cannot be stored is replayed

@@ -1,0 +1,105 @@
+//! Folding for callers that know the aggregate type at compile time.
+
+use super::{Bound, LoadError, Replayed, replay};
+use crate::api::aggregate::Aggregate;
+use crate::api::evolution::Upcast;
+use crate::api::names::{ShardId, StreamName};
+use crate::format::codec::CodecError;
+use crate::format::record::{Record, RecordView};
+use crate::replay::ports::Journal;
+use crate::replay::rules::{Native, Rules as _};
+
+/// A state and how far it was folded.
+#[derive(Debug)]
+pub struct Folded<A: Aggregate> {
+    /// The state.
+    pub state: A::State,
+    /// Number of events folded.
+    pub sequence: u64,
+    /// Position number of the last one; 0 before the first.
+    pub position: u64,
+    /// When the last one was decided, in microseconds since the Unix epoch.
+    pub last_time_us: i64,
+}
+
+impl<A: Aggregate> Default for Folded<A> {
+    fn default() -> Self {
+        Self::of(Replayed::new(A::State::default()))
+    }
+}
+
+impl<A: Aggregate> Folded<A> {
+    fn of(replayed: Replayed<A::State>) -> Self {
+        Self {
+            state: replayed.state,
+            sequence: replayed.sequence,
+            position: replayed.position,
+            last_time_us: replayed.last_time_us,
+        }
+    }
+
+    /// The stored form.
+    ///
+    /// # Errors
+    /// When the state would not be read back as it is.
+    pub fn to_snapshot(&self) -> Result<Vec<u8>, CodecError> {
+        let replayed = Replayed {
+            sequence: self.sequence,
+            position: self.position,
+            last_time_us: self.last_time_us,
+            state: &self.state,
+        };
+        replayed.to_snapshot(&Native::<A>::new())
+    }
+
+    /// Reads a snapshot; `None` when it is damaged, of another version or shape, or the domain's code fails
+    /// on it.
+    #[must_use]
+    pub fn from_snapshot(bytes: &[u8]) -> Option<Self> {
+        Replayed::from_snapshot(&Native::<A>::new(), bytes).map(Self::of)
+    }
+
+    /// Folds a record that begins where the last one ended, up to `until` events in all.
+    ///
+    /// # Errors
+    /// A gap or an overlap, an event of an unknown shape, a panic in the domain's code, or an
+    /// [erased](LoadError::is_erased) stream. The state is unusable then.
+    pub fn fold(&mut self, record: &Record, until: u64) -> Result<(), LoadError> {
+        let mut replayed = Replayed {
+            sequence: self.sequence,
+            position: self.position,
+            last_time_us: self.last_time_us,
+            state: &mut self.state,
+        };
+        replayed.fold(&Native::<A>::new(), std::slice::from_ref(record), until)?;
+        self.sequence = replayed.sequence;
+        self.position = replayed.position;
+        self.last_time_us = replayed.last_time_us;
+        Ok(())
+    }
+}
+
+/// Loads a stream's state at a bound, from the last snapshot that is not beyond it; also gives the
+/// sequence number of that snapshot.
+///
+/// # Errors
+/// See [`LoadError`].
+pub async fn load<A: Aggregate>(
+    journal: &dyn Journal,
+    shard: ShardId,
+    stream: &StreamName,
+    bound: Bound,
+) -> Result<(Folded<A>, u64), LoadError> {
+    let (replayed, at) = replay(&Native::<A>::new(), journal, shard, stream, bound).await?;
+    Ok((Folded::of(replayed), at))
+}
+
+/// What a record's events are today: one entry for each that is stored, in order. A stub or a tombstone has none.
+///
+/// # Errors
+/// When one is of a newer schema version or of an unknown shape.
+pub fn decode_events<A: Aggregate>(
+    view: &RecordView<'_>,
+) -> Result<Vec<Upcast<A::Event>>, CodecError> {
+    Native::<A>::new().decode_all(view)
+}
