@@ -79,8 +79,8 @@ pub(super) enum Verdict {
 pub(super) struct Counts {
     passed: u64,
     failed: u64,
-    /// Strikes of messages that passed in the end: the sink's own noise.
-    false_strikes: u64,
+    /// First failures and strikes of messages that passed in the end: the sink's own noise.
+    noise: u64,
 }
 
 /// Allows one request.
@@ -220,7 +220,9 @@ impl Policy {
     /// A message was accepted after these attempts. `sent` are the counts when the last one began.
     pub(super) fn passed(&mut self, attempts: &Attempts, sent: Counts, now: Instant) {
         self.counts.passed += 1;
-        self.counts.false_strikes += u64::from(attempts.strikes);
+        // A first failure is rarely a strike. Without it, the noise would seem to be the square of its rate.
+        let noise = attempts.reached.min(attempts.strikes.saturating_add(1));
+        self.counts.noise += u64::from(noise);
         self.passed_after = self.passed_after.max(sent.failed);
         // A slow answer from before an outage does not end it.
         if !self.is_open() || sent.failed >= self.failing_since {
@@ -338,7 +340,7 @@ impl Policy {
 
     /// Whether the strikes are too many for a sink that fails as often as it has for others meanwhile.
     fn is_beyond_chance(&self, attempts: &Attempts) -> bool {
-        let failed = self.counts.false_strikes - attempts.before.false_strikes;
+        let failed = self.counts.noise - attempts.before.noise;
         let passed = self.counts.passed - attempts.before.passed;
         let rate = failed as f64 / (failed + passed).max(1) as f64;
         rate.powf(attempts.strikes.into()) < MAX_COINCIDENCE

@@ -177,6 +177,18 @@ proptest! {
 }
 
 #[test]
+fn eight_failures_in_a_row_are_chance_where_every_fifth_attempt_fails() {
+    for seed in 0..10 {
+        let mut unlucky = 0..8;
+        let fates = simulate(seed, &traffic(0, 50), |n, _, random| {
+            let fails = (n == 100 && unlucky.next().is_some()) || random.random_bool(0.2);
+            (5, fails.then_some(Failure::Failed(None)))
+        });
+        assert!(fates[100].passed_ms.is_some(), "{seed}: {:?}", fates[100]);
+    }
+}
+
+#[test]
 fn a_lone_message_is_parked_only_if_it_is_refused_and_then_provisionally() {
     let lone = |failure| simulate(1, &[0], |_, _, _| (1, Some(failure))).remove(0);
     let (refused, failed) = (lone(Failure::Refused), lone(Failure::Failed(None)));
