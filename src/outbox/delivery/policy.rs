@@ -79,7 +79,7 @@ pub(super) enum Verdict {
 pub(super) struct Counts {
     passed: u64,
     failed: u64,
-    /// First failures and strikes of messages that passed in the end: the sink's own noise.
+    /// The sink's random failures: the first failure and the strikes of each message that passed in the end.
     noise: u64,
 }
 
@@ -220,7 +220,7 @@ impl Policy {
     /// A message was accepted after these attempts. `sent` are the counts when the last one began.
     pub(super) fn passed(&mut self, attempts: &Attempts, sent: Counts, now: Instant) {
         self.counts.passed += 1;
-        // A first failure is rarely a strike. Without it, the noise would seem to be the square of its rate.
+        // The first failure is rarely a strike, but counts too: strikes alone understate the failure rate.
         let noise = attempts.reached.min(attempts.strikes.saturating_add(1));
         self.counts.noise += u64::from(noise);
         self.passed_after = self.passed_after.max(sent.failed);
