@@ -1,0 +1,42 @@
+"""Reads the scenario files."""
+
+import tomllib
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+FOLDER = Path(__file__).resolve().parents[1] / "scenarios"
+
+
+@dataclass
+class Scenario:
+    """README.md explains the fields."""
+
+    name: str
+    principal: str
+    steps: list[dict[str, Any]]
+    needs: list[str] = field(default_factory=list)
+    connect: dict[str, Any] = field(default_factory=dict)
+    accounts: list[str] = field(default_factory=lambda: ["$a"])
+    cluster: str = "shared"
+    keep_alive: bool = False
+    naive_passes: bool = False
+    slow: bool = False
+
+    def __post_init__(self) -> None:
+        if self.cluster not in ("shared", "exclusive", "single"):
+            raise ValueError(f"{self.name}: there is no kind of cluster {self.cluster}")
+
+    @property
+    def restarts_driver(self) -> bool:
+        return any(step["do"] == "restart_driver" for step in self.steps)
+
+
+def load() -> list[Scenario]:
+    scenarios: list[Scenario] = []
+    for path in sorted(FOLDER.glob("*.toml")):
+        tables = tomllib.loads(path.read_text(encoding="utf-8"))
+        defaults = tables.pop("defaults", {})
+        for name, table in tables.items():
+            scenarios.append(Scenario(f"{path.stem}/{name}", f"s{len(scenarios)}", **(defaults | table)))
+    return scenarios
