@@ -1,0 +1,91 @@
+// A live list of the stock node's accounts. Every command goes through the offline queue, and the last rows are kept
+// for a visit without a connection. `?node=URL` names the node.
+
+import { connect, indexedDbStore } from "../dist/index.js";
+
+/** @typedef {{ id: string, owner: string, balance_cents: number, currency: string }} Account */
+
+const node = new URLSearchParams(location.search).get("node") ?? "http://127.0.0.1:8080";
+const db = connect({ urls: node });
+const queue = db.queue({ principal: "guest", store: indexedDbStore(`queue of ${node}`) });
+const ROWS = `rows of ${node}`;
+
+/** @param {string} selector */
+const find = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
+
+/**
+ * @param {string} tag
+ * @param {(string | Node)[]} children
+ */
+function element(tag, ...children) {
+  const created = document.createElement(tag);
+  created.append(...children);
+  return created;
+}
+
+/** @param {unknown} error */
+function showError(error) {
+  find("#alert").textContent = String(error);
+}
+
+/**
+ * @param {string} label
+ * @param {() => Promise<unknown>} action
+ */
+function button(label, action) {
+  const created = element("button", label);
+  created.addEventListener("click", () => action().catch(showError));
+  return created;
+}
+
+/** @param {Account} account */
+function accountItem({ id, owner, balance_cents, currency }) {
+  /** @param {string} command */
+  const move = (command) => button(`${command} 10`, () => queue.add({ type: "account", id, command, body: { amount_cents: 1000 } }));
+  const balance = `${(balance_cents / 100).toFixed(2)} ${currency}`;
+  return element("li", element("span", owner), element("b", balance), move("Deposit"), move("Withdraw"));
+}
+
+/** @param {import("../dist/index.js").QueueEntry} entry */
+function queueItem(entry) {
+  const item = element("li", element("span", `${entry.command} for ${entry.id}`), element("i", entry.problem?.detail ?? entry.status));
+  if (entry.problem) {
+    item.append(
+      button("Skip", () => queue.resolve(entry, "continue")),
+      button("Drop with later ones", () => queue.resolve(entry, "drop")),
+    );
+  }
+  return item;
+}
+
+/** @param {import("../dist/index.js").LiveSnapshot<unknown>} snapshot */
+function showAccounts({ status, rows, next_cursor, error }) {
+  find("#status").textContent = {
+    loading: "Connecting…",
+    live: next_cursor ? "Live. These are the first 100 accounts." : "Live.",
+    reconnecting: `No connection to ${node}. Balances may be out of date.`,
+    failed: `Stopped: ${error}`,
+  }[status];
+  if (rows) localStorage.setItem(ROWS, JSON.stringify(rows));
+  find("#accounts").replaceChildren(...JSON.parse(localStorage.getItem(ROWS) ?? "[]").map(accountItem));
+}
+
+const accounts = db.view("accounts").live({ sort: "owner", limit: 100 });
+accounts.subscribe(showAccounts);
+showAccounts(accounts.getSnapshot());
+queue.subscribe((entries) => find("#queue").replaceChildren(...entries.map(queueItem)));
+
+const form = /** @type {HTMLFormElement} */ (find("form"));
+form.addEventListener("submit", (event) => {
+  event.preventDefault();
+  const body = { owner: new FormData(form).get("owner"), currency: "EUR" };
+  queue.add({ type: "account", id: crypto.randomUUID(), command: "OpenAccount", body }).then(() => form.reset(), showError);
+});
+
+// The service worker serves these files when the page is loaded offline.
+const scripts = performance.getEntriesByType("resource").map(({ name }) => name).filter((url) => url.endsWith(".js"));
+const cache = await caches.open("example");
+cache
+  .addAll([location.pathname, ...scripts])
+  .then(() => navigator.serviceWorker.register("service-worker.js"))
+  .catch((error) => console.warn("The offline copy of this page was not renewed.", error));

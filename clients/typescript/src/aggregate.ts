@@ -1,0 +1,132 @@
+// One aggregate: its commands, its fresh state and its watch.
+
+import { PhalanxError, hasCode } from "./errors.js";
+import type { CallOptions } from "./options.js";
+import type { Condition, Version } from "./session.js";
+import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
+import { checkAtLeast, duration } from "./time.js";
+import type { Transport } from "./transport.js";
+import type { BodyArguments, CommandBody, CommandName, RejectionOf, State } from "./types.js";
+import { type Query, segment, timestamp, withQuery } from "./url.js";
+import {
+  type Accepted,
+  type CommandReply,
+  type Rejected,
+  type Write,
+  type WriteOptions,
+  bodyOf,
+  dryReply,
+  noteWrite,
+  write,
+} from "./writes.js";
+
+export interface SendOptions extends WriteOptions {
+  /** Runs the command only at this version; else it fails with `sequence-mismatch`, or `position-unknown` after a restore. */
+  ifMatch?: Condition | undefined;
+  /** Adds `state`, as of this command, to the result. */
+  state?: boolean | undefined;
+}
+
+export type ScheduleOptions = Pick<SendOptions, "key" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
+
+export interface ReadOptions extends CallOptions {
+  /** A reason that the type declares. It is needed unless this client has just written to the aggregate. */
+  justification?: string | undefined;
+}
+
+export type SendResult<Api, T extends string> =
+  | (Accepted & CommandReply & { state?: State<Api, T> | null; state_error?: { code: string; detail: string } })
+  | Rejected<RejectionOf<Api, T>>;
+
+export interface Scheduled extends Accepted {
+  schedule_id: string;
+  due: string;
+}
+
+export interface AggregateState<S> {
+  aggregate_type: string;
+  aggregate_id: string;
+  sequence_number: number;
+  position: string;
+  state: S;
+  version: Version;
+  /** In a watch, from the second item on: the events since the previous one. */
+  events?: { type: string; sequence_number: number }[];
+}
+
+export class Aggregate<Api, T extends string> {
+  readonly #transport: Transport;
+  readonly #name: string;
+  readonly #path: string;
+
+  /** @internal */
+  constructor(transport: Transport, type: T, id: string) {
+    this.#transport = transport;
+    this.#name = `${type}/${id}`;
+    this.#path = `/v1/aggregates/${segment(type)}/${segment(id)}`;
+  }
+
+  /**
+   * Sends a command, and returns its acceptance or its rejection.
+   *
+   * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if something may be.
+   */
+  async send<C extends CommandName<Api, T>>(
+    command: C,
+    ...[body, options = {}]: BodyArguments<CommandBody<Api, T, C>, SendOptions>
+  ): Promise<SendResult<Api, T>> {
+    const request = this.#command(command, body, options.ifMatch, { state: options.state || undefined });
+    return write(this.#transport, { ...request, expects: "position" }, options, (reply) =>
+      options.dryRun ? dryReply(reply.body, reply.timeline) : noteWrite(this.#transport.session, reply.body, reply.timeline),
+    );
+  }
+
+  /** Has the node send a command later. The rules and `ifMatch` apply then. It throws like `send`. */
+  async schedule<C extends CommandName<Api, T>>(command: C, body: CommandBody<Api, T, C>, options: ScheduleOptions): Promise<Scheduled> {
+    const { at, delayMs } = options as { at?: Date | string; delayMs?: number };
+    if (at === undefined && delayMs === undefined) throw new TypeError("a schedule needs at or delayMs");
+    checkAtLeast(0, { delayMs });
+    const request = this.#command(command, body, options.ifMatch, { at: timestamp(at), delay: duration(delayMs) });
+    const result = await write(this.#transport, { ...request, expects: "schedule_id" }, options, (reply) => reply.body as Scheduled);
+    if (result.ok) return result;
+    throw new PhalanxError("unexpected-response", "the node decided a command that it was to schedule", { problem: result.problem });
+  }
+
+  /** A fresh read: the state after every command that was answered before. `undefined` if the aggregate does not exist. */
+  async read(options: ReadOptions = {}): Promise<AggregateState<State<Api, T>> | undefined> {
+    const { session } = this.#transport;
+    const { justification, signal } = options;
+    if (justification !== undefined && !/^[ -~]+$/.test(justification)) throw new TypeError("a justification is an ASCII name");
+    const after = session.positionOf(this.#name);
+    const request = { path: withQuery(this.#path, { after }), headers: { "Phalanx-Justification": justification }, expects: "state" };
+    try {
+      const reply = await session.reading(after, () => this.#transport.request(request, { signal }));
+      return this.#stateOf(reply.body, reply.timeline, true);
+    } catch (error) {
+      if (hasCode(error, "aggregate-not-found")) return undefined;
+      throw error;
+    }
+  }
+
+  /** The current state, and then each later one. It ends with `position-unknown` after a restore. */
+  watch(options: StreamOptions = {}): Stream<AggregateState<State<Api, T>>> {
+    const read = (kind: string, data: unknown, timeline: string) =>
+      kind === "state" || kind === "change" ? this.#stateOf(data, timeline, false) : undefined;
+    return new ResumingStream(this.#transport, { path: `${this.#path}/watch`, isOfOneTimeline: true, read }, options);
+  }
+
+  #stateOf(body: unknown, timeline: string, isFreshRead: boolean): AggregateState<State<Api, T>> {
+    const found = this.#transport.checked(body as AggregateState<State<Api, T>>);
+    return { ...found, version: this.#transport.session.gave(this.#name, found.sequence_number, timeline, isFreshRead) };
+  }
+
+  #command(command: string, body: unknown, ifMatch: Condition | undefined, query: Query): Omit<Write, "expects"> {
+    const expected = ifMatch === undefined ? undefined : this.#transport.session.expect(this.#name, ifMatch);
+    const headers = {
+      "If-Match": expected?.sequenceNumber ? `"${expected.sequenceNumber}"` : undefined,
+      "If-None-Match": expected?.sequenceNumber === 0 ? "*" : undefined,
+      "Phalanx-Timeline": expected?.timeline,
+    };
+    return { path: `${this.#path}/commands/${segment(command)}`, body: bodyOf(body), headers, query };
+  }
+}

@@ -1,0 +1,81 @@
+// The change streams of views. Live queries of one view share one, because a browser allows six HTTP/1.1
+// connections to a host.
+
+import type { PhalanxError } from "./errors.js";
+import { Positions } from "./session.js";
+import { ResumingStream, type Source, type Stream } from "./stream.js";
+import type { Transport } from "./transport.js";
+import { segment } from "./url.js";
+
+/** After a `reset`, read all rows again with `positions` as `after`; after a `change`, those rows with `position`. */
+export type ViewChange =
+  | { kind: "reset"; reason: string; positions: string }
+  | { kind: "change"; position: string; rows: { key: string | number | bigint; removed: boolean }[] };
+
+export function changesOf(view: string): Source<ViewChange> {
+  return {
+    path: `/v1/views/${segment(view)}/changes`,
+    read: (kind, data) => (kind === "reset" || kind === "change" ? ({ ...(data as object), kind } as ViewChange) : undefined),
+  };
+}
+
+export interface FeedListener {
+  onChange(): void;
+  /** `Feed.error` has changed. */
+  onConnection(): void;
+  onEnd(error: unknown): void;
+}
+
+/** One view's stream, open while it has listeners. */
+export class Feed {
+  /** What the stream has announced; absent until its first `reset`. */
+  positions: Positions | undefined;
+  /** Why it is not connected. */
+  error: PhalanxError | undefined;
+  readonly #transport: Transport;
+  readonly #view: string;
+  readonly #listeners = new Set<FeedListener>();
+  #stream: Stream<ViewChange> | undefined;
+
+  constructor(transport: Transport, view: string) {
+    this.#transport = transport;
+    this.#view = view;
+  }
+
+  listen(listener: FeedListener): () => void {
+    this.#listeners.add(listener);
+    if (!this.#stream) void this.#follow();
+    return () => {
+      if (this.#listeners.delete(listener) && this.#listeners.size === 0) this.#close();
+    };
+  }
+
+  async #follow(): Promise<void> {
+    const onConnection = (error: PhalanxError | undefined): void => {
+      if (this.#stream !== stream) return;
+      this.error = error;
+      for (const listener of this.#listeners) listener.onConnection();
+    };
+    const stream: Stream<ViewChange> = new ResumingStream(this.#transport, { ...changesOf(this.#view), onConnection }, {});
+    this.#stream = stream;
+    try {
+      for await (const change of stream) {
+        if (this.#stream !== stream) return;
+        if (change.kind === "reset") this.positions = new Positions().add(change.positions);
+        else this.positions?.add(change.position);
+        for (const listener of this.#listeners) listener.onChange();
+      }
+    } catch (error) {
+      if (this.#stream !== stream) return;
+      const listeners = [...this.#listeners];
+      this.#listeners.clear();
+      this.#close();
+      for (const listener of listeners) listener.onEnd(error);
+    }
+  }
+
+  #close(): void {
+    this.#stream?.close();
+    this.#stream = this.positions = this.error = undefined;
+  }
+}

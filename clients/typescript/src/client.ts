@@ -1,0 +1,152 @@
+// The entry point: a client for one cluster and one caller.
+
+import { Aggregate } from "./aggregate.js";
+import { type BatchResult, type ItemOptions, itemOf, sendBatch } from "./batch.js";
+import { Feed } from "./changes.js";
+import { stringify } from "./json.js";
+import { type CallOptions, type ClientOptions, settingsOf } from "./options.js";
+import { Queue, type QueueOptions } from "./queue/queue.js";
+import { type Condition, Session } from "./session.js";
+import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
+import { Transport } from "./transport.js";
+import type {
+  AggregateType,
+  BodyArguments,
+  Command,
+  EventOf,
+  RejectionOf,
+  TransactionBody,
+  TransactionName,
+  TransactionRejection,
+  ViewName,
+} from "./types.js";
+import { segment } from "./url.js";
+import { View } from "./view.js";
+import { Subscription } from "./worker.js";
+import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bodyOf, dryReply, noteWrite, write } from "./writes.js";
+
+export interface BatchOptions extends CallOptions {
+  /** The keys, and the rejections under them, never expire. */
+  lasting?: boolean | undefined;
+}
+
+/** A command, or only a condition. */
+export type TransactionItem<Api = unknown> =
+  | (Command<Api> & { ifMatch?: Condition | undefined })
+  | { type: AggregateType<Api>; id: string; ifMatch: Condition; command?: never; body?: never };
+
+export type TransactionResult<Api = unknown, N extends string = never> =
+  | (Accepted & { position: string; results: CommandReply[]; settled?: boolean })
+  | Rejected<TransactionRejection<Api, N>>;
+
+export interface EventsOptions<T> extends StreamOptions {
+  /** Where to begin without a `cursor`: `start` (the default), `now` or a comma-separated list of positions. */
+  after?: string | undefined;
+  aggregateType?: T | undefined;
+  eventType?: string | undefined;
+  shards?: readonly number[] | undefined;
+}
+
+/** Makes a client; it connects at its first call. `Api` is the type `paths` that openapi-typescript generates. */
+export function connect<Api = unknown>(options: ClientOptions): Client<Api> {
+  return new Client(options);
+}
+
+export class Client<Api = unknown> {
+  readonly #transport: Transport;
+  readonly #feeds = new Map<string, Feed>();
+
+  constructor(options: ClientOptions) {
+    this.#transport = new Transport(settingsOf(options), options.positions ? Session.import(options.positions) : new Session());
+  }
+
+  aggregate<T extends AggregateType<Api>>(type: T, id: string): Aggregate<Api, T> {
+    return new Aggregate(this.#transport, type, id);
+  }
+
+  view<V extends ViewName<Api>>(name: V): View<Api, V> {
+    return new View(this.#transport, name, (view) => {
+      const feed = this.#feeds.get(view) ?? new Feed(this.#transport, view);
+      this.#feeds.set(view, feed);
+      return feed;
+    });
+  }
+
+  /** A subscription without a sink. */
+  subscription(name: string): Subscription {
+    return new Subscription(this.#transport, name);
+  }
+
+  /** Opens an offline queue, which begins to send what its store holds. */
+  queue(options: QueueOptions<Api>): Queue<Api> {
+    return new Queue(this.#transport, options);
+  }
+
+  /**
+   * Sends up to 1,000 commands in 1 MiB, and returns a result for each, also if the request fails. It is not atomic.
+   * One aggregate's commands run in order; after one that fails, its later ones are `not_applied` with the code `skipped`.
+   */
+  async batch(
+    commands: readonly (Command<Api> & ItemOptions)[],
+    options: BatchOptions = {},
+  ): Promise<BatchResult<RejectionOf<Api, AggregateType<Api>>>[]> {
+    const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(this.#transport.session, command));
+    const { signal, lasting } = options;
+    return this.#transport.trapped(await sendBatch(this.#transport, items, { signal, lasting }));
+  }
+
+  /**
+   * Runs a list of commands and conditions, or a transaction that the application defines: all of it or nothing.
+   *
+   * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if everything may be.
+   */
+  transaction(items: readonly TransactionItem<Api>[], options?: WriteOptions): Promise<TransactionResult<Api>>;
+  transaction<N extends TransactionName<Api>>(
+    name: N,
+    ...rest: BodyArguments<TransactionBody<Api, N>, WriteOptions>
+  ): Promise<TransactionResult<Api, N>>;
+  async transaction(first: string | readonly unknown[], second?: unknown, third?: WriteOptions): Promise<unknown> {
+    const { session } = this.#transport;
+    const isNamed = typeof first === "string";
+    const options = (isNamed ? third : (second as WriteOptions | undefined)) ?? {};
+    const request = isNamed
+      ? { path: `/v1/transactions/${segment(first)}`, body: bodyOf(second) }
+      : this.#list(first as readonly TransactionItem[]);
+    return write(this.#transport, { ...request, expects: "results" }, options, ({ body, timeline }) => {
+      const reply = body as { position: string; results: unknown[] };
+      if (options.dryRun) return { ...reply, results: reply.results.map((result) => dryReply(result, timeline)) };
+      session.wrote(reply.position, timeline);
+      return { ...reply, results: reply.results.map((result) => noteWrite(session, result, timeline)) };
+    });
+  }
+
+  /** Committed events, in order within each shard. */
+  events<T extends AggregateType<Api> = AggregateType<Api>>(options: EventsOptions<T> = {}): Stream<EventOf<Api, T>> {
+    const source = {
+      path: "/v1/events",
+      query: { aggregate_type: options.aggregateType, event_type: options.eventType, shards: options.shards },
+      start: { after: options.after },
+      read: (kind: string, data: unknown) => (kind === "message" ? this.#transport.checked(data as EventOf<Api, T>) : undefined),
+    };
+    return new ResumingStream(this.#transport, source, options);
+  }
+
+  /** Text for the option `positions` of another client, whose reads then include this one's writes. It fits a cookie. */
+  exportPositions(): string {
+    return this.#transport.session.export();
+  }
+
+  #list(items: readonly TransactionItem[]) {
+    const { session } = this.#transport;
+    const conditions = items.map(({ type, id, ifMatch }) => (ifMatch === undefined ? undefined : session.expect(`${type}/${id}`, ifMatch)));
+    const commands = items.map(({ type, id, command, body }, index) => ({
+      aggregate_type: type,
+      aggregate_id: id,
+      command,
+      body: command === undefined ? body : (body ?? {}),
+      if_match: conditions[index]?.sequenceNumber,
+    }));
+    const headers = { "Phalanx-Timeline": session.timelineFor(conditions) };
+    return { path: "/v1/transactions", body: stringify({ commands }), headers };
+  }
+}

@@ -1,0 +1,72 @@
+// JSON that never rounds a 64-bit integer. Node 20 has neither `JSON.rawJSON` nor a reviver's source text, so
+// large integers pass through the built-in parser as strings with a random prefix.
+
+import { PhalanxError } from "./errors.js";
+
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+/** 128 random bits. Unlike `crypto.randomUUID`, it works on pages served over plain HTTP. */
+export function randomId(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+/** Like `JSON.parse`, but an integer beyond ±(2^53 − 1) becomes a `bigint`. */
+export function parse(text: string): unknown {
+  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  const prefix = randomId();
+  const marked = text.replace(STRING_OR_NUMBER, (token) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${prefix}${token}"` : token,
+  );
+  return JSON.parse(marked, (_, value: unknown) =>
+    typeof value === "string" && value.startsWith(prefix) ? BigInt(value.slice(prefix.length)) : value,
+  );
+}
+
+/** Like `JSON.stringify`, but it writes a `bigint`, and throws for a number that would arrive as another value. */
+export function stringify(value: unknown): string {
+  let prefix: string | undefined;
+  const text = JSON.stringify(value, (name, member: unknown) => {
+    if (typeof member === "number") checkNumber(name, member);
+    return typeof member === "bigint" ? `${(prefix ??= randomId())}${member}` : member;
+  });
+  return prefix ? text.replace(new RegExp(`"${prefix}(-?\\d+)"`, "g"), "$1") : text;
+}
+
+export function checkNumber(name: string, value: number): void {
+  if (!Number.isFinite(value)) throw new TypeError(`"${name}" is ${value}, which JSON cannot hold`);
+  // Beyond 2^64 it can only be meant as a float.
+  if (Math.abs(value) > Number.MAX_SAFE_INTEGER && Math.abs(value) <= 2 ** 64) {
+    throw new PhalanxError("unsafe-integer", `"${name}" is ${value}, which may be rounded; pass a bigint`);
+  }
+}
+
+/** Throws if a parsed value holds a `bigint`. */
+export function refuseBigInts(value: unknown): void {
+  eachBigInt(value, (_owner, _name, error) => {
+    throw error;
+  });
+}
+
+/** Makes each member that holds a `bigint` throw when it is read, so that the rest of the value stays usable. */
+export function trapBigInts(value: unknown): void {
+  eachBigInt(value, (owner, name, error) => {
+    Object.defineProperty(owner, name, {
+      get() {
+        throw error;
+      },
+    });
+  });
+}
+
+function eachBigInt(value: unknown, visit: (owner: object, name: string, error: PhalanxError) => void): void {
+  if (typeof value !== "object" || value === null) return;
+  for (const [name, { value: member }] of Object.entries(Object.getOwnPropertyDescriptors(value))) {
+    if (typeof member === "bigint") {
+      const message = `"${name}" is ${member}, which a number would round; connect with bigint: true`;
+      visit(value, name, new PhalanxError("unsafe-integer", message));
+    } else {
+      eachBigInt(member, visit);
+    }
+  }
+}

@@ -1,0 +1,79 @@
+// The options of a client, and their defaults.
+
+import type { PhalanxError } from "./errors.js";
+import { checkAtLeast } from "./time.js";
+
+/** Called before each attempt. `refresh` is true after a 401: return a new token then, not a cached one. */
+export type TokenSource = (request: { refresh: boolean }) => string | undefined | PromiseLike<string | undefined>;
+
+export interface ClientOptions {
+  /** The nodes' base URLs, with any path prefix. In a page they may be relative. */
+  urls: string | readonly string[];
+  token?: string | TokenSource | undefined;
+  /** The result of another client's `exportPositions()`. */
+  positions?: string | undefined;
+  /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without it, they throw `unsafe-integer`. */
+  bigint?: boolean | undefined;
+  /** No attempt starts later than this after the call. Default 30,000. */
+  retryForMs?: number | undefined;
+  /** How long one attempt may take, apart from the time that it asks the node to wait. Default 15,000. */
+  timeoutMs?: number | undefined;
+  /** The longest pause between attempts, unless `Retry-After` asks for more. Default 5,000. */
+  maxBackoffMs?: number | undefined;
+  /** A stream reconnects after this silence. Default 45,000; a node sends a comment every 15 s. */
+  silenceMs?: number | undefined;
+  /** How long one attempt waits for a view to reach the client's writes. Default 2,000. */
+  viewWaitMs?: number | undefined;
+  /** Hears of the failures that a stream, live query, worker or queue keeps retrying. Default `console.warn`. */
+  onError?: ((error: PhalanxError) => void) | undefined;
+  /** Replaces the global `fetch`, for example to add headers. It must not retry. */
+  fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
+}
+
+export interface CallOptions {
+  signal?: AbortSignal | undefined;
+}
+
+export interface Settings {
+  urls: string[];
+  token: string | TokenSource | undefined;
+  bigint: boolean;
+  retryForMs: number;
+  timeoutMs: number;
+  maxBackoffMs: number;
+  silenceMs: number;
+  viewWaitMs: number;
+  onError: (error: PhalanxError) => void;
+  fetch: (url: string, init: RequestInit) => Promise<Response>;
+}
+
+export function settingsOf(options: ClientOptions): Settings {
+  const { retryForMs = 30_000, timeoutMs = 15_000, maxBackoffMs = 5000, silenceMs = 45_000, viewWaitMs = 2000 } = options;
+  checkAtLeast(0, { retryForMs, viewWaitMs });
+  checkAtLeast(1, { timeoutMs, maxBackoffMs, silenceMs });
+  const urls = [options.urls ?? []].flat().map(baseUrl);
+  if (urls.length === 0) throw new TypeError("urls must name at least one node");
+  return {
+    urls,
+    token: options.token,
+    bigint: options.bigint ?? false,
+    retryForMs,
+    timeoutMs,
+    maxBackoffMs,
+    silenceMs,
+    viewWaitMs,
+    onError: options.onError ?? ((error) => console.warn(`phalanx-client: ${error.message}`)),
+    fetch: options.fetch ?? ((url, init) => fetch(url, init)),
+  };
+}
+
+function baseUrl(text: string, index: number): string {
+  try {
+    const url = new URL(text, typeof location === "undefined" ? undefined : location.href);
+    const isPlain = typeof text === "string" && !url.username && !url.password && !url.search && !url.hash;
+    if (isPlain && /^https?:$/.test(url.protocol)) return url.origin + url.pathname.replace(/\/+$/, "");
+  } catch {
+    // The message below does not quote the URL, which may hold a password.
+  }
+  throw new TypeError(`urls[${index}] must be an http or https URL without a login, query or fragment`);
+}

@@ -1,0 +1,135 @@
+// Sends the commands of an offline queue in their order.
+//
+// A node runs the aggregates of a batch concurrently, so a batch here holds only consecutive commands of one
+// aggregate. A command leaves the store only once it is accepted; its lasting key makes every repeat harmless.
+
+import { type BatchResult, itemText, sendBatch } from "../batch.js";
+import { PhalanxError } from "../errors.js";
+import { stringify } from "../json.js";
+import type { TokenSource } from "../options.js";
+import type { QueueStore, StoredCommand } from "./store.js";
+import type { Transport } from "../transport.js";
+
+const MAX_COMMANDS = 1000;
+/** 1 MiB, less the text around the commands. */
+export const MAX_BYTES = (1 << 20) - 64;
+
+export interface Flush {
+  transport: Transport;
+  store: QueueStore;
+  principal: string;
+  signal: AbortSignal;
+  /** Called once the store shows these outcomes. */
+  onOutcomes(outcomes: [StoredCommand, BatchResult][]): void;
+}
+
+export function aggregateOf(command: StoredCommand): string {
+  return `${command.type}/${command.id}`;
+}
+
+export function sizeOf(command: StoredCommand): number {
+  return new TextEncoder().encode(itemText(command)).length + 1;
+}
+
+/** The commands that have not failed and are not behind one of their aggregate that has. */
+export function sendable(commands: StoredCommand[]): StoredCommand[] {
+  const held = new Set<string>();
+  return commands.filter((command) => {
+    if (command.failure) held.add(aggregateOf(command));
+    return !held.has(aggregateOf(command));
+  });
+}
+
+/** The first commands that can share a request. It has one `Phalanx-Timeline`. */
+export function nextBatch(commands: StoredCommand[], limit: number): StoredCommand[] {
+  const batch: StoredCommand[] = [];
+  let bytes = 0;
+  let timeline: string | undefined;
+  for (const command of commands) {
+    const [first] = batch;
+    const own = command.expected?.timeline;
+    bytes += sizeOf(command);
+    timeline ??= own;
+    const fits = batch.length < limit && bytes <= MAX_BYTES && (own ?? timeline) === timeline;
+    if (first && !(fits && aggregateOf(first) === aggregateOf(command))) break;
+    batch.push(command);
+  }
+  return batch;
+}
+
+/** Resolves when nothing is left to send. Throws if a command has no outcome yet, which stops all later ones. */
+export async function flush({ transport, store, principal, signal, onOutcomes }: Flush): Promise<void> {
+  const token = tokenOf(transport, principal, signal);
+  const load = async (): Promise<StoredCommand[]> => sendable((await store.load()).filter((it) => it.principal === principal));
+  let limit = MAX_COMMANDS;
+  let waiting = await load();
+  while (waiting.length > 0) {
+    signal.throwIfAborted();
+    const batch = nextBatch(waiting, limit);
+    const unsent = batch.filter((command) => !command.isSent);
+    if (unsent.length > 0) await store.update(unsent.map((command) => ({ ...command, isSent: true })));
+    const results = await sendBatch<never>(transport, batch, { lasting: true, isQueued: true, signal, token });
+
+    const outcomes = results.map((result, index) => [batch[index], result] as [StoredCommand, BatchResult]);
+    const accepted = outcomes.filter(([, result]) => result.status === "accepted");
+    if (accepted.length > 0) {
+      await store.remove(accepted.map(([command]) => command.entryId));
+      onOutcomes(accepted);
+    }
+    const [command, result] = outcomes[accepted.length] ?? [];
+    if (!command || !result || result.status === "accepted") {
+      waiting = waiting.length > batch.length ? waiting.slice(batch.length) : await load();
+      continue;
+    }
+
+    if (result.status !== "rejected" && !isPermanent(result.error)) throw result.error;
+    if (result.status !== "rejected" && batch.length > 1 && mayBeOfWholeBatch(result.error)) {
+      limit = Math.ceil(batch.length / 2);
+      if (result.status === "unknown") for (const sent of batch) sent.isSent = true;
+      waiting = waiting.slice(accepted.length);
+      continue;
+    }
+    await store.update([{ ...command, isSent: true, failure: failureOf(command, result) }]);
+    onOutcomes([[command, result]]);
+    limit = MAX_COMMANDS;
+    waiting = await load();
+  }
+}
+
+/** Whether the command itself is refused, and not the caller or the moment. */
+function isPermanent(error: PhalanxError): boolean {
+  if (error.status === 413) return true;
+  return error.problem?.outcome === "not_applied" && !error.retryable && error.status !== 401 && error.status !== 421;
+}
+
+/** Smaller batches then find the command that is at fault, if one is. */
+function mayBeOfWholeBatch(error: PhalanxError): boolean {
+  return error.status === 413 || error.code === "position-unknown";
+}
+
+function failureOf(command: StoredCommand, result: Exclude<BatchResult, { status: "accepted" }>): StoredCommand["failure"] {
+  // A rejection and a mismatch are stored under the key. Any other refusal says nothing about an earlier flush.
+  if (result.status === "rejected") return { problem: stringify(result.problem), uncertain: false };
+  const { problem, code, message } = result.error;
+  const uncertain = result.status === "unknown" || (command.isSent === true && code !== "sequence-mismatch");
+  return { problem: stringify(problem ?? { code, detail: message }), uncertain };
+}
+
+/** The client's tokens, each checked with the node, so that no command is sent in another user's name. */
+function tokenOf(transport: Transport, principal: string, signal: AbortSignal): TokenSource {
+  const source = transport.settings.token;
+  let checked: { token: string | undefined } | undefined;
+  return async (request) => {
+    const token = typeof source === "function" ? await source(request) : source;
+    if (checked && checked.token === token) return token;
+    // Its failure counts as that of the batch's attempt, and is retried as such.
+    const reply = await transport.request({ path: "/v1/whoami", expects: "principal" }, { signal, retryForMs: 0, token: () => token });
+    const actual = (reply.body as { principal: unknown }).principal;
+    // A node without authentication names no principal.
+    if (actual !== null && actual !== principal) {
+      throw new PhalanxError("wrong-principal", `the queue is that of "${principal}", but the client is signed in as "${actual}"`);
+    }
+    checked = { token };
+    return token;
+  };
+}

@@ -1,0 +1,214 @@
+// An offline queue: commands are stored first and sent when a node can be reached.
+
+import { type BatchResult, type ItemOptions, itemOf } from "../batch.js";
+import { PhalanxError, type Problem, messageOf, notify } from "../errors.js";
+import { MAX_BYTES, aggregateOf, flush, sendable, sizeOf } from "./flush.js";
+import { parse, randomId } from "../json.js";
+import { type QueueStore, type StoredCommand, indexedDbStore } from "./store.js";
+import type { Transport } from "../transport.js";
+import type { AggregateType, Command, RejectionOf } from "../types.js";
+import { rejectionOf } from "../writes.js";
+
+type AnyRejection<Api> = RejectionOf<Api, AggregateType<Api>>;
+
+export interface QueueOptions<Api = unknown> {
+  /**
+   * The user's principal, as `/v1/whoami` names it; any text if the nodes have no authentication. The queue shows and
+   * sends only this principal's commands, and only with this principal's token.
+   */
+  principal: string;
+  /** Default `indexedDbStore()`. */
+  store?: QueueStore | undefined;
+  /** If false, commands are sent only by `flush()`. */
+  autoFlush?: boolean | undefined;
+  /** Called in the tab that has sent a command, when it is accepted or has failed. After a crash it may be missed. */
+  onResult?: ((entry: QueueEntry<Api>, result: BatchResult<AnyRejection<Api>>) => void) | undefined;
+}
+
+export type QueueEntry<Api = unknown> = Command<Api> & {
+  entryId: string;
+  key: string;
+  occurredAt: string;
+  /** A `rejected` or `failed` entry makes the later ones of its aggregate `held`, until it is resolved. */
+  status: "pending" | "held" | "rejected" | "failed";
+  rejection?: AnyRejection<Api>;
+  /** Of a `rejected` or `failed` entry. */
+  problem?: Problem;
+  /** If true, an earlier attempt of this `failed` entry may have been stored. */
+  uncertain?: boolean;
+};
+
+export class Queue<Api = unknown> {
+  readonly #transport: Transport;
+  readonly #options: QueueOptions<Api>;
+  readonly #store: QueueStore;
+  readonly #closing = new AbortController();
+  readonly #listeners = new Set<() => void>();
+  readonly #stopWatching: (() => void) | undefined;
+  #snapshot: readonly QueueEntry<Api>[] = [];
+  /** The tails of two chains: changes by the application keep their order, and flushes never overlap. */
+  #changed: Promise<unknown> = Promise.resolve();
+  #flushed: Promise<unknown> = Promise.resolve();
+  readonly #refresh = coalesced(() => this.#publish());
+  readonly #flushSoon = coalesced(() => this.#flushUntilDone());
+
+  /** @internal */
+  constructor(transport: Transport, options: QueueOptions<Api>) {
+    if (typeof options?.principal !== "string") throw new TypeError("a queue needs the principal whose commands it holds");
+    this.#transport = transport;
+    this.#options = options;
+    this.#store = options.store ?? indexedDbStore();
+    this.#stopWatching = this.#store.watch?.(() => this.#onChange());
+    this.#onChange();
+  }
+
+  /** The entries as last loaded. With `subscribe`, this fits React's `useSyncExternalStore`. Both are bound. */
+  readonly getSnapshot = (): readonly QueueEntry<Api>[] => this.#snapshot;
+
+  /** Calls `listener` once the entries are loaded and after each change, also by another tab. */
+  readonly subscribe = (listener: (entries: readonly QueueEntry<Api>[]) => void): (() => void) => {
+    const entry = (): void => notify(listener, this.#snapshot);
+    this.#listeners.add(entry);
+    this.#refresh();
+    return () => void this.#listeners.delete(entry);
+  };
+
+  /** Resolves once the command is in the store. `occurredAt` is now by default. */
+  async add(item: Command<Api> & ItemOptions): Promise<QueueEntry<Api>> {
+    const { occurredAt = new Date().toISOString(), ...rest } = itemOf(this.#transport.session, item as Command & ItemOptions);
+    const stored: StoredCommand = { ...rest, occurredAt, entryId: randomId(), principal: this.#options.principal };
+    if (sizeOf(stored) > MAX_BYTES) throw new RangeError("the command does not fit a request of 1 MiB");
+    await this.#change(() => this.#store.append(stored));
+    return this.#entryOf(stored, false);
+  }
+
+  /** The commands that are not accepted yet, in order. */
+  async entries(): Promise<QueueEntry<Api>[]> {
+    await this.#changed;
+    const commands = await this.#load();
+    const free = new Set(sendable(commands));
+    return commands.map((command) => this.#entryOf(command, !free.has(command)));
+  }
+
+  /**
+   * Ends the hold of a `rejected` or `failed` entry. `continue` removes it and sends its aggregate's later commands;
+   * `drop` removes those too. `retry` sends a `failed` one again, for example after a permission was granted.
+   * It does nothing if another tab has resolved the entry.
+   */
+  async resolve(entry: { entryId: string }, action: "continue" | "drop" | "retry"): Promise<void> {
+    if (!["continue", "drop", "retry"].includes(action)) throw new TypeError("the action is continue, drop or retry");
+    if (typeof entry?.entryId !== "string") throw new TypeError("resolve takes an entry of the queue");
+    await this.#change(async () => {
+      const commands = await this.#load();
+      const index = commands.findIndex((command) => command.entryId === entry.entryId);
+      const failed = commands[index];
+      if (!failed) return;
+      if (!failed.failure) throw new TypeError("only a rejected or failed entry can be resolved");
+      if (action === "retry") return this.#store.update([{ ...failed, failure: undefined }]);
+      const later = commands.slice(index).filter((command) => aggregateOf(command) === aggregateOf(failed));
+      return this.#store.remove((action === "drop" ? later : [failed]).map((command) => command.entryId));
+    });
+  }
+
+  /**
+   * Sends what can be sent, after any flush that this or another tab has begun.
+   *
+   * @throws `PhalanxError` if a command gets no outcome within the retry budget. It stays in the queue.
+   */
+  flush(): Promise<void> {
+    const { signal } = this.#closing;
+    const onOutcomes = (outcomes: [StoredCommand, BatchResult][]): void => {
+      this.#refresh();
+      for (const [command, result] of outcomes) {
+        notify(this.#options.onResult, this.#entryOf(command, false), this.#transport.trapped(result as BatchResult<never>));
+      }
+    };
+    const task = () => flush({ transport: this.#transport, store: this.#store, principal: this.#options.principal, signal, onOutcomes });
+    const flushed = Promise.all([this.#flushed, this.#changed]).then(() => {
+      signal.throwIfAborted();
+      return this.#store.exclusive ? this.#store.exclusive(task, signal) : task();
+    });
+    this.#flushed = flushed.catch(() => {});
+    return flushed;
+  }
+
+  /** Stops sending. The commands stay in the store. */
+  async close(): Promise<void> {
+    this.#closing.abort(new PhalanxError("cancelled", "the queue is closed"));
+    this.#stopWatching?.();
+    await Promise.all([this.#flushed, this.#changed]);
+  }
+
+  async #load(): Promise<StoredCommand[]> {
+    return (await this.#store.load()).filter((command) => command.principal === this.#options.principal);
+  }
+
+  async #change(change: () => Promise<void>): Promise<void> {
+    this.#closing.signal.throwIfAborted();
+    const changed = this.#changed.then(change);
+    this.#changed = changed.catch(() => {});
+    await changed;
+    this.#onChange();
+  }
+
+  #onChange(): void {
+    this.#refresh();
+    if (this.#options.autoFlush !== false) this.#flushSoon();
+  }
+
+  async #publish(): Promise<void> {
+    if (this.#listeners.size === 0 || this.#closing.signal.aborted) return;
+    try {
+      this.#snapshot = await this.entries();
+      for (const listener of this.#listeners) listener();
+    } catch (error) {
+      this.#report(error);
+    }
+  }
+
+  async #flushUntilDone(): Promise<void> {
+    const { signal } = this.#closing;
+    for (let failures = 0; !signal.aborted; ) {
+      try {
+        return await this.flush();
+      } catch (error) {
+        if (!signal.aborted) this.#report(error);
+        await this.#transport.pause(++failures, signal);
+      }
+    }
+  }
+
+  #report(cause: unknown): void {
+    const isOwn = cause instanceof PhalanxError;
+    this.#transport.report(isOwn ? cause : new PhalanxError("store-failed", `the queue's store failed: ${messageOf(cause)}`, { cause }));
+  }
+
+  #entryOf(stored: StoredCommand, isHeld: boolean): QueueEntry<Api> {
+    const { entryId, type, id, command, key, occurredAt, failure } = stored;
+    const entry = { entryId, type, id, command, body: parse(stored.body), key, occurredAt, status: isHeld ? "held" : "pending" };
+    if (failure) {
+      const problem = parse(failure.problem) as Problem;
+      const outcome = problem.code === "command-rejected" ? { status: "rejected", rejection: rejectionOf(problem) } : { status: "failed" };
+      Object.assign(entry, this.#transport.trapped({ ...outcome, problem, uncertain: failure.uncertain }));
+    }
+    return entry as unknown as QueueEntry<Api>;
+  }
+}
+
+/** Runs `task` one at a time. Calls during a run lead to one more. */
+function coalesced(task: () => Promise<void>): () => void {
+  let isRunning = false;
+  let isDue = false;
+  const run = async (): Promise<void> => {
+    isRunning = true;
+    while (isDue) {
+      isDue = false;
+      await task();
+    }
+    isRunning = false;
+  };
+  return () => {
+    isDue = true;
+    if (!isRunning) void run();
+  };
+}

@@ -1,0 +1,104 @@
+// Where the offline queue keeps its commands, and the store for browsers.
+
+import type { Expected } from "../session.js";
+
+/** A command in a store. It is plain JSON. */
+export interface StoredCommand {
+  /** Unique in the store. */
+  entryId: string;
+  principal: string;
+  type: string;
+  id: string;
+  command: string;
+  /** JSON text, so that every attempt sends the same. */
+  body: string;
+  key: string;
+  occurredAt: string;
+  expected?: Expected | undefined;
+  /** Set before the first attempt. From then on, the command may be stored. */
+  isSent?: boolean;
+  /** Why it holds back its aggregate. `problem` is JSON text. */
+  failure?: { problem: string; uncertain: boolean } | undefined;
+}
+
+/** Each change must be atomic, and durable when its promise resolves. */
+export interface QueueStore {
+  /** All commands, in the order of `append`. */
+  load(): Promise<StoredCommand[]>;
+  append(command: StoredCommand): Promise<void>;
+  /** Replaces the commands with these `entryId`s in their places, and ignores those that are gone. */
+  update(commands: StoredCommand[]): Promise<void>;
+  remove(entryIds: string[]): Promise<void>;
+  /** For a store that tabs or processes share: runs `task` while no other does. */
+  exclusive?(task: () => Promise<void>, signal: AbortSignal): Promise<void>;
+  /** For such a store: calls `listener` after a change by another, until the returned function is called. */
+  watch?(listener: () => void): () => void;
+}
+
+const TABLE = "commands";
+
+/** Keeps the queue in the IndexedDB database `name`, which all tabs of an origin share. */
+export function indexedDbStore(name = "phalanx-queue"): QueueStore {
+  if (typeof indexedDB === "undefined") throw new TypeError("there is no IndexedDB here; give the queue a store");
+  // A channel does not hear its own messages, but the other channels of this tab do.
+  let channel: BroadcastChannel | undefined;
+  let opening: Promise<IDBDatabase> | undefined;
+
+  const open = (): Promise<IDBDatabase> =>
+    new Promise((resolve, reject) => {
+      const request = indexedDB.open(name, 1);
+      request.addEventListener("upgradeneeded", () => {
+        request.result.createObjectStore(TABLE, { autoIncrement: true }).createIndex("entryId", "entryId", { unique: true });
+      });
+      request.addEventListener("error", () => {
+        opening = undefined;
+        reject(request.error);
+      });
+      request.addEventListener("success", () => {
+        const database = request.result;
+        const forget = (): void => {
+          database.close();
+          opening = undefined;
+        };
+        database.addEventListener("close", forget);
+        database.addEventListener("versionchange", forget);
+        resolve(database);
+      });
+    });
+
+  async function transact<T>(mode: IDBTransactionMode, work: (table: IDBObjectStore) => T): Promise<T> {
+    const transaction = (await (opening ??= open())).transaction(TABLE, mode, { durability: "strict" });
+    const result = work(transaction.objectStore(TABLE));
+    await new Promise((resolve, reject) => {
+      transaction.addEventListener("complete", resolve);
+      transaction.addEventListener("abort", () => reject(transaction.error));
+    });
+    if (mode === "readwrite") (channel ??= new BroadcastChannel(name)).postMessage(null);
+    return result;
+  }
+
+  const withPlace = (table: IDBObjectStore, entryId: string, action: (place: IDBValidKey) => void): void => {
+    const request = table.index("entryId").getKey(entryId);
+    request.addEventListener("success", () => request.result !== undefined && action(request.result));
+  };
+
+  return {
+    load: async () => (await transact("readonly", (table) => table.getAll())).result as StoredCommand[],
+    append: (command) => transact("readwrite", (table) => void table.add(command)),
+    update: (commands) =>
+      transact("readwrite", (table) => {
+        for (const command of commands) withPlace(table, command.entryId, (place) => table.put(command, place));
+      }),
+    remove: (entryIds) =>
+      transact("readwrite", (table) => {
+        for (const entryId of entryIds) withPlace(table, entryId, (place) => table.delete(place));
+      }),
+    // Pages over plain HTTP have no locks. Two tabs may then send the same commands, which their keys make harmless.
+    exclusive: async (task, signal) => await (navigator.locks ? navigator.locks.request(name, { signal }, task) : task()),
+    watch(listener) {
+      const listening = (channel ??= new BroadcastChannel(name));
+      listening.addEventListener("message", listener);
+      return () => listening.removeEventListener("message", listener);
+    },
+  };
+}

@@ -1,0 +1,221 @@
+// What a client remembers: the positions of its writes, and the timelines that its sequence numbers came from.
+//
+// A restore starts a new timeline, which uses sequence numbers again. So a condition is sent with the timeline on
+// which its number was read, never merely with the newest one that the client has seen.
+
+import { hasCode } from "./errors.js";
+
+/** A sequence number with its timeline, for `ifMatch`. It is plain text, so it can be stored or sent to a page. */
+export type Version = `${number}@${string}`;
+
+/** A `version`; a row of a view with a `sequence_number`; or a sequence number, with 0 for "does not exist". */
+export type Condition = Version | { sequence_number: number | bigint } | number;
+
+export interface Expected {
+  sequenceNumber: number;
+  /** Absent for "does not exist", which means the same on every timeline. */
+  timeline: string | undefined;
+}
+
+interface Written {
+  position: string;
+  timeline: string;
+}
+
+interface Known {
+  written?: Written | undefined;
+  /** The highest sequence number that the application was given, and where. */
+  given?: { sequenceNumber: number; timeline: string } | undefined;
+}
+
+const MAX_AGGREGATES = 10_000;
+/** Leaves room for the positions of 64 shards in a cookie of 4 kB. */
+const MAX_EXPORTED_AGGREGATE_CHARS = 1200;
+const POSITION = /^\d+:\d+$/;
+
+/** After a change of the number of shards, a position can also be of the wrong shard, which is an invalid query. */
+export function refusesPositions(error: unknown): boolean {
+  return hasCode(error, "position-unknown") || (hasCode(error, "invalid-query") && error.problem?.parameter === "after");
+}
+
+/** The highest position of each shard. */
+export class Positions {
+  readonly #numbers = new Map<string, bigint>();
+
+  /** Takes a comma-separated list. */
+  add(positions: string): this {
+    for (const position of positions.split(",").filter(Boolean)) {
+      if (!POSITION.test(position)) throw new TypeError(`"${position}" is not a position`);
+      const [shard = "", digits = ""] = position.split(":");
+      const number = BigInt(digits);
+      if (number > (this.#numbers.get(shard) ?? 0n)) this.#numbers.set(shard, number);
+    }
+    return this;
+  }
+
+  toString(): string {
+    return Array.from(this.#numbers, ([shard, number]) => `${shard}:${number}`).join(",");
+  }
+}
+
+export class Session {
+  /** The timeline of the latest answer. */
+  #timeline: string | undefined;
+  /** The one before it, once the client has noticed a restore. */
+  #previous: string | undefined;
+  /** By timeline, so that the writes after a restore outlive the lost ones. */
+  readonly #positions = new Map<string, Positions>();
+  /** By `type/id`, the least recently used first. */
+  readonly #aggregates = new Map<string, Known>();
+  readonly #rowTimelines = new WeakMap<object, string>();
+
+  get timeline(): string | undefined {
+    return this.#timeline;
+  }
+
+  /** Notes the timeline of an answer. `before` is `timeline` as of the request: a late answer cannot undo a restore. */
+  observe(timeline: string, before?: string): void {
+    if (timeline === this.#timeline || (timeline === this.#previous && before !== this.#timeline)) return;
+    [this.#previous, this.#timeline] = [this.#timeline, timeline];
+  }
+
+  wrote(positions: string, timeline: string): void {
+    this.#positions.set(timeline, (this.#positions.get(timeline) ?? new Positions()).add(positions));
+  }
+
+  wroteTo(aggregate: string, position: string, timeline: string): void {
+    this.wrote(position, timeline);
+    const known = this.#touch(aggregate);
+    const earlier = known.written?.timeline === timeline ? known.written.position : "";
+    known.written = { position: String(new Positions().add(earlier).add(position)), timeline };
+  }
+
+  /**
+   * Notes a sequence number that the application is given. It may still hold the same number from before a restore;
+   * only a fresh read is taken as a sign that it has let go of that.
+   */
+  gave(aggregate: string, sequenceNumber: number, timeline: string, isFreshRead = false): Version {
+    const known = this.#touch(aggregate);
+    const { given } = known;
+    if (!given || given.sequenceNumber < sequenceNumber || (isFreshRead && given.timeline !== timeline)) {
+      known.given = { sequenceNumber, timeline };
+    }
+    return `${sequenceNumber}@${timeline}`;
+  }
+
+  gaveRow(row: object, timeline: string): void {
+    this.#rowTimelines.set(row, timeline);
+  }
+
+  /** The `after` of a view. */
+  after(): string {
+    const all = new Positions();
+    for (const positions of this.#positions.values()) all.add(String(positions));
+    return String(all);
+  }
+
+  positionOf(aggregate: string): string | undefined {
+    return this.#aggregates.get(aggregate)?.written?.position || undefined;
+  }
+
+  /** Drops the positions of other timelines. */
+  dropOldPositions(): void {
+    this.#drop((timeline) => timeline !== this.#timeline);
+  }
+
+  /** Runs a read that sends positions, and drops them if the cluster does not know them. */
+  async reading<T>(after: string | undefined, read: () => Promise<T>): Promise<T> {
+    const timelines = [...this.#positions.keys()];
+    try {
+      return await read();
+    } catch (error) {
+      if (after && refusesPositions(error)) {
+        // Without an older timeline to blame, this is another cluster or a copied data directory.
+        if (timelines.some((timeline) => timeline !== this.#timeline)) this.dropOldPositions();
+        else this.#drop(() => true);
+      }
+      throw error;
+    }
+  }
+
+  expect(aggregate: string, condition: Condition): Expected {
+    const version = typeof condition === "string" ? /^(\d+)@(\d+)$/.exec(condition) : null;
+    const isRow = typeof condition === "object" && condition !== null;
+    const sequenceNumber = version ? Number(version[1]) : isRow ? condition.sequence_number : condition;
+    if (typeof sequenceNumber !== "number" || !Number.isSafeInteger(sequenceNumber) || sequenceNumber < 0) {
+      throw new TypeError("ifMatch takes a version, a row with a sequence_number, or a sequence number");
+    }
+    if (sequenceNumber === 0) return { sequenceNumber, timeline: undefined };
+    const exact = isRow ? this.#rowTimelines.get(condition) : version?.[2];
+    return { sequenceNumber, timeline: exact ?? this.#timelineOf(aggregate, sequenceNumber) };
+  }
+
+  /** The one header for several conditions. If any is from another timeline, the node must refuse them all. */
+  timelineFor(conditions: (Expected | undefined)[]): string | undefined {
+    const timelines = conditions.flatMap((expected) => expected?.timeline ?? []);
+    // A restore raises the number, so the lowest is the oldest.
+    return timelines.reduce<string | undefined>((a, b) => (a !== undefined && BigInt(a) <= BigInt(b) ? a : b), undefined);
+  }
+
+  /** Base64url, so that it fits a cookie. */
+  export(): string {
+    const aggregates: [string, Known][] = [];
+    let chars = 0;
+    for (const entry of [...this.#aggregates].slice(-MAX_EXPORTED_AGGREGATE_CHARS / 50)) {
+      aggregates.push(entry);
+      chars += JSON.stringify(entry).length;
+      while (chars > MAX_EXPORTED_AGGREGATE_CHARS) chars -= JSON.stringify(aggregates.shift()).length;
+    }
+    const positions = Array.from(this.#positions, ([timeline, list]) => [timeline, String(list)]);
+    const text = JSON.stringify([this.#timeline, this.#previous, positions, aggregates]);
+    return btoa(text).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  }
+
+  static import(token: string): Session {
+    type Exported = [string | null, string | null, [string, string][], [string, Known][]];
+    const session = new Session();
+    try {
+      const text = atob(token.replaceAll("-", "+").replaceAll("_", "/"));
+      const [current, previous, positions, aggregates] = JSON.parse(text) as Exported;
+      for (const timeline of [previous, current]) if (timeline !== null) session.observe(checkTimeline(timeline));
+      for (const [timeline, list] of positions) session.wrote(list, checkTimeline(timeline));
+      for (const [aggregate, { written, given }] of aggregates) {
+        if (!/^[!-~]+$/.test(aggregate)) throw new TypeError("an aggregate's name is not ASCII");
+        if (written) session.wroteTo(aggregate, written.position, checkTimeline(written.timeline));
+        if (given) session.gave(aggregate, Number(given.sequenceNumber), checkTimeline(given.timeline));
+      }
+    } catch (cause) {
+      throw new TypeError("positions must come from exportPositions()", { cause });
+    }
+    return session;
+  }
+
+  /** A plain number does not say where it was read, so after a restore it counts as old unless it was handed out since. */
+  #timelineOf(aggregate: string, sequenceNumber: number): string {
+    const current = (this.#timeline ??= "0");
+    const given = this.#aggregates.get(aggregate)?.given;
+    // A lower number is safe too: the aggregate is past it.
+    if (given && sequenceNumber <= given.sequenceNumber) return given.timeline;
+    return this.#previous ?? current;
+  }
+
+  #drop(isLost: (timeline: string) => boolean): void {
+    for (const timeline of this.#positions.keys()) if (isLost(timeline)) this.#positions.delete(timeline);
+    for (const known of this.#aggregates.values()) {
+      if (known.written && isLost(known.written.timeline)) known.written = undefined;
+    }
+  }
+
+  #touch(aggregate: string): Known {
+    const known = this.#aggregates.get(aggregate) ?? {};
+    this.#aggregates.delete(aggregate);
+    this.#aggregates.set(aggregate, known);
+    if (this.#aggregates.size > MAX_AGGREGATES) this.#aggregates.delete(this.#aggregates.keys().next().value ?? "");
+    return known;
+  }
+}
+
+function checkTimeline(timeline: unknown): string {
+  if (typeof timeline === "string" && /^\d+$/.test(timeline)) return timeline;
+  throw new TypeError("a timeline is not a number");
+}

@@ -1,0 +1,155 @@
+// Server-sent events that resume at any node. The next chunk is read only when the previous messages are consumed,
+// so the id from which a stream resumes is always that of the last consumed one.
+
+import { PhalanxError, isProblem, problemError } from "./errors.js";
+import { parse } from "./json.js";
+import type { CallOptions } from "./options.js";
+import { type Message, SseParser } from "./sse.js";
+import { onAbort, onWake, startTimer } from "./time.js";
+import { Call, type Reply, type Transport } from "./transport.js";
+import { type Query, withQuery } from "./url.js";
+
+export interface StreamOptions extends CallOptions {
+  /** The `cursor` of an earlier stream, to resume behind it. */
+  cursor?: string | undefined;
+}
+
+/** Connects at the first `next()`, and reconnects until the loop is left, `close()` is called or the signal aborts. */
+export interface Stream<T> extends AsyncIterableIterator<T> {
+  /** The place behind the latest item. Store it once that item is handled. */
+  readonly cursor: string | undefined;
+  /** Ends the iteration without an error, also while it waits. */
+  close(): void;
+}
+
+export interface Source<T> {
+  path: string;
+  query?: Query;
+  /** Parameters that count only until there is an id. */
+  start?: Query;
+  /** Ids are sequence numbers, which mean nothing on another timeline. The cursor then carries its own. */
+  isOfOneTimeline?: boolean;
+  /** Returns nothing for a message of an unknown kind. */
+  read(kind: string, data: unknown, timeline: string): T | undefined;
+  /** Hears of each failure to connect, and of each success with `undefined`. */
+  onConnection?(error: PhalanxError | undefined): void;
+}
+
+export class ResumingStream<T> implements Stream<T> {
+  cursor: string | undefined;
+  readonly #transport: Transport;
+  readonly #source: Source<T>;
+  readonly #closing = new AbortController();
+  readonly #items: AsyncGenerator<T, undefined>;
+
+  constructor(transport: Transport, source: Source<T>, options: StreamOptions) {
+    if (options.cursor !== undefined && !/^[!-~]+$/.test(options.cursor)) throw new TypeError("cursor must be that of a stream");
+    this.cursor = options.cursor;
+    this.#transport = transport;
+    this.#source = source;
+    this.#items = this.#run(options.signal);
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  next(): Promise<IteratorResult<T, undefined>> {
+    return this.#items.next();
+  }
+
+  return(): Promise<IteratorResult<T, undefined>> {
+    this.#closing.abort();
+    return this.#items.return(undefined);
+  }
+
+  close(): void {
+    void this.return();
+  }
+
+  async *#run(signal: AbortSignal | undefined): AsyncGenerator<T, undefined> {
+    const closed = this.#closing.signal;
+    const stopListening = onAbort(signal, () => this.#closing.abort());
+    try {
+      for (let failures = 0; !closed.aborted; ) {
+        const reply = await this.#connect();
+        const openedAt = performance.now();
+        if (reply) yield* this.#read(reply);
+        // A node that accepts streams and ends them at once is not asked in a tight loop.
+        if (reply && performance.now() - openedAt > 1000) failures = 0;
+        await this.#transport.pause(++failures, closed);
+      }
+      signal?.throwIfAborted();
+    } finally {
+      stopListening();
+    }
+  }
+
+  async #connect(): Promise<Reply | undefined> {
+    const { path, query, start, isOfOneTimeline, onConnection } = this.#source;
+    const [id, timeline] = isOfOneTimeline ? (this.cursor?.split("@") ?? []) : [this.cursor];
+    const call = new Call(this.#transport, { signal: this.#closing.signal });
+    call.onRetry = onConnection;
+    try {
+      const reply = await call.send({
+        path: withQuery(path, { ...query, ...(id === undefined && start), checkpoints: true }),
+        headers: { "Last-Event-ID": id, "Phalanx-Timeline": timeline },
+        isStream: true,
+      });
+      onConnection?.(undefined);
+      return reply;
+    } catch (error) {
+      if (this.#closing.signal.aborted) return undefined;
+      if (!this.#transport.isTransient(error)) throw error;
+      onConnection?.(error);
+      this.#transport.report(error);
+      return undefined;
+    }
+  }
+
+  async *#read({ response, url, timeline }: Reply): AsyncGenerator<T, undefined> {
+    const reader = response.body?.getReader();
+    if (!reader) return;
+    const closed = this.#closing.signal;
+    const hangUp = (): void => void reader.cancel().catch(() => {});
+    let isWoken = false;
+    const stopListening = onAbort(closed, hangUp);
+    const stopWaking = onWake(() => {
+      isWoken = true;
+      hangUp();
+    });
+    const parser = new SseParser();
+    try {
+      for (;;) {
+        // The timer runs only during a read: a slow consumer is not a silent node.
+        const stopTimer = startTimer(this.#transport.settings.silenceMs, hangUp);
+        const chunk = await reader.read().catch(() => undefined);
+        stopTimer();
+        if (!chunk?.value) break;
+        for (const message of parser.push(chunk.value)) {
+          if (closed.aborted) return;
+          const item = this.#itemOf(message, timeline);
+          if (message.id) this.cursor = this.#source.isOfOneTimeline ? `${message.id}@${timeline}` : message.id;
+          if (item !== undefined) yield item;
+        }
+      }
+      if (!isWoken && !closed.aborted) this.#transport.leave(url);
+    } finally {
+      stopListening();
+      stopWaking();
+      hangUp();
+    }
+  }
+
+  #itemOf({ event, data }: Message, timeline: string): T | undefined {
+    if (data === undefined || event === "checkpoint") return undefined;
+    let value: unknown;
+    try {
+      value = parse(data);
+    } catch (cause) {
+      throw new PhalanxError("unexpected-response", `a stream's "${event}" message is not JSON`, { cause });
+    }
+    if (event !== "error") return this.#source.read(event, value, timeline);
+    throw isProblem(value) ? problemError(value) : new PhalanxError("unexpected-response", `the stream ended with ${data}`);
+  }
+}

@@ -1,0 +1,65 @@
+// Pauses, cancellation, and the moments at which a page should try again at once.
+
+/** The longest delay that `setTimeout` keeps; a longer one would fire at once. */
+const MAX_TIMER_MS = 2 ** 31 - 1;
+
+export function startTimer(ms: number, action: () => void): () => void {
+  const timer = setTimeout(action, Math.min(ms, MAX_TIMER_MS));
+  return () => clearTimeout(timer);
+}
+
+/** Calls `action` when the signal aborts, or now if it has. Returns the function that stops listening. */
+export function onAbort(signal: AbortSignal | undefined, action: () => void): () => void {
+  if (signal?.aborted) action();
+  signal?.addEventListener("abort", action, { once: true });
+  return () => signal?.removeEventListener("abort", action);
+}
+
+/** Calls `action` when a tab becomes visible, is thawed or goes online. Outside a browser it never does. */
+export function onWake(action: () => void): () => void {
+  if (typeof addEventListener !== "function") return () => {};
+  const listening = new AbortController();
+  const options = { signal: listening.signal };
+  addEventListener("online", action, options);
+  if (typeof document !== "undefined") {
+    document.addEventListener("resume", action, options);
+    document.addEventListener("visibilitychange", () => document.visibilityState === "visible" && action(), options);
+  }
+  return () => listening.abort();
+}
+
+/** Resolves after `ms`, or earlier if the signal aborts or, with `endsOnWake`, the tab wakes. */
+export async function sleep(ms: number, signal?: AbortSignal, endsOnWake = false): Promise<void> {
+  const stops: (() => void)[] = [];
+  await new Promise<void>((resolve) => {
+    stops.push(startTimer(ms, resolve), onAbort(signal, resolve));
+    if (endsOnWake) stops.push(onWake(() => resolve()));
+  });
+  for (const stop of stops) stop();
+}
+
+/** Settles like `promise`, or rejects with the signal's reason. */
+export function abortable<T>(promise: T | PromiseLike<T>, signal: AbortSignal | undefined): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const stop = onAbort(signal, () => reject(signal?.reason));
+    Promise.resolve(promise).then(resolve, reject).finally(stop);
+  });
+}
+
+/** The pause after `failures` failures in a row: 100 ms, doubling up to `maxMs`, less up to half as jitter. */
+export function backoffMs(failures: number, maxMs: number): number {
+  return Math.min(maxMs, 50 * 2 ** failures) * (1 - Math.random() / 2);
+}
+
+export function checkAtLeast(least: number, options: Record<string, number | undefined>): void {
+  for (const [name, value] of Object.entries(options)) {
+    if (value !== undefined && !(typeof value === "number" && value >= least)) {
+      throw new RangeError(`${name} must be a number of at least ${least}, not ${value}`);
+    }
+  }
+}
+
+/** A duration as the node reads it. */
+export function duration(ms: number | undefined): string | undefined {
+  return ms === undefined ? undefined : `${Math.ceil(ms)}ms`;
+}

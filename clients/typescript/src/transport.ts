@@ -1,0 +1,255 @@
+// Requests with retries, failover and token refresh. Every request of the library goes through `Call.send`.
+
+import { PhalanxError, isProblem, messageOf, notify, problemError } from "./errors.js";
+import { parse, refuseBigInts, trapBigInts } from "./json.js";
+import type { Settings, TokenSource } from "./options.js";
+import type { Session } from "./session.js";
+import { abortable, backoffMs, onAbort, sleep, startTimer } from "./time.js";
+
+export interface Request {
+  method?: "POST";
+  path: string;
+  headers?: Record<string, string | undefined>;
+  body?: string;
+  /** How long the node is asked to wait; it is added to the timeout. */
+  waitMs?: number | undefined;
+  /** A member that the reply must have. It tells a node's answer from a captive portal's. */
+  expects?: string;
+  /** The reply is an event stream, and is not read here. */
+  isStream?: boolean;
+}
+
+export interface Reply {
+  body: unknown;
+  response: Response;
+  timeline: string;
+  url: string;
+}
+
+export interface CallSettings {
+  signal?: AbortSignal | undefined;
+  retryForMs?: number;
+  timeoutMs?: number;
+  token?: TokenSource;
+}
+
+interface Failure {
+  error: PhalanxError;
+  /** Whether the attempt may have stored something, or still may. */
+  isUncertain?: boolean;
+  movesOn?: boolean;
+  retryAfterMs?: number;
+}
+
+/** Node's codes for a connection that was never made. Browsers do not tell. */
+const NOT_CONNECTED = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
+const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis;
+
+export class Transport {
+  readonly settings: Settings;
+  readonly session: Session;
+  #current = 0;
+
+  constructor(settings: Settings, session: Session) {
+    this.settings = settings;
+    this.session = session;
+  }
+
+  get url(): string {
+    return this.settings.urls[this.#current] ?? "";
+  }
+
+  /** Moves to the next node, unless another call has already left this one. */
+  leave(url: string): void {
+    if (url === this.url) this.#current = (this.#current + 1) % this.settings.urls.length;
+  }
+
+  /** Sends a request whose outcome needs no tracking. Cancellation throws the signal's reason, as `fetch` does. */
+  async request(request: Request, settings: CallSettings = {}): Promise<Reply> {
+    try {
+      return await new Call(this, settings).send(request);
+    } catch (error) {
+      settings.signal?.throwIfAborted();
+      throw error;
+    }
+  }
+
+  /** For the answer to a read. */
+  checked<T>(value: T): T {
+    if (!this.settings.bigint) refuseBigInts(value);
+    return value;
+  }
+
+  /** For the result of a write, which must not look failed because one of its numbers is large. */
+  trapped<T>(value: T): T {
+    if (!this.settings.bigint) trapBigInts(value);
+    return value;
+  }
+
+  /** Whether a task that runs until it is stopped should try again. A token function may yet give a valid token. */
+  isTransient(error: unknown): error is PhalanxError {
+    if (!(error instanceof PhalanxError)) return false;
+    return error.retryable || (error.status === 401 && typeof this.settings.token === "function");
+  }
+
+  report(error: PhalanxError): void {
+    notify(this.settings.onError, error);
+  }
+
+  /** The pause of such a task. */
+  pause(failures: number, signal: AbortSignal | undefined): Promise<void> {
+    return sleep(backoffMs(failures, this.settings.maxBackoffMs), signal, true);
+  }
+}
+
+/** The attempts of one call, which share a retry budget and one token refresh. */
+export class Call {
+  /** Whether an attempt so far may have stored something, or still may. */
+  isUncertain = false;
+  /** Hears of each failure that is retried. */
+  onRetry: ((error: PhalanxError) => void) | undefined;
+  readonly #transport: Transport;
+  readonly #settings: CallSettings;
+  readonly #deadline: number;
+  #failures = 0;
+  #hasSent = false;
+  #token: "cached" | "refresh" | "refreshed" = "cached";
+
+  constructor(transport: Transport, settings: CallSettings) {
+    this.#transport = transport;
+    this.#settings = settings;
+    this.#deadline = performance.now() + (settings.retryForMs ?? transport.settings.retryForMs);
+  }
+
+  /** Returns the first success, or throws the last attempt's `PhalanxError`. */
+  async send(request: Request): Promise<Reply> {
+    const { signal } = this.#settings;
+    for (;;) {
+      if (signal?.aborted) throw cancelled(signal);
+      const url = this.#transport.url;
+      const result = await this.#attempt(url, request);
+      if (!("error" in result)) return result;
+
+      const { error } = result;
+      this.isUncertain ||= result.isUncertain === true;
+      if (result.movesOn) this.#transport.leave(url);
+      if (error.status === 401 && this.#token === "cached" && typeof this.#transport.settings.token === "function") {
+        this.#token = "refresh";
+        continue;
+      }
+      if (!error.retryable) throw error;
+      this.onRetry?.(error);
+      if (!(await this.pause(result.retryAfterMs))) throw signal?.aborted ? cancelled(signal) : error;
+    }
+  }
+
+  /** Waits before the next attempt. Returns false if the budget has no room for one, or the call is cancelled. */
+  async pause(retryAfterMs = 0): Promise<boolean> {
+    const leftMs = this.#deadline - performance.now();
+    const { signal } = this.#settings;
+    if (leftMs > retryAfterMs) {
+      const pauseMs = retryAfterMs + backoffMs(++this.#failures, this.#transport.settings.maxBackoffMs);
+      await sleep(Math.min(pauseMs, leftMs), signal, retryAfterMs === 0);
+      if (!signal?.aborted) return true;
+    }
+    // A browser repeats a request unasked when a reused connection breaks, so an outage may hide a lost reply.
+    this.isUncertain ||= IS_BROWSER && this.#hasSent;
+    return false;
+  }
+
+  async #attempt(url: string, request: Request): Promise<Reply | Failure> {
+    const { signal, timeoutMs = this.#transport.settings.timeoutMs } = this.#settings;
+    const attempt = new AbortController();
+    const stopListening = onAbort(signal, () => attempt.abort());
+    const stopTimer = startTimer(timeoutMs + (request.waitMs ?? 0), () => attempt.abort());
+    let isSent = false;
+    try {
+      const headers = await abortable(this.#headers(request), attempt.signal);
+      const { method = "GET", body = null } = request;
+      const { fetch } = this.#transport.settings;
+      const before = this.#transport.session.timeline;
+      isSent = this.#hasSent = true;
+      // Without `no-store`, Chromium holds a request back while an identical one is unanswered.
+      const init = { method, headers, body, signal: attempt.signal, redirect: "manual", cache: "no-store" } as const;
+      return await this.#read(url, request, await fetch(url + request.path, init), before);
+    } catch (cause) {
+      if (signal?.aborted) return { error: cancelled(signal), isUncertain: isSent };
+      if (!isSent) return { error: tokenError(attempt.signal.aborted ? "no token in time" : cause) };
+      const reason = (cause as { cause?: { code?: string } } | undefined)?.cause?.code;
+      const error = attempt.signal.aborted
+        ? new PhalanxError("timeout", `${url} did not answer in time`, { retryable: true })
+        : new PhalanxError("unreachable", `no answer from ${url}: ${reason ?? messageOf(cause)}`, { retryable: true, cause });
+      return { error, isUncertain: !NOT_CONNECTED.has(reason ?? ""), movesOn: true };
+    } finally {
+      stopTimer();
+      stopListening();
+    }
+  }
+
+  async #headers(request: Request): Promise<Headers> {
+    const source = this.#settings.token ?? this.#transport.settings.token;
+    const token = typeof source === "function" ? await source({ refresh: this.#token === "refresh" }) : source;
+    if (this.#token === "refresh") this.#token = "refreshed";
+    // The error of `Headers` would quote the token.
+    if (token && !/^[ -~]+$/.test(token)) throw new PhalanxError("token-failed", "the token has a line break or is not ASCII");
+    const all = {
+      Accept: request.isStream ? "text/event-stream" : "application/json",
+      Authorization: token ? `Bearer ${token}` : undefined,
+      "Content-Type": request.body === undefined ? undefined : "application/json",
+      ...request.headers,
+    };
+    return new Headers(Object.entries(all).filter((entry): entry is [string, string] => entry[1] !== undefined));
+  }
+
+  async #read(url: string, request: Request, response: Response, before: string | undefined): Promise<Reply | Failure> {
+    const { status, ok, headers } = response;
+    const named = headers.get("Phalanx-Timeline");
+    const timeline = named ?? "0";
+    const isStream = ok && request.isStream && headers.get("Content-Type")?.startsWith("text/event-stream");
+    const body = isStream ? undefined : parseIfJson(await response.text());
+    const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
+    if (isStream || (ok && !request.isStream && isExpected)) {
+      this.#transport.session.observe(timeline, before);
+      return { body, response, timeline, url };
+    }
+
+    const retryAfterMs = retryAfter(headers.get("Retry-After"));
+    const isGateway = status >= 502 && status <= 504;
+    if (!ok && isProblem(body) && typeof body.outcome === "string") {
+      // A refusal of the request's head names no timeline, whatever the cluster's is.
+      if (named !== null || body.code === "position-unknown") this.#transport.session.observe(timeline, before);
+      const error = problemError(body, status);
+      return { error, isUncertain: body.outcome !== "not_applied", movesOn: isGateway, retryAfterMs };
+    }
+    // Not from a node. A proxy may have passed the request on, unless it blames the request. Status 0 is a redirect.
+    const movesOn = isGateway || ok;
+    const retryable = movesOn || status === 408 || status === 429;
+    const what = status === 0 || (status >= 300 && status < 400) ? "a redirect, which is not followed" : `status ${status}`;
+    const message = `${url} answered with ${what}, and not as a Phalanx node does`;
+    const error = new PhalanxError("unexpected-response", message, { status, retryable });
+    return { error, isUncertain: status < 400 || status >= 500, movesOn, retryAfterMs };
+  }
+}
+
+function cancelled(signal: AbortSignal): PhalanxError {
+  return new PhalanxError("cancelled", "the call was cancelled", { cause: signal.reason });
+}
+
+function tokenError(cause: unknown): PhalanxError {
+  if (cause instanceof PhalanxError) return cause;
+  return new PhalanxError("token-failed", `the token function failed: ${messageOf(cause)}`, { retryable: true, cause });
+}
+
+function parseIfJson(text: string): unknown {
+  try {
+    return parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+/** `Retry-After` is a number of seconds or a date. */
+function retryAfter(value: string | null): number {
+  if (value === null) return 0;
+  return Math.max(0, /^\d+$/.test(value) ? Number(value) * 1000 : Date.parse(value) - Date.now()) || 0;
+}

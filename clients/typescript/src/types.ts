@@ -1,0 +1,112 @@
+// Reads names, bodies and rows out of the `paths` that openapi-typescript generates from a node's /openapi.json.
+// `Api` is `unknown` for an untyped client, which takes any name.
+
+import type { Query } from "./url.js";
+
+export type Fields = Record<string, unknown>;
+
+/** Marks an `Api` for `bigint: true`: each number in a body, state, event or row may then be a `bigint`. */
+export type WithBigInt<Api> = Api & { bigint: true };
+
+type Widened<T> = T extends number ? number | bigint : T extends object ? { [K in keyof T]: Widened<T[K]> } : T;
+type Numbers<Api, T> = Api extends { bigint: true } ? Widened<T> : T;
+type Typed<Api, Generated, Untyped> = unknown extends Api ? Untyped : Generated;
+
+/** `T[A][B]...`, or `never` if one of them is missing. */
+type At<T, Path> = Path extends [infer Head, ...infer Rest]
+  ? T extends unknown
+    ? Head extends keyof T
+      ? At<NonNullable<T[Head]>, Rest>
+      : never
+    : never
+  : T;
+type Ok<Api, Path, Method, Media = "application/json"> = At<Api, [Path, Method, "responses", 200, "content", Media]>;
+type Body<Api, Path> = Numbers<Api, At<Api, [Path, "post", "requestBody", "content", "application/json"]>>;
+
+/** The segments between `Prefix` and `Suffix` in the paths, without placeholders such as `{type}`. */
+type Names<Paths, Prefix extends string, Suffix extends string = ""> = Paths extends `${Prefix}${infer Name}${Suffix}`
+  ? Name extends `${string}/${string}` | `{${string}}`
+    ? never
+    : Name
+  : never;
+
+type AggregatePath<T extends string> = `/v1/aggregates/${T}/{id}`;
+type CommandPath<T extends string, C extends string> = `${AggregatePath<T>}/commands/${C}`;
+
+export type AggregateType<Api> = Typed<Api, Names<keyof Api, "/v1/aggregates/", "/{id}">, string> & string;
+export type CommandName<Api, T extends string> = Typed<Api, Names<keyof Api, CommandPath<T, "">>, string> & string;
+export type CommandBody<Api, T extends string, C extends string> = Typed<Api, Body<Api, CommandPath<T, C>>, object>;
+export type TransactionName<Api> = Typed<Api, Names<keyof Api, "/v1/transactions/">, string> & string;
+export type TransactionBody<Api, N extends string> = Typed<Api, Body<Api, `/v1/transactions/${N}`>, object>;
+export type ViewName<Api> = Typed<Api, Names<keyof Api, "/v1/views/">, string> & string;
+
+export type State<Api, T extends string> = Typed<Api, Numbers<Api, At<Ok<Api, AggregatePath<T>, "get">, ["state"]>>, Fields>;
+export type Row<Api, V extends string> = Typed<Api, Numbers<Api, Ok<Api, `/v1/views/${V}/{key}`, "get">>, Fields>;
+
+type Parameters<Api, Path> = Numbers<Api, At<Api, [Path, "get", "parameters", "query"]>>;
+type Reserved = "after" | "wait" | "ticket";
+
+/** Filters, `sort`, `limit`, `cursor` and `page[...]`, under the node's names. */
+export type ViewQuery<Api, V extends string> = Typed<Api, WithHasLists<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved>>, Query>;
+type WithHasLists<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[has]` ? string[] : never) };
+
+/** An event as CloudEvents 1.0. */
+export interface CloudEvent {
+  specversion: "1.0";
+  id: string;
+  source: string;
+  type: string;
+  subject?: string;
+  time: string;
+  sequence: string;
+  position: string;
+  data: Fields;
+  [attribute: string]: unknown;
+}
+
+type History<Api, T extends string> = Ok<Api, `${AggregatePath<T>}/events`, "get", "application/cloudevents-batch+json">;
+/** A union on `type`. A newer deployment may send others, so give a `switch` a default. */
+export type EventOf<Api, T extends string> = Typed<Api, Numbers<Api, At<History<Api, T>, [number]>>, CloudEvent>;
+
+/** The domain's refusal. Its fields stand beside these two. */
+export interface Rejection {
+  code: string;
+  detail: string;
+  [field: string]: unknown;
+}
+
+/** The members of every problem, which are not a rejection's own fields. */
+export const PROBLEM_MEMBERS = ["type", "title", "status", "instance", "code", "retryable", "outcome", "trace_id", "rejection"] as const;
+
+type Refusals<Api, Path> = At<Api, [Path, "post", "responses", 422, "content", "application/problem+json"]>;
+type Named<P> = P extends { code: "command-rejected"; rejection: infer Code }
+  ? string extends Code
+    ? never
+    : { code: Code } & Omit<P, (typeof PROBLEM_MEMBERS)[number]>
+  : never;
+type Rejections<Api, Path> = Numbers<Api, Named<Refusals<Api, Path>>>;
+
+/** A union on `code`. A newer deployment may send others. */
+export type RejectionOf<Api, T extends string> = Typed<
+  Api,
+  T extends unknown ? Rejections<Api, CommandPath<T, CommandName<Api, T>>> : never,
+  Rejection
+>;
+
+/** The transaction's own rejection, or that of the command at `index`. */
+export type TransactionRejection<Api, N extends string = never> = Typed<
+  Api,
+  Rejections<Api, `/v1/transactions/${N}`> | RejectionOf<Api, AggregateType<Api>>,
+  Rejection
+> & { index?: number; aggregate_type?: string; aggregate_id?: string };
+
+/** The body of a command, which may be left out if it needs no field. */
+export type BodyArguments<B, Options> = {} extends B ? [body?: B, options?: Options] : [body: B, options?: Options];
+type BodyMember<B> = {} extends B ? { body?: B } : { body: B };
+
+type CommandsOf<Api, T extends string, C = CommandName<Api, T>> = C extends string
+  ? { type: T; id: string; command: C } & BodyMember<CommandBody<Api, T, C>>
+  : never;
+
+/** A command with its aggregate, for a batch, a transaction or the queue. */
+export type Command<Api = unknown, T = AggregateType<Api>> = T extends string ? CommandsOf<Api, T> : never;

@@ -1,0 +1,45 @@
+// Paths and query strings.
+
+import { checkNumber } from "./json.js";
+
+type Scalar = string | number | bigint | boolean | Date;
+
+/** Query parameters under the node's own names, such as `"balance_cents[gte]"`. */
+export type Query = Record<string, Scalar | readonly Scalar[] | undefined>;
+
+export function segment(name: string | number | bigint): string {
+  if (typeof name === "number") checkNumber("key", name);
+  // A URL would resolve the dots, and reach another route.
+  if (!["string", "number", "bigint"].includes(typeof name) || ["", ".", ".."].includes(String(name))) {
+    throw new TypeError(`"${name}" cannot be a name, an id or a key`);
+  }
+  return encodeURIComponent(String(name));
+}
+
+export function withQuery(path: string, query: Query): string {
+  const pairs = new URLSearchParams();
+  for (const [name, value] of Object.entries(query)) {
+    if (value === undefined) continue;
+    const texts = (Array.isArray(value) ? value : [value]).map((item: Scalar) => textOf(name, item));
+    if (name.endsWith("[has]") || !Array.isArray(value)) {
+      for (const text of texts) pairs.append(name, text);
+    } else if (texts.some((text) => text.includes(","))) {
+      throw new TypeError(`a value of ${name} has a comma, which would split it in two`);
+    } else {
+      pairs.append(name, texts.join(","));
+    }
+  }
+  const text = String(pairs);
+  return text ? `${path}?${text}` : path;
+}
+
+export function timestamp(time: Date | string | undefined): string | undefined {
+  return time instanceof Date ? time.toISOString() : time;
+}
+
+function textOf(name: string, value: Scalar): string {
+  if (value instanceof Date) return value.toISOString();
+  if (typeof value === "number") checkNumber(name, value);
+  if (typeof value === "object") throw new TypeError(`${name} cannot be null or an object; for null, use "COLUMN[is]": "null"`);
+  return String(value);
+}

@@ -1,0 +1,141 @@
+// What commands, batches and transactions share: keys, and the four outcomes.
+
+import { NotAppliedError, PhalanxError, type Problem, UnknownOutcomeError } from "./errors.js";
+import { randomId, stringify } from "./json.js";
+import type { CallOptions } from "./options.js";
+import type { Session, Version } from "./session.js";
+import { checkAtLeast, duration } from "./time.js";
+import { Call, type Reply, type Transport } from "./transport.js";
+import { PROBLEM_MEMBERS, type Rejection } from "./types.js";
+import { type Query, timestamp, withQuery } from "./url.js";
+
+export interface WriteOptions extends CallOptions {
+  /** The idempotency key; random by default. Pass that of an `UnknownOutcomeError` to learn its outcome. */
+  key?: string | undefined;
+  /** When it happened in the world. */
+  occurredAt?: Date | string | undefined;
+  /** Waits up to this long for the effects. Once they are `settled`, views reflect every step. */
+  waitMs?: number | undefined;
+  /** Decides without storing. */
+  dryRun?: boolean | undefined;
+}
+
+/** The node's reply to one command. */
+export interface CommandReply {
+  aggregate_type: string;
+  aggregate_id: string;
+  sequence_number: number;
+  position: string;
+  events: { type: string; sequence_number: number }[];
+  /** With `waitMs`: whether the effects have finished. */
+  settled?: boolean;
+  /** How a settled saga has ended. */
+  outcome?: { sequence_number: number; events: { type: string }[]; rejections: string[]; after: string };
+  /** For the `ifMatch` of a later command. It includes what a settled saga has stored. */
+  version: Version;
+}
+
+export interface Accepted {
+  ok: true;
+  status: "accepted";
+  key: string;
+  /** Whether this is the stored reply of an earlier attempt. */
+  replayed: boolean;
+}
+
+export interface Rejected<R = Rejection> {
+  ok: false;
+  status: "rejected";
+  key: string;
+  rejection: R;
+  /** If true, an earlier attempt was never answered and may still succeed. */
+  uncertain: boolean;
+  problem: Problem;
+}
+
+export interface Write {
+  path: string;
+  body: string;
+  query?: Query;
+  headers?: Record<string, string | undefined>;
+  /** A member of the reply. */
+  expects: string;
+}
+
+export function keyOf(key: string | undefined): string {
+  if (key === undefined) return randomId();
+  if (typeof key === "string" && /^[!-~]{1,255}$/.test(key)) return key;
+  throw new TypeError("a key has 1 to 255 visible ASCII characters");
+}
+
+export function bodyOf(body: unknown = {}): string {
+  const text = stringify(body);
+  if (!text?.startsWith("{")) throw new TypeError("a body must be an object");
+  return text;
+}
+
+/** Sends one request under one key until it has an outcome. `read` turns the reply into the accepted result. */
+export async function write<T extends object, R>(
+  transport: Transport,
+  request: Write,
+  options: WriteOptions,
+  read: (reply: Reply) => T,
+): Promise<(Accepted & T) | Rejected<R>> {
+  const { signal, waitMs, dryRun } = options;
+  checkAtLeast(0, { waitMs });
+  const key = keyOf(options.key);
+  const occurredAt = timestamp(options.occurredAt);
+  if (occurredAt !== undefined && !/^[!-~]+$/.test(occurredAt)) throw new TypeError("occurredAt takes a Date or an RFC 3339 time");
+  const path = withQuery(request.path, { ...request.query, wait: duration(waitMs), dry_run: dryRun || undefined });
+  const headers = { ...request.headers, "Idempotency-Key": key, "Phalanx-Occurred-At": occurredAt };
+
+  const call = new Call(transport, { signal });
+  let reply: Reply;
+  try {
+    reply = await call.send({ method: "POST", path, headers, body: request.body, waitMs, expects: request.expects });
+  } catch (error) {
+    if (!(error instanceof PhalanxError)) throw error;
+    const result = unaccepted<R>(transport, key, error, call.isUncertain && !dryRun);
+    if (result instanceof Error) throw result;
+    return transport.trapped(result);
+  }
+  const replayed = reply.response.headers.get("Idempotent-Replay") === "true";
+  return transport.trapped({ ...read(reply), ok: true, status: "accepted", key, replayed });
+}
+
+/** The outcome of a write whose last attempt ended with `error`. */
+export function unaccepted<R>(
+  transport: Transport,
+  key: string,
+  error: PhalanxError,
+  uncertain: boolean,
+): Rejected<R> | NotAppliedError | UnknownOutcomeError {
+  const { problem } = error;
+  if (error.code === "position-unknown") transport.session.dropOldPositions();
+  if (problem?.code !== "command-rejected") {
+    return uncertain ? new UnknownOutcomeError(key, error) : new NotAppliedError(key, error);
+  }
+  return { ok: false, status: "rejected", key, rejection: rejectionOf(problem) as R, uncertain, problem };
+}
+
+export function rejectionOf(problem: Problem): Rejection {
+  const fields = Object.entries(problem).filter(([name]) => !(PROBLEM_MEMBERS as readonly string[]).includes(name));
+  return { code: String(problem.rejection), detail: problem.detail, ...Object.fromEntries(fields) };
+}
+
+/** Remembers the positions of a stored command, and adds its `version`. */
+export function noteWrite(session: Session, body: unknown, timeline: string, isForCaller = true): CommandReply {
+  const reply = body as CommandReply;
+  const aggregate = `${reply.aggregate_type}/${reply.aggregate_id}`;
+  session.wroteTo(aggregate, reply.position, timeline);
+  if (reply.outcome) session.wrote(reply.outcome.after, timeline);
+  const sequenceNumber = reply.outcome?.sequence_number ?? reply.sequence_number;
+  if (isForCaller) session.gave(aggregate, sequenceNumber, timeline);
+  return { ...reply, version: `${sequenceNumber}@${timeline}` };
+}
+
+/** The reply of a dry run. Its events are not stored, so its `version` is the one before them. */
+export function dryReply(body: unknown, timeline: string): CommandReply {
+  const reply = body as CommandReply;
+  return { ...reply, version: `${reply.sequence_number - reply.events.length}@${timeline}` };
+}

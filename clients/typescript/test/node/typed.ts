@@ -1,0 +1,130 @@
+// `run` must compile and pass against the stock node. In `mistakes`, tsc fails on a marked line that compiles.
+
+import { type Client, NotAppliedError, type QueueStore, type WithBigInt, connect } from "phalanx-client";
+import type { paths as Api } from "./api.js";
+
+/** The type argument is checked by tsc, and the values when it runs. */
+function same<T>(actual: T, expected: T): void {
+  if (String(actual) !== String(expected)) throw new Error(`${actual} is not ${expected}`);
+}
+
+export async function run(urls: string): Promise<void> {
+  const db = connect<Api>({ urls });
+  const [a, b] = [db.aggregate("account", "acme!a"), db.aggregate("account", "acme!b")];
+  for (const account of [a, b]) await account.send("OpenAccount", { owner: "ada", currency: "EUR" }, { ifMatch: 0 });
+
+  const deposit = await a.send("Deposit", { amount_cents: 50 }, { state: true, occurredAt: new Date() });
+  same<number | undefined>(deposit.ok ? deposit.state?.balance_cents : undefined, 50);
+  const dry = await a.send("Deposit", { amount_cents: 1 }, { dryRun: true });
+  const read = await a.read();
+  same<"open" | "closed" | undefined>(read?.state.status, "open");
+  same(dry.ok ? dry.version : "rejected", read?.version);
+
+  const withdrawal = await a.send("Withdraw", { amount_cents: 51 });
+  same<number>(!withdrawal.ok && withdrawal.rejection.code === "insufficient-funds" ? withdrawal.rejection.balance_cents : 0, 50);
+  const closing = await a.send("CloseAccount");
+  same(!closing.ok && closing.rejection.code === "balance-not-zero", true);
+
+  const moved = await db.transaction("MoveMoney", { from: "acme!a", to: "acme!b", amount_cents: 20 });
+  same(moved.ok ? moved.results.length : 0, 2);
+  const list = await db.transaction([
+    { type: "account", id: "acme!b", ifMatch: (await b.read())?.version ?? 0 },
+    { type: "account", id: "acme!a", command: "Withdraw", body: { amount_cents: 31 } },
+  ]);
+  same(!list.ok && list.rejection.code === "insufficient-funds" ? [list.rejection.index, list.rejection.balance_cents] : [], [1, 30]);
+
+  const results = await db.batch([
+    { type: "account", id: "acme!a", command: "CloseAccount" },
+    { type: "account", id: "acme!a", command: "Deposit", body: { amount_cents: 1 } },
+    { type: "order", id: "o", command: "CreateOrder", body: { customer: "ada" }, ifMatch: 0 },
+  ]);
+  same(results.map((result) => result.status), ["rejected", "not_applied", "accepted"]);
+
+  const page = await db.view("accounts").list({ "balance_cents[gte]": 20, "id[in]": ["acme!a", "acme!b"], sort: "-balance_cents" });
+  same<number[]>(page.rows.map((row) => row.balance_cents), [30, 20]);
+  const row = await db.view("accounts").get("acme!a");
+  same((await a.send("Deposit", { amount_cents: 1 }, { ifMatch: row })).ok, true);
+  const stale = await a.send("Deposit", { amount_cents: 1 }, { ifMatch: row }).catch((error: unknown) => error);
+  same(stale instanceof NotAppliedError && stale.code, "sequence-mismatch");
+
+  const changes = db.view("accounts").changes({ where: { id: "acme!b" } });
+  same((await changes.next()).value?.kind, "reset");
+  await a.send("Deposit", { amount_cents: 1 });
+  await b.schedule("Deposit", { amount_cents: 1 }, { delayMs: 1 });
+  for await (const change of changes) {
+    same(change.kind === "change" && change.rows[0]?.key, "acme!b");
+    break;
+  }
+  for await (const rows of db.view("accounts").live({ id: "acme!b" })) {
+    same<number | undefined>(rows[0]?.balance_cents, 21);
+    break;
+  }
+  for await (const event of db.events({ aggregateType: "account" })) {
+    same<string>(event.type === "AccountOpened" ? event.data.owner : "", "ada");
+    break;
+  }
+
+  const exact = connect<WithBigInt<Api>>({ urls, bigint: true, positions: db.exportPositions() });
+  await exact.aggregate("account", "acme!b").send("Deposit", { amount_cents: 2n ** 53n });
+  same<number | bigint | undefined>((await exact.view("accounts").get("acme!b"))?.balance_cents, 2n ** 53n + 21n);
+
+  const untyped = connect({ urls });
+  same((await untyped.aggregate("order", "o").send("Cancel", { reason: "late" })).ok, true);
+  same<unknown>((await untyped.view("orders").list({ customer: "ada" })).rows[0]?.status, "cancelled");
+}
+
+export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, store: QueueStore): Promise<void> {
+  const account = db.aggregate("account", "a");
+  // @ts-expect-error: no such type
+  db.aggregate("acount", "a");
+  // @ts-expect-error: a placeholder of the untyped routes
+  db.aggregate("{type}", "a");
+  // @ts-expect-error: a command of another type
+  await account.send("Pay", {});
+  // @ts-expect-error: the amount is a number
+  await account.send("Deposit", { amount_cents: "5" });
+  // @ts-expect-error: the body is required
+  await account.send("Deposit");
+  // @ts-expect-error: no such field
+  await account.send("Deposit", { amount_cents: 5, note: "x" });
+
+  const result = await account.send("Withdraw", { amount_cents: 5 });
+  // @ts-expect-error: it may be rejected
+  void result.position;
+  if (!result.ok) {
+    // @ts-expect-error: not every rejection has a balance
+    void result.rejection.balance_cents;
+    // @ts-expect-error: a rejection of another type
+    void (result.rejection.code === "order-empty");
+  }
+  // @ts-expect-error: a field of another state
+  void (await account.read())?.state.lines;
+
+  // @ts-expect-error: no such view
+  db.view("acounts");
+  // @ts-expect-error: the column holds numbers
+  await db.view("accounts").list({ "balance_cents[lt]": "much" });
+  // @ts-expect-error: no such column
+  db.view("accounts").live({ colour: "red" });
+  // @ts-expect-error: no such column
+  void (await db.view("accounts").get("a"))?.colour;
+  // @ts-expect-error: it may be a bigint
+  (await exact.view("accounts").get("a"))?.balance_cents.toFixed();
+
+  // @ts-expect-error: no such transaction
+  await db.transaction("MoveAll", {});
+  // @ts-expect-error: the payee is required
+  await db.transaction("MoveMoney", { from: "a", amount_cents: 1 });
+  // @ts-expect-error: neither a command nor a condition
+  await db.transaction([{ type: "account", id: "a" }]);
+  // @ts-expect-error: a command of another type
+  const [first] = await db.batch([{ type: "order", id: "o", command: "Deposit", body: { amount_cents: 1 } }]);
+  // @ts-expect-error: an unknown outcome is neither true nor false
+  void first?.ok;
+  // @ts-expect-error: the body of another command
+  await db.queue({ principal: "ada", store }).add({ type: "account", id: "a", command: "Deposit", body: { owner: "ada" } });
+  for await (const event of db.events({ aggregateType: "account" })) {
+    // @ts-expect-error: a field of another event
+    if (event.type === "AccountOpened") void event.data.amount_cents;
+  }
+}
