@@ -22,6 +22,7 @@ def main() -> bool:
     parser.add_argument("--driver", required=True, type=shlex.split, help="the command that starts the driver")
     parser.add_argument("--deposits", type=int, help="run the endurance test with so many deposits, and no scenario")
     parser.add_argument("--fast", action="store_true", help="leave out the scenarios that are marked slow")
+    parser.add_argument("--sample", action="store_true", help="run only one or two scenarios of each file")
     parser.add_argument("--naive", action="store_true", help="expect failures, except where naive_passes is set")
     parser.add_argument("--jobs", type=int, default=8, help="scenarios that run at once (default 8)")
     parser.add_argument("--patience", type=float, default=40, help="seconds that one step may take (default 40)")
@@ -36,6 +37,8 @@ def main() -> bool:
         parser.error(f"--deposits must be at least {MIN_DEPOSITS}, or no fault would occur")
     scenarios = [each for each in scenarios if any(name in each.name for name in arguments.names or [""])]
     scenarios = [each for each in scenarios if not (arguments.fast and each.slow)]
+    if arguments.sample:
+        scenarios = scenario.sample(scenarios)
     options = Options(arguments.jobs, arguments.patience, arguments.naive, arguments.verbose)
 
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))

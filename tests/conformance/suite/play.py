@@ -66,7 +66,7 @@ class Play:
                 self.driver.call({"op": "disconnect", "client": client})
 
     def details(self) -> list[str]:
-        return self.transcript + [f"request {brief(summary(record))}" for record in self.proxy.records[-40:]]
+        return self.transcript[-60:] + [f"request {brief(summary(record))}" for record in self.proxy.records[-40:]]
 
     async def step(self, do: str, save: str | None = None, **members: Any) -> Any:
         members = fill(calls.DEFAULTS.get(do, {}) | members, self.variables)

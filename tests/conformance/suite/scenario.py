@@ -28,8 +28,17 @@ class Scenario:
             raise ValueError(f"{self.name}: there is no kind of cluster {self.cluster}")
 
     @property
-    def restarts_driver(self) -> bool:
-        return any(step["do"] == "restart_driver" for step in self.steps)
+    def needs_own_driver(self) -> bool:
+        """These steps may reach every client of a process."""
+        return any(step["do"] in ("restart_driver", "wake", "cancel") for step in self.steps)
+
+
+def sample(scenarios: list[Scenario]) -> list[Scenario]:
+    """Of each file, the first scenario that the naive driver fails and the first that it passes."""
+    firsts: dict[tuple[str, bool], Scenario] = {}
+    for scenario in scenarios:
+        firsts.setdefault((scenario.name.split("/")[0], scenario.naive_passes), scenario)
+    return list(firsts.values())
 
 
 def load() -> list[Scenario]:

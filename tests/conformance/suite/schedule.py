@@ -34,7 +34,7 @@ class Schedule:
     async def run(self, scenarios: list[Scenario]) -> None:
         independent = [scenario for scenario in scenarios if scenario.cluster != "exclusive"]
         # Those that start processes take longest, so they go first.
-        independent.sort(key=lambda scenario: scenario.cluster == "shared" and not scenario.restarts_driver)
+        independent.sort(key=lambda scenario: scenario.cluster == "shared" and not scenario.needs_own_driver)
         async with asyncio.TaskGroup() as group:
             for scenario in independent:
                 group.create_task(self.judge(scenario))
@@ -69,8 +69,7 @@ class Schedule:
             cluster, driver = self.cluster, self.driver
             if scenario.cluster == "single":
                 cluster = await stack.enter_async_context(self.stage.cluster(1, [scenario.principal]))
-            # Waking reaches every client of a driver.
-            if scenario.restarts_driver or "wake" in scenario.needs:
+            if scenario.needs_own_driver:
                 driver = await stack.enter_async_context(self.stage.driver())
             proxy = await stack.enter_async_context(proxy_before(cluster, scenario.keep_alive))
             play = Play(scenario, cluster, proxy, driver, patience_s)
