@@ -1,0 +1,66 @@
+"""A client for Phalanx. Start with `connect`, or `connect_async` for asyncio."""
+
+from ._async import AsyncAggregate, AsyncClient, AsyncView, connect_async
+from ._commands import BatchResult
+from ._errors import (
+    NotAppliedError,
+    PhalanxError,
+    PositionUnknownError,
+    Problem,
+    StreamError,
+    UnknownOutcomeError,
+    unknown_outcome,
+)
+from ._json import Body
+from ._streams import AsyncStream
+from ._sync import Aggregate, Client, Stream, View, Worker, connect
+from ._values import (
+    Accepted,
+    Command,
+    Committed,
+    Condition,
+    Message,
+    Page,
+    Rejected,
+    Rejection,
+    SagaOutcome,
+    SequenceNumber,
+    State,
+)
+from ._worker import AsyncWorker, Refusal
+
+__all__ = [
+    "Accepted",
+    "Aggregate",
+    "AsyncAggregate",
+    "AsyncClient",
+    "AsyncStream",
+    "AsyncView",
+    "AsyncWorker",
+    "BatchResult",
+    "Body",
+    "Client",
+    "Command",
+    "Committed",
+    "Condition",
+    "Message",
+    "NotAppliedError",
+    "Page",
+    "PhalanxError",
+    "PositionUnknownError",
+    "Problem",
+    "Refusal",
+    "Rejected",
+    "Rejection",
+    "SagaOutcome",
+    "SequenceNumber",
+    "State",
+    "Stream",
+    "StreamError",
+    "UnknownOutcomeError",
+    "View",
+    "Worker",
+    "connect",
+    "connect_async",
+    "unknown_outcome",
+]

@@ -1,0 +1,235 @@
+"""Commands, transactions and batches, and their outcomes.
+
+Invariant: once an attempt may have been applied, only an acceptance is reported as certain.
+"""
+
+import re
+import uuid
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any, TypeAlias, TypeVar
+
+from ._errors import NotAppliedError, UnknownOutcomeError, mark_unknown
+from ._http import Call, Cluster, Failure, Reply, Request, duration, failure_of, log
+from ._json import encode, timestamp
+from ._positions import Positions
+from ._values import (
+    Accepted,
+    Command,
+    Committed,
+    Condition,
+    Rejected,
+    Rejection,
+    SagaOutcome,
+    SequenceNumber,
+    condition,
+)
+
+T = TypeVar("T")
+
+BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
+"""The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
+
+_PROBLEM_MEMBERS = frozenset(
+    ("type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection")
+)
+
+
+def make_key(given: str | None) -> str:
+    if given is None:
+        return str(uuid.uuid4())
+    if not re.fullmatch(r"[!-~]{1,255}", given):
+        raise ValueError(f"an idempotency key has 1 to 255 visible ASCII characters, not {given!r}")
+    return given
+
+
+def timeline_header(conditions: Iterable[int | str | None]) -> dict[str, str]:
+    """Guards conditions with the timeline of their own numbers. 0 means "does not exist" in every timeline."""
+    timelines = {number.timeline for it in conditions if it is not None and (number := condition(it))}
+    if len(timelines) > 1:
+        detail = f"the conditions are from the timelines {sorted(timelines)}; a plain number is from timeline 0"
+        raise failure_of(409, {"code": "position-unknown", "outcome": "not_applied", "detail": detail}, 0).error()
+    return {"Phalanx-Timeline": str(timelines.pop())} if timelines else {}
+
+
+def item_of(item: Command | Condition) -> dict[str, object]:
+    """The members that the items of batches and transactions share."""
+    members: dict[str, object] = {"aggregate_type": item.aggregate_type, "aggregate_id": item.aggregate_id}
+    if isinstance(item, Command):
+        members |= {"command": item.command, "body": {} if item.body is None else item.body}
+    if item.if_match is not None:
+        members["if_match"] = int(condition(item.if_match))
+    return members
+
+
+def keyed_request(
+    path: str, body: object, key: str | None, wait: float | None, occurred_at: datetime | None
+) -> Request:
+    """A command or a transaction. Its key is made, and its body serialised, once for all attempts."""
+    headers = {"Idempotency-Key": make_key(key)}
+    if occurred_at is not None:
+        headers["Phalanx-Occurred-At"] = timestamp(occurred_at)
+    query = [] if wait is None else [("wait", duration(wait))]
+    return Request("POST", path, query, headers, encode({} if body is None else body), wait or 0)
+
+
+async def send_command(cluster: Cluster, positions: Positions, request: Request) -> Accepted | Rejected:
+    return await _send(cluster, positions, request, lambda key, reply: _accepted(positions, key, reply))
+
+
+async def send_transaction(cluster: Cluster, positions: Positions, request: Request) -> Committed | Rejected:
+    def committed(key: str, reply: Reply) -> Committed:
+        results = [_accepted(positions, key, replace(reply, body=body)) for body in reply.body["results"]]
+        positions.add(reply.body["position"])
+        return Committed(key, reply.body["position"], results, reply.replayed, reply.body.get("settled"))
+
+    return await _send(cluster, positions, request, committed)
+
+
+async def _send(
+    cluster: Cluster, positions: Positions, request: Request, parse: Callable[[str, Reply], T]
+) -> T | Rejected:
+    call, key = Call(cluster), request.headers["Idempotency-Key"]
+    with _unknown_if_interrupted([key], lambda: call.in_doubt):
+        result = await call.fetch(request, lambda reply: parse(key, reply))
+        if not isinstance(result, Failure):
+            return result
+        refused = _refused(positions, key, result, call.in_doubt)
+    if isinstance(refused, Rejected):
+        return refused
+    raise refused
+
+
+def _accepted(positions: Positions, key: str, reply: Reply) -> Accepted:
+    body, outcome = reply.body, None
+    positions.add_write((body["aggregate_type"], body["aggregate_id"]), body["position"])
+    if saga := body.get("outcome"):
+        positions.add(saga["after"])
+        number = SequenceNumber(saga["sequence_number"], reply.timeline)
+        outcome = SagaOutcome(number, saga["events"], saga["rejections"], saga["after"])
+    return Accepted(
+        key=key,
+        aggregate_type=body["aggregate_type"],
+        aggregate_id=body["aggregate_id"],
+        sequence_number=SequenceNumber(body["sequence_number"], reply.timeline),
+        position=body["position"],
+        events=body["events"],
+        replayed=reply.replayed,
+        settled=body.get("settled"),
+        outcome=outcome,
+        state=body.get("state"),
+        state_error=body.get("state_error"),
+    )
+
+
+def _refused(
+    positions: Positions, key: str, failure: Failure, in_doubt: bool
+) -> Rejected | NotAppliedError | UnknownOutcomeError:
+    if failure.code == "position-unknown":
+        positions.drop("", failure.timeline)
+    if failure.problem and failure.code == "command-rejected":
+        problem = failure.problem
+        fields = {name: value for name, value in problem.body.items() if name not in _PROBLEM_MEMBERS}
+        rejection = Rejection(str(problem.body.get("rejection")), problem.detail, fields)
+        return Rejected(key, rejection, problem, uncertain=in_doubt)
+    if not in_doubt:
+        return failure.error([key])
+    unknown = UnknownOutcomeError(_unknown_message([key], failure.message), failure.problem, [key])
+    unknown.__cause__ = failure.cause
+    return unknown
+
+
+def _unknown_message(keys: Sequence[str], cause: str) -> str:
+    named = f"the key {keys[0]}" if len(keys) == 1 else f"{len(keys)} keys, from {keys[0]} on,"
+    return f"the outcome under {named} is unknown ({cause}); send the same again to find out"
+
+
+@contextmanager
+def _unknown_if_interrupted(keys: Sequence[str], in_doubt: Callable[[], bool]) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:
+        if not in_doubt():
+            raise
+        unknown = UnknownOutcomeError(_unknown_message(keys, repr(error)), keys=keys)
+        if isinstance(error, Exception):
+            raise unknown from error
+        log.warning("%s", unknown)
+        mark_unknown(error, unknown)
+        raise
+
+
+@dataclass
+class _Item:
+    aggregate: tuple[str, str]
+    key: str
+    json: bytes
+    result: Accepted | Failure
+    in_doubt: bool = False
+
+
+def _batch_item(command: Command) -> _Item:
+    key = make_key(command.key)
+    members = item_of(command) | {"idempotency_key": key}
+    if command.occurred_at is not None:
+        members["occurred_at"] = timestamp(command.occurred_at)
+    return _Item((command.aggregate_type, command.aggregate_id), key, encode(members), Failure("not sent"))
+
+
+def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
+    """The failed items of each aggregate whose first failure is retryable. Those behind it were skipped."""
+    first: dict[tuple[str, str], Failure] = {}
+    failed = [(item, item.result) for item in items if isinstance(item.result, Failure)]
+    return [(item, failure) for item, failure in failed if first.setdefault(item.aggregate, failure).is_retryable]
+
+
+async def send_batch(
+    cluster: Cluster, positions: Positions, commands: Sequence[Command], lasting: bool
+) -> list[BatchResult]:
+    items = [_batch_item(command) for command in commands]
+    headers = timeline_header(command.if_match for command in commands)
+    start = b'{"keys":"lasting","commands":[' if lasting else b'{"commands":['
+    call, pending = Call(cluster), items
+
+    def parse(reply: Reply) -> list[Accepted | Failure]:
+        return [
+            _accepted(positions, item.key, replace(reply, body=result["body"], replayed=result["replayed"]))
+            if result["status"] < 300
+            else failure_of(result["status"], result["body"], reply.timeline)
+            for item, result in zip(pending, reply.body["results"], strict=True)
+        ]
+
+    def is_any_stored() -> bool:
+        return call.in_doubt or any(item.in_doubt or isinstance(item.result, Accepted) for item in items)
+
+    with _unknown_if_interrupted([item.key for item in items], is_any_stored):
+        while pending:
+            body = start + b",".join(item.json for item in pending) + b"]}"
+            request = Request("POST", "/v1/commands", headers=headers, body=body)
+            answer = await call.attempt(request, parse)
+            for index, item in enumerate(pending):
+                item.result = answer if isinstance(answer, Failure) else answer[index]
+                item.in_doubt |= isinstance(item.result, Failure) and item.result.is_unknown
+            # The items now hold the doubt, each its own.
+            call.in_doubt = False
+            if not isinstance(answer, Failure):
+                repeated = _to_repeat(pending)
+                if not repeated:
+                    break
+                pending, answer = [item for item, _ in repeated], repeated[0][1]
+                if any(failure.status == 503 for _, failure in repeated):
+                    cluster.leave(call.node)
+            if not await call.should_retry(request, answer):
+                break
+        return [
+            it.result if isinstance(it.result, Accepted) else _refused(positions, it.key, it.result, it.in_doubt)
+            for it in items
+        ]
+
+
+def transaction_body(items: Sequence[Command | Condition]) -> dict[str, Any]:
+    if any(isinstance(item, Command) and (item.key is not None or item.occurred_at) for item in items):
+        raise ValueError("a transaction has one key and one occurred_at; pass them to transaction(), not to its items")
+    return {"commands": [item_of(item) for item in items]}

@@ -1,0 +1,319 @@
+"""Attempts, retries and failover: the path that every request takes."""
+
+import logging
+import math
+import random
+import re
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field, replace
+from email.utils import parsedate_to_datetime
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+import httpx
+
+from ._errors import NotAppliedError, PositionUnknownError, Problem
+from ._io import Exchange, Io
+from ._json import decode_object
+from ._values import with_timeline
+
+T = TypeVar("T")
+
+log = logging.getLogger("phalanx_client")
+
+FIRST_BACKOFF_S = 0.05
+_GATEWAY_STATUSES = (502, 503, 504)
+_NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
+# A node calls these retryable, but they are the answer to the question that was asked.
+_FINAL_CODES = ("row-not-found",)
+
+
+def segment(name: str) -> str:
+    """One segment of a path. httpx would resolve `.` and `..`, and so reach another route."""
+    if not name:
+        raise ValueError("a name, id or key must not be empty")
+    return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
+
+
+def duration(seconds: float) -> str:
+    if not 0 <= seconds < math.inf:
+        raise ValueError(f"a duration must be finite and not negative, not {seconds}")
+    return f"{round(seconds * 1000)}ms"
+
+
+def _is_base_url(text: str) -> bool:
+    try:
+        url = httpx.URL(text)
+    except httpx.InvalidURL:
+        return False
+    return url.scheme in ("http", "https") and bool(url.host) and not (url.userinfo or url.query or url.fragment)
+
+
+@dataclass
+class Cluster:
+    """The nodes, the one in use, and the options of `connect`. Sessions share it."""
+
+    io: Io
+    urls: Sequence[str]
+    token: str | Callable[[], str | Awaitable[str | None] | None] | None = field(repr=False)
+    on_unauthorized: Callable[[], object] | None
+    retry_for: float
+    timeout: float
+    max_backoff: float
+    silence: float
+    view_wait: float
+    current: int = 0
+
+    def __post_init__(self) -> None:
+        self.urls = [url.rstrip("/") for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]
+        if not self.urls:
+            raise ValueError("urls must name at least one node")
+        for index, url in enumerate(self.urls):
+            # Not quoted, since it may hold a password.
+            if not _is_base_url(url):
+                raise ValueError(f"urls[{index}] does not have the form http(s)://host[:port][/path]")
+        if not self.retry_for >= 0:
+            raise ValueError("retry_for must not be negative")
+        for name in ("timeout", "max_backoff", "silence", "view_wait"):
+            if not 0 < getattr(self, name) < math.inf:
+                raise ValueError(f"{name} must be a positive number of seconds")
+
+    def leave(self, node: int) -> None:
+        """Moves to the next node, unless a concurrent call has already left this one."""
+        if self.current == node:
+            self.current = (node + 1) % len(self.urls)
+
+    def backoff(self, failures: int) -> float:
+        return min(self.max_backoff, FIRST_BACKOFF_S * (1 << min(failures, 30))) * random.uniform(0.5, 1)
+
+
+@dataclass(frozen=True)
+class Request:
+    """What each attempt of a call sends. The node may hold it for `wait` seconds; `timeout` lowers the client's."""
+
+    method: str
+    path: str
+    query: Sequence[tuple[str, str]] = ()
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes | None = None
+    wait: float = 0
+    timeout: float = math.inf
+
+
+@dataclass(frozen=True)
+class Reply:
+    """A successful answer. `sent_at` is the monotonic time at which its attempt began."""
+
+    body: dict[str, Any]
+    timeline: int
+    replayed: bool
+    sent_at: float
+
+
+@dataclass(frozen=True)
+class Failure:
+    """How one attempt failed. `is_unknown` means that it may have been applied all the same."""
+
+    message: str
+    problem: Problem | None = None
+    status: int | None = None
+    is_retryable: bool = False
+    is_unknown: bool = False
+    is_of_token: bool = False
+    retry_after: float = 0
+    timeline: int = 0
+    cause: BaseException | None = None
+
+    @property
+    def code(self) -> str | None:
+        return self.problem.code if self.problem else None
+
+    def error(self, keys: Sequence[str] = ()) -> NotAppliedError:
+        kind = PositionUnknownError if self.code == "position-unknown" else NotAppliedError
+        error = kind(self.message, self.problem, keys)
+        error.__cause__ = self.cause
+        return error
+
+
+def failure_of(status: int, body: dict[str, Any], timeline: int) -> Failure:
+    """Judges an error response. One that is no problem of a node comes from a proxy."""
+    code, outcome = body.get("code"), body.get("outcome")
+    if not (isinstance(code, str) and isinstance(outcome, str)):
+        return Failure(
+            f"HTTP status {status}, not from a Phalanx node",
+            status=status,
+            is_retryable=status in (408, 429, *_GATEWAY_STATUSES),
+            is_unknown=status >= 500,
+            is_of_token=status == 401,
+        )
+    problem = Problem(code, str(body.get("detail", "")), with_timeline(body, timeline))
+    return Failure(
+        f"{status} {code}: {problem.detail}",
+        problem,
+        status,
+        is_retryable=body.get("retryable") is True and code not in _FINAL_CODES,
+        # The request that is in flight has this key, and so is this command.
+        is_unknown=outcome != "not_applied" or code == "idempotency-key-in-flight",
+        is_of_token=status == 401,
+        timeline=timeline,
+    )
+
+
+def timeline_of(response: httpx.Response) -> int:
+    return int(response.headers.get("phalanx-timeline", "0"))
+
+
+def retry_after(value: str) -> float:
+    """The seconds that a `Retry-After` header asks for; 0 if it is malformed."""
+    if re.fullmatch(r"[0-9]+", value):
+        return float(value)
+    try:
+        return max(0, parsedate_to_datetime(value).timestamp() - time.time())
+    except ValueError:
+        return 0
+
+
+class Call:
+    """The attempts of one call.
+
+    No attempt starts after `retry_for`, and none is cut short by it, which would make a certain outcome unknown.
+    A stream or a worker passes an infinite one; its call then also waits for a token that works.
+    """
+
+    def __init__(
+        self, cluster: Cluster, *, retry_for: float | None = None, is_stopped: Callable[[], bool] = lambda: False
+    ) -> None:
+        self.in_doubt = False
+        self.node = cluster.current
+        self._cluster = cluster
+        self._is_endless = retry_for == math.inf
+        self._is_stopped = is_stopped
+        self._deadline = time.monotonic() + (cluster.retry_for if retry_for is None else retry_for)
+        self._failures = 0
+        self._was_unauthorized = False
+        self._sent_at = 0.0
+
+    async def fetch(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
+        """Repeats a request until it has a reply that `parse` understands, or its last failure."""
+        while True:
+            result = await self.attempt(request, parse)
+            if not isinstance(result, Failure) or not await self.should_retry(request, result):
+                return result
+
+    async def open(self, request: Request) -> Exchange | Failure:
+        """The same for a stream, whose body is left to the caller."""
+
+        async def keep(exchange: Exchange) -> Exchange:
+            if not exchange.response.headers.get("content-type", "").startswith("text/event-stream"):
+                raise ValueError("expected an event stream")
+            timeline_of(exchange.response)
+            return exchange
+
+        while True:
+            result = await self._attempt(request, keep)
+            if not isinstance(result, Failure) or not await self.should_retry(request, result):
+                return result
+
+    async def attempt(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
+        async def read(exchange: Exchange) -> T:
+            body = decode_object(await self._read_body(request, exchange))
+            replayed = exchange.response.headers.get("idempotent-replay") == "true"
+            return parse(Reply(body, timeline_of(exchange.response), replayed, self._sent_at))
+
+        return await self._attempt(request, read)
+
+    async def should_retry(self, request: Request, failure: Failure) -> bool:
+        """Decides whether another attempt follows, and waits for its time."""
+        cluster = self._cluster
+        can_renew = failure.is_of_token and callable(cluster.token)
+        is_first_401 = failure.status == 401 and not self._was_unauthorized
+        self._was_unauthorized = failure.status == 401
+        if can_renew and is_first_401:
+            return not self._is_stopped()
+        pause = max(failure.retry_after, cluster.backoff(self._failures))
+        is_proxy_error = failure.problem is None and failure.is_unknown
+        is_retryable = failure.is_retryable or (self._is_endless and (can_renew or is_proxy_error))
+        if not is_retryable or self._is_stopped() or time.monotonic() + pause > self._deadline:
+            return False
+        self._failures += 1
+        level = logging.WARNING if self._is_endless else logging.INFO
+        log.log(level, "retrying %s %s in %.2f s: %s", request.method, request.path, pause, failure.message)
+        await cluster.io.pause(pause, lambda: self._is_stopped() or cluster.io.is_closed)
+        return not self._is_stopped()
+
+    async def _attempt(self, request: Request, accept: Callable[[Exchange], Awaitable[T]]) -> T | Failure:
+        if self._cluster.io.is_closed:
+            raise RuntimeError("the client is closed")
+        try:
+            headers = await self._headers(request)
+        except Exception as error:  # noqa: BLE001 - the application's token function may raise anything
+            return Failure(f"failed to get a token: {error!r}", is_of_token=True, cause=error)
+        self.node, self._sent_at = self._cluster.current, time.monotonic()
+        # In doubt from here on, so that an interruption at any point finds it so.
+        was_in_doubt, self.in_doubt = self.in_doubt, True
+        try:
+            result = await self._exchange(request, headers, accept)
+        except httpx.RequestError as error:
+            is_sent = not isinstance(error, _NOT_SENT)
+            result = Failure(f"no answer: {error!r}", is_retryable=True, is_unknown=is_sent, cause=error)
+        if isinstance(result, Failure):
+            self.in_doubt = was_in_doubt or result.is_unknown
+            if result.status is None or result.status in _GATEWAY_STATUSES:
+                self._cluster.leave(self.node)
+        return result
+
+    async def _headers(self, request: Request) -> dict[str, str]:
+        cluster, headers = self._cluster, dict(request.headers)
+        if request.body is not None:
+            headers["Content-Type"] = "application/json"
+        if self._was_unauthorized and cluster.on_unauthorized:
+            await cluster.io.resolve(cluster.on_unauthorized())
+        token = await cluster.io.resolve(cluster.token()) if callable(cluster.token) else cluster.token
+        if token:
+            # httpx would quote the token in its own error.
+            if not re.fullmatch(r"[!-~]+", token):
+                raise ValueError("the token has a space, a line break or a character that is not ASCII")
+            headers["Authorization"] = f"Bearer {token}"
+        return headers
+
+    async def _exchange(
+        self, request: Request, headers: dict[str, str], accept: Callable[[Exchange], Awaitable[T]]
+    ) -> T | Failure:
+        cluster = self._cluster
+        timeout = min(cluster.timeout, request.timeout)
+        exchange = await cluster.io.send(
+            request.method,
+            cluster.urls[self.node] + request.path,
+            params=list(request.query),
+            headers=headers,
+            content=request.body,
+            timeout=httpx.Timeout(timeout, read=timeout + request.wait),
+        )
+        result: T | Failure | None = None
+        try:
+            result = await (accept(exchange) if exchange.response.is_success else self._refusal(request, exchange))
+        except (ValueError, LookupError, TypeError, AttributeError) as error:
+            result = Failure(f"unreadable answer: {error!r}", is_retryable=True, is_unknown=True, cause=error)
+        finally:
+            if result is not exchange:
+                await exchange.close()
+        return result
+
+    async def _refusal(self, request: Request, exchange: Exchange) -> Failure:
+        response, data = exchange.response, await self._read_body(request, exchange)
+        try:
+            body = decode_object(data)
+        except ValueError:
+            body = {}
+        failure = failure_of(response.status_code, body, timeline_of(response))
+        return replace(failure, retry_after=retry_after(response.headers.get("retry-after", "")))
+
+    async def _read_body(self, request: Request, exchange: Exchange) -> bytes:
+        chunks = []
+        while (chunk := await exchange.read()) is not None:
+            chunks.append(chunk)
+            # httpx limits each read, so a body that trickles would never time out.
+            if len(chunks) > 1 and time.monotonic() > self._sent_at + self._cluster.timeout + request.wait:
+                raise httpx.ReadTimeout("the answer took too long")
+        return b"".join(chunks)

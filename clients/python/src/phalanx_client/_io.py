@@ -1,0 +1,166 @@
+"""All I/O of the library, once for threads and once for asyncio.
+
+The logic is written once, as coroutines over `Io`. With `BlockingIo` they never suspend, so `run_blocking` runs
+them to their end without an event loop.
+"""
+
+import asyncio
+import inspect
+import os
+import socket
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import httpx
+
+T = TypeVar("T")
+
+# httpx keeps 20 of its 100 connections by default, and would close the others after each request.
+_LIMITS = httpx.Limits(max_connections=100, max_keepalive_connections=100)
+_STOP_POLL_S = 0.1
+
+inherited: list[object] = []
+"""Connections of a parent process. Closing or finalising them in a child would disturb the parent's event loop."""
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that does all of its I/O through `BlockingIo`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    coroutine.close()
+    raise RuntimeError("a blocking call tried to suspend")
+
+
+@dataclass
+class Exchange:
+    """A response whose head has arrived. `read` gives the next bytes of its body, and `None` at the end."""
+
+    response: httpx.Response
+    read: Callable[[], Awaitable[bytes | None]]
+    close: Callable[[], Awaitable[None]]
+    pid: int = field(default_factory=os.getpid)
+
+    def set_read_timeout(self, seconds: float) -> None:
+        """Takes effect only before the first `read`, which is when httpcore looks the timeout up."""
+        self.response.request.extensions["timeout"]["read"] = seconds
+
+    def interrupt(self) -> None:
+        """Ends a `read` that waits in another thread or task. An HTTP/2 connection is shared, and is left alone."""
+        network = self.response.extensions.get("network_stream")
+        if network and self.response.http_version != "HTTP/2" and self.pid == os.getpid():
+            with suppress(OSError):
+                network.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+
+
+class Io(ABC):
+    """Connections, pauses and callbacks. A process never uses the connections of another."""
+
+    is_closed = False
+
+    @abstractmethod
+    async def send(self, method: str, url: str, **options: Any) -> Exchange:
+        """Sends one request, with the options of httpx's `build_request`. Follows no redirect."""
+
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None: ...
+
+    @abstractmethod
+    async def resolve(self, value: T | Awaitable[T]) -> T:
+        """The result of one of the application's callbacks."""
+
+    @abstractmethod
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        """Runs a coroutine concurrently. The returned function cancels a task; a thread must end by itself."""
+
+    @abstractmethod
+    async def close(self) -> None: ...
+
+    async def pause(self, seconds: float, is_stopped: Callable[[], bool]) -> None:
+        """Sleeps until stopped. Polling lets a signal handler or any thread stop it without taking a lock."""
+        end = time.monotonic() + seconds
+        while not is_stopped() and (left := end - time.monotonic()) > 0:
+            await self.sleep(min(left, _STOP_POLL_S))
+
+
+class BlockingIo(Io):
+    def __init__(self, factory: Callable[[], httpx.Client] | None) -> None:
+        self._factory = factory or (lambda: httpx.Client(limits=_LIMITS))
+        # A parent's entry stays, so that its sockets are never finalised here.
+        self._clients = {os.getpid(): self._factory()}
+
+    async def send(self, method: str, url: str, **options: Any) -> Exchange:
+        pid = os.getpid()
+        client = self._clients.get(pid) or self._clients.setdefault(pid, self._factory())
+        response = client.send(client.build_request(method, url, **options), stream=True, follow_redirects=False)
+        chunks = response.iter_bytes()
+
+        async def read() -> bytes | None:
+            return next(chunks, None)
+
+        async def close() -> None:
+            response.close()
+
+        return Exchange(response, read, close)
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
+
+    async def resolve(self, value: T | Awaitable[T]) -> T:
+        if inspect.isawaitable(value):
+            if inspect.iscoroutine(value):
+                value.close()
+            raise TypeError("an async callback needs the client of connect_async()")
+        return value
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        threading.Thread(target=run_blocking, args=(coroutine,), name="phalanx-lease", daemon=True).start()
+        return lambda: None
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if client := self._clients.get(os.getpid()):
+            client.close()
+
+
+class AsyncIo(Io):
+    def __init__(self, factory: Callable[[], httpx.AsyncClient] | None) -> None:
+        self._factory = factory or (lambda: httpx.AsyncClient(limits=_LIMITS))
+        self._clients: dict[tuple[int, asyncio.AbstractEventLoop], httpx.AsyncClient] = {}
+
+    def _client(self) -> httpx.AsyncClient:
+        """Connections belong to one event loop, and each `asyncio.run` makes a new one."""
+        owner = (os.getpid(), asyncio.get_running_loop())
+        if owner not in self._clients:
+            for pid, loop in list(self._clients):
+                if loop.is_closed():
+                    self._clients.pop((pid, loop), None)
+            self._clients[owner] = self._factory()
+        return self._clients[owner]
+
+    async def send(self, method: str, url: str, **options: Any) -> Exchange:
+        client = self._client()
+        response = await client.send(client.build_request(method, url, **options), stream=True, follow_redirects=False)
+        chunks = response.aiter_bytes()
+        return Exchange(response, lambda: anext(chunks, None), response.aclose)
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def resolve(self, value: T | Awaitable[T]) -> T:
+        return await value if isinstance(value, Awaitable) else value
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        return asyncio.create_task(coroutine).cancel
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if client := self._clients.pop((os.getpid(), asyncio.get_running_loop()), None):
+            await client.aclose()

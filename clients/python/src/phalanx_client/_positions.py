@@ -1,0 +1,86 @@
+"""The positions of a session's own writes, which its reads must reflect."""
+
+import os
+import re
+import threading
+from collections import OrderedDict
+from collections.abc import Mapping
+
+MAX_AGGREGATES = 10_000
+
+_lock = threading.Lock()
+
+
+def _replace_lock() -> None:
+    # The thread that held it does not exist in a forked child.
+    global _lock
+    _lock = threading.Lock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_replace_lock)
+
+
+def parse(*lists: str) -> dict[int, int]:
+    """The highest number of each shard in comma-separated lists of positions."""
+    highest: dict[int, int] = {}
+    for text in filter(None, lists):
+        for position in text.split(","):
+            parts = re.fullmatch(r"([0-9]{1,10}):([0-9]{1,20})", position)
+            if not parts:
+                raise ValueError(f"a position has the form shard:number, not {position!r}")
+            shard, number = int(parts[1]), int(parts[2])
+            highest[shard] = max(number, highest.get(shard, 0))
+    return highest
+
+
+def render(positions: Mapping[int, int]) -> str:
+    return ",".join(f"{shard}:{number}" for shard, number in sorted(positions.items()))
+
+
+class Positions:
+    """The highest position of each shard, and that of the aggregates written last. Thread-safe."""
+
+    def __init__(self, exported: str = "") -> None:
+        self._shards = parse(exported)
+        self._aggregates: OrderedDict[tuple[str, str], tuple[int, int]] = OrderedDict()
+
+    def export(self) -> str:
+        with _lock:
+            return render(self._shards)
+
+    def add(self, positions: str) -> None:
+        with _lock:
+            for shard, number in parse(positions).items():
+                self._shards[shard] = max(number, self._shards.get(shard, 0))
+
+    def add_write(self, aggregate: tuple[str, str], position: str) -> None:
+        [new] = parse(position).items()
+        self.add(position)
+        with _lock:
+            old = self._aggregates.pop(aggregate, new)
+            self._aggregates[aggregate] = old if old[1] > new[1] else new
+            if len(self._aggregates) > MAX_AGGREGATES:
+                self._aggregates.popitem(last=False)
+
+    def of(self, aggregate: tuple[str, str]) -> str:
+        """The position of the last write to an aggregate, or an empty text."""
+        with _lock:
+            found = self._aggregates.get(aggregate)
+        return render(dict([found])) if found else ""
+
+    def drop(self, refused: str, timeline: int) -> None:
+        """Drops what a `position-unknown` for the positions `refused` puts in doubt.
+
+        A timeline's number is the position at which it begins, so writes made since a restore stay. If none of the
+        refused positions is older, they are from another cluster or a directory that was copied back.
+        """
+        sent = parse(refused)
+        foreign = {} if any(number < timeline for number in sent.values()) else sent
+
+        def is_kept(shard: int, number: int) -> bool:
+            return number >= timeline and number > foreign.get(shard, -1)
+
+        with _lock:
+            self._shards = {shard: number for shard, number in self._shards.items() if is_kept(shard, number)}
+            self._aggregates = OrderedDict((name, at) for name, at in self._aggregates.items() if is_kept(*at))

@@ -1,0 +1,160 @@
+"""The blocking interface: wrappers that run the classes of the asyncio interface over blocking I/O."""
+
+import inspect
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+import httpx
+
+from ._async import AsyncAggregate, AsyncClient, AsyncView
+from ._http import Cluster
+from ._io import BlockingIo, run_blocking
+from ._positions import Positions
+from ._streams import AsyncStream
+from ._values import Message
+from ._worker import AsyncWorker
+
+Inner = TypeVar("Inner")
+P = ParamSpec("P")
+T = TypeVar("T")
+U = TypeVar("U")
+
+
+class _Wrapper(Generic[Inner]):
+    def __init__(self, inner: Inner) -> None:
+        self._inner = inner
+
+
+def _forward(
+    method: Callable[Concatenate[Inner, P], T], convert: Callable[[T], U]
+) -> Callable[Concatenate[_Wrapper[Inner], P], U]:
+    """A method with the parameters and documentation of `method`, which converts its result."""
+
+    def forwarded(self: _Wrapper[Inner], /, *args: P.args, **kwargs: P.kwargs) -> U:
+        return convert(method(self._inner, *args, **kwargs))
+
+    # Not `functools.wraps`: `unittest.mock` would follow `__wrapped__` and take this for a coroutine function.
+    forwarded.__name__, forwarded.__doc__ = method.__name__, method.__doc__
+    forwarded.__qualname__ = method.__qualname__.removeprefix("Async")
+    signature = inspect.signature(method).replace(return_annotation=inspect.Signature.empty)
+    forwarded.__dict__["__signature__"] = signature
+    return forwarded
+
+
+def _blocking(
+    method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[_Wrapper[Inner], P], T]:
+    return _forward(method, run_blocking)
+
+
+class Stream(_Wrapper[AsyncStream]):
+    """An endless iterator of messages, for one reader. Entering it as a context manager connects at once.
+
+    Outages, and a 401 while `token` is a function, are logged and retried without a limit. After an exception,
+    iterating again resumes at `cursor`.
+    """
+
+    close = _blocking(AsyncStream.close)
+
+    @property
+    def cursor(self) -> str | None:
+        """Where to resume behind the last message returned. It also advances over events that a filter omits."""
+        return self._inner.cursor
+
+    def __iter__(self) -> "Stream":
+        return self
+
+    def __next__(self) -> Message:
+        try:
+            return run_blocking(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    def __enter__(self) -> "Stream":
+        run_blocking(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Worker(_Wrapper[AsyncWorker]):
+    """Handles a subscription's events one at a time, at least once each, in the thread that calls `run`."""
+
+    run = _blocking(AsyncWorker.run)
+    stop = _forward(AsyncWorker.stop, lambda _: None)
+
+
+class Aggregate(_Wrapper[AsyncAggregate]):
+    """One aggregate, which need not exist yet."""
+
+    send = _blocking(AsyncAggregate.send)
+    read = _blocking(AsyncAggregate.read)
+    watch = _forward(AsyncAggregate.watch, Stream)
+
+
+class View(_Wrapper[AsyncView]):
+    """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
+
+    `allow_stale=True` leaves the client's writes out of that.
+    """
+
+    get = _blocking(AsyncView.get)
+    list = _blocking(AsyncView.list)
+    changes = _forward(AsyncView.changes, Stream)
+
+
+class Client(_Wrapper[AsyncClient]):
+    """A cluster's client, from `connect`. Its reads reflect its own writes. Safe across threads and forks."""
+
+    aggregate = _forward(AsyncClient.aggregate, Aggregate)
+    view = _forward(AsyncClient.view, View)
+    batch = _blocking(AsyncClient.batch)
+    transaction = _blocking(AsyncClient.transaction)
+    events = _forward(AsyncClient.events, Stream)
+    worker = _forward(AsyncClient.worker, Worker)
+    export_positions = _forward(AsyncClient.export_positions, str)
+    close = _blocking(AsyncClient.close)
+
+    def session(self, positions: str = "") -> "Client":
+        """A client with the same connections and its own positions, such as those from one user's cookie."""
+        return Client(self._inner.session(positions))
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def connect(
+    urls: str | Sequence[str],
+    *,
+    token: str | Callable[[], str | None] | None = None,
+    on_unauthorized: Callable[[], object] | None = None,
+    positions: str = "",
+    retry_for: float = 30,
+    timeout: float = 15,
+    max_backoff: float = 5,
+    silence: float = 45,
+    view_wait: float = 2,
+    http_client: Callable[[], httpx.Client] | None = None,
+) -> Client:
+    """Makes a client. It connects at its first call. Times are in seconds.
+
+    Args:
+        urls: The nodes. The client stays with one until a connection error, a timeout, or a 502, 503 or 504.
+        token: A bearer token, or a function that gives the current one before each attempt.
+        on_unauthorized: Called after a 401, before `token` is asked again; clear a cached token in it.
+        positions: The `export_positions()` of another client, whose writes this one's views must reflect.
+        retry_for: The time after which a call starts no further attempt.
+        timeout: The limit for an attempt to connect, to send, and to get its answer, apart from its `wait`.
+        max_backoff: The longest pause between attempts, unless `Retry-After` asks for more.
+        silence: The time without a byte after which a stream reconnects. Nodes send one every 15 seconds.
+        view_wait: How long a node may wait, in each attempt, for a view to include the client's writes.
+        http_client: Makes a new httpx client, for TLS or proxy settings. It is called once in each process.
+    """
+    known = Positions(positions)
+    io = BlockingIo(http_client)
+    cluster = Cluster(io, urls, token, on_unauthorized, retry_for, timeout, max_backoff, silence, view_wait)
+    return Client(AsyncClient(cluster, known))

@@ -1,0 +1,183 @@
+"""The values that calls take and return. Events, states and rows are dicts, so unknown types and fields parse."""
+
+import re
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import datetime
+from typing import Any, Literal
+
+from ._errors import Problem
+from ._json import Body
+
+
+class SequenceNumber(int):
+    """An aggregate's sequence number, with the timeline in which it was read.
+
+    A restore starts a new timeline and uses sequence numbers again, so `if_match` needs both parts.
+    """
+
+    timeline: int
+
+    def __new__(cls, number: int, timeline: int = 0) -> "SequenceNumber":
+        self = super().__new__(cls, number)
+        self.timeline = timeline
+        return self
+
+    @property
+    def version(self) -> str:
+        """Both parts as text, for a form or a database. `if_match` takes it."""
+        return f"{self:d}@{self.timeline}"
+
+
+def condition(if_match: int | str) -> SequenceNumber:
+    """Reads `if_match`. A plain number belongs to timeline 0, so a restored cluster refuses it."""
+    if isinstance(if_match, SequenceNumber):
+        return if_match
+    if type(if_match) is int and if_match >= 0:
+        return SequenceNumber(if_match)
+    if isinstance(if_match, str) and (parts := re.fullmatch(r"([0-9]+)@([0-9]+)", if_match)):
+        return SequenceNumber(int(parts[1]), int(parts[2]))
+    raise ValueError(f"if_match takes a sequence number or its `version`, not {if_match!r}")
+
+
+def with_timeline(members: dict[str, Any], timeline: int) -> dict[str, Any]:
+    """Turns the sequence numbers of a reply, row or problem into `SequenceNumber`s, in place."""
+    for name in ("sequence_number", "current_sequence_number"):
+        if type(members.get(name)) is int:
+            members[name] = SequenceNumber(members[name], timeline)
+    return members
+
+
+@dataclass(frozen=True)
+class Command:
+    """An item of a batch or a transaction. Only a batch takes `key` and `occurred_at` for each item."""
+
+    aggregate_type: str
+    aggregate_id: str
+    command: str
+    body: Body | None = None
+    _: KW_ONLY
+    if_match: int | str | None = None
+    key: str | None = None
+    occurred_at: datetime | None = None
+
+
+@dataclass(frozen=True)
+class Condition:
+    """An item of a transaction that only requires a sequence number; 0 means that the aggregate does not exist."""
+
+    aggregate_type: str
+    aggregate_id: str
+    if_match: int | str
+
+
+@dataclass(frozen=True)
+class SagaOutcome:
+    """How a command's effects ended: the aggregate's further events, and the codes of rejected steps."""
+
+    sequence_number: SequenceNumber
+    events: list[dict[str, Any]]
+    rejections: list[str]
+    after: str
+
+
+@dataclass(frozen=True)
+class Accepted:
+    """A stored command. `settled` and `outcome` need `wait`, and `state` needs `state=True`.
+
+    If the node could not read the state, `state_error` has the reason.
+    """
+
+    key: str
+    aggregate_type: str
+    aggregate_id: str
+    sequence_number: SequenceNumber
+    position: str
+    events: list[dict[str, Any]]
+    replayed: bool
+    settled: bool | None
+    outcome: SagaOutcome | None
+    state: Any
+    state_error: dict[str, Any] | None
+    ok: Literal[True] = field(default=True, init=False, repr=False)
+    rejection: None = field(default=None, init=False, repr=False)
+
+    @property
+    def version(self) -> str:
+        """For a later `if_match`. It includes what a settled saga has stored."""
+        return (self.outcome or self).sequence_number.version
+
+
+@dataclass(frozen=True)
+class Committed:
+    """A stored transaction, with a result for each item or for each command that a named one sent."""
+
+    key: str
+    position: str
+    results: list[Accepted]
+    replayed: bool
+    settled: bool | None
+    ok: Literal[True] = field(default=True, init=False, repr=False)
+    rejection: None = field(default=None, init=False, repr=False)
+
+
+@dataclass(frozen=True)
+class Rejection:
+    """Why the domain refused, such as `insufficient-funds`. In a transaction, `fields` also has the item's `index`."""
+
+    code: str
+    detail: str
+    fields: dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Rejected:
+    """A command or transaction that the domain refused.
+
+    If `uncertain`, an earlier attempt went unanswered and may still be stored under `key`.
+    """
+
+    key: str
+    rejection: Rejection
+    problem: Problem
+    uncertain: bool
+    ok: Literal[False] = field(default=False, init=False, repr=False)
+
+    def __bool__(self) -> bool:
+        return False
+
+
+@dataclass(frozen=True)
+class State:
+    """The result of a fresh read."""
+
+    state: Any
+    sequence_number: SequenceNumber
+    position: str
+
+    @property
+    def version(self) -> str:
+        """For a later `if_match`."""
+        return self.sequence_number.version
+
+
+@dataclass(frozen=True)
+class Page:
+    """Rows of a view. Pass `next_cursor` as `cursor` until it is `None`. `total` needs `page[count]`."""
+
+    rows: list[dict[str, Any]]
+    next_cursor: str | None
+    lag: dict[str, Any]
+    total: int | None
+    total_capped: bool
+
+
+@dataclass(frozen=True)
+class Message:
+    """A message of a stream. Store its `cursor` to resume behind it.
+
+    `type` is `message` for an event, `state` or `change` in a watch, and `reset` or `change` for a view.
+    """
+
+    type: str
+    cursor: str
+    data: dict[str, Any]

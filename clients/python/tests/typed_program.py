@@ -1,0 +1,36 @@
+"""Uses generated models. `test_node.py` checks it with mypy, and runs it against the node at the argument's URL.
+
+`mypy --strict` reports an unused `type: ignore`, so each one asserts that its line is an error.
+"""
+
+import asyncio
+import sys
+
+from phalanx_api.models import AccountCommandDeposit, AccountCommandOpenAccount, AccountCommandWithdraw, AccountState
+from phalanx_api.models import AccountRejectedInsufficientFunds as InsufficientFunds
+
+import phalanx_client
+
+
+def mistakes(account: phalanx_client.Aggregate) -> None:
+    account.send("Deposit", AccountCommandDeposit(amount_cents="5"))  # type: ignore[arg-type]
+    account.send("Deposit", 5)  # type: ignore[arg-type]
+    account.send("Deposit", idempotency_key="k")  # type: ignore[call-arg]
+    print(account.send("Deposit").position)  # type: ignore[union-attr]
+
+
+async def deposit() -> int:
+    async with phalanx_client.connect_async(sys.argv[1]) as db:
+        result = await db.aggregate("account", "typed").send("Deposit", AccountCommandDeposit(5), state=True)
+    assert result.ok
+    return AccountState.from_dict(result.state).balance_cents
+
+
+with phalanx_client.connect(sys.argv[1]) as db:
+    opening = AccountCommandOpenAccount(owner="ada", currency="EUR")
+    assert db.batch([phalanx_client.Command("account", "typed", "OpenAccount", opening)])[0].ok
+    assert asyncio.run(deposit()) == 5
+    result = db.aggregate("account", "typed").send("Withdraw", AccountCommandWithdraw(amount_cents=6))
+    assert not result.ok
+    assert result.rejection.code == "insufficient-funds"
+    assert InsufficientFunds.from_dict(result.problem.body).balance_cents == 5
