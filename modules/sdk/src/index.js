@@ -1,0 +1,7 @@
+// All that a deployed module takes from the SDK. The functions exist for their types, which are in `types/`.
+
+/** @type {<T>(aggregate: T) => T} */
+export const defineAggregate = (aggregate) => aggregate;
+
+/** @type {<T>(module: T) => T} */
+export const defineModule = (module) => module;

@@ -1,0 +1,68 @@
+// Checks effects as far as one module can tell, and shows them as they were written.
+
+import { readEffects } from "../../runtime/effects.js";
+import { ContractError } from "../../runtime/json.js";
+import { violation } from "./module.js";
+
+/** @typedef {import("./module.js").LoadedModule} LoadedModule */
+/** @typedef {ReturnType<typeof readEffects>} Effects */
+
+const ID = /^(?!\.\.?$)(?=.{1,200}$)[\w.~:@+|=-]+(![\w.~:@+|=-]+)?$/;
+
+/**
+ * Throws if a target in this module would refuse its command, or the source a reply.
+ * @param {LoadedModule} module
+ * @param {string} source
+ * @param {Effects} effects
+ */
+export function checkEffects(module, source, effects) {
+  /** @type {(type: string, command: {name: string, body: string}, field?: string | null) => void} */
+  const check = (type, { name, body }, field) => {
+    if (!module.has(type)) return;
+    const value = field ? { ...JSON.parse(body), [field]: "rejected" } : JSON.parse(body);
+    const mismatch = module.mismatch(module.aggregate(type), "commands", name, value);
+    // The field's schema may allow only some codes.
+    if (!mismatch || (field && mismatch.pointer === `/${field}`)) return;
+    throw new ContractError(`an effect is invalid: \`${name}\` for ${type} ${violation(mismatch)}`);
+  };
+  for (const { type = source, id, command, done, rejected } of effects.flatMap(({ action }) => Object.values(action))) {
+    if (id !== undefined && !ID.test(id)) throw new ContractError(`an effect is invalid: ${JSON.stringify(id)} is not an id`);
+    if (command) check(type, command);
+    for (const reply of [done, rejected]) {
+      if (reply) check(source, reply.command, reply.field);
+    }
+  }
+}
+
+/**
+ * The form in which a module writes effects, without empty bodies.
+ * @param {Effects} effects
+ */
+export function asWritten(effects) {
+  return effects.flatMap(({ action }) =>
+    Object.entries(action).map(([kind, { name, type, namespace, at, command, done, rejected, ...rest }]) => {
+      if (kind === "eraseAt") return { eraseAt: at };
+      return {
+        [kind]: name ?? type ?? namespace,
+        ...rest,
+        ...(at !== undefined && { at }),
+        ...(command && commandOf({ command })),
+        ...(done && { done: commandOf(done) }),
+        ...(rejected && { rejected: commandOf(rejected) }),
+      };
+    }),
+  );
+}
+
+/** @param {{command: {name: string, body: string}, field?: string | null}} owner */
+function commandOf({ command: { name, body }, field }) {
+  return { command: name, ...(body !== "{}" && { body: JSON.parse(body) }), ...(field && { field }) };
+}
+
+/**
+ * What a test expects, in the same form.
+ * @param {unknown[]} effects
+ */
+export function expectedEffects(effects) {
+  return asWritten(readEffects(effects, 0));
+}

@@ -1,0 +1,162 @@
+// A module in a test: the engine's runner, with the checks that a node makes around it.
+
+import { ContractError, seal, sealObject } from "../../runtime/json.js";
+import { describe } from "../../runtime/manifest.js";
+import { Runner } from "../../runtime/runner.js";
+import { validate } from "../../runtime/schema.js";
+import { compile } from "./json-schema.js";
+import { sandboxed } from "./sandbox.js";
+
+/** @typedef {import("../../runtime/runner.js").Event} Event */
+/** @typedef {import("../../runtime/schema.js").Mismatch} Mismatch */
+/** @typedef {Record<string, any>} Described An aggregate, a view or a publication in the manifest, or a part of one. */
+/** @typedef {"commands" | "events" | "rejections"} Kind */
+
+export class LoadedModule {
+  #manifest;
+  #runner;
+  /** @type {Map<Described, (value: unknown) => Mismatch | undefined>} */
+  #validators = new Map();
+
+  /** @param {Record<string, any>} definition */
+  constructor(definition) {
+    this.#manifest = describe(definition);
+    this.#runner = new Runner(definition);
+    for (const group of ["aggregates", "publications"]) {
+      for (const owner of this.#manifest[group]) {
+        for (const kind of ["commands", "events", "rejections"]) {
+          for (const part of owner[kind] ?? []) {
+            const written = definition[group][owner.name][kind][part.name];
+            this.#validators.set(part, validator(part, written, `${group}.${owner.name}.${kind}.${part.name}`));
+          }
+        }
+      }
+    }
+    for (const reader of [...this.#manifest.views, ...this.#manifest.publications]) {
+      for (const source of reader.sources) {
+        if (this.has(source.name)) for (const event of source.events) this.part(this.aggregate(source.name), "events", event);
+      }
+    }
+  }
+
+  /**
+   * Calls the module. A failure is told which function has failed.
+   * @template T
+   * @param {(runner: Runner) => T} call
+   */
+  run(call) {
+    try {
+      return sandboxed(() => call(this.#runner));
+    } catch (error) {
+      if (!(error instanceof Error)) throw error;
+      const explained = new Error(`${error.message} (in ${this.#runner.place})`, { cause: error });
+      explained.name = error.name;
+      throw explained;
+    }
+  }
+
+  /** @param {string} type */
+  has(type) {
+    return this.#manifest.aggregates.some((/** @type {Described} */ it) => it.name === type);
+  }
+
+  /**
+   * @param {"aggregates" | "views" | "publications"} group
+   * @param {string} name
+   */
+  described(group, name) {
+    return find(this.#manifest[group], name, `the module's ${group}`);
+  }
+
+  /** @param {string} type */
+  aggregate(type) {
+    return this.described("aggregates", type);
+  }
+
+  /**
+   * @param {Described} owner
+   * @param {Kind} kind
+   * @param {string} name
+   */
+  part(owner, kind, name) {
+    return find(owner[kind], name, `the ${kind} of ${owner.name}`);
+  }
+
+  /**
+   * @param {string} type
+   * @returns {unknown}
+   */
+  initial(type) {
+    return seal(JSON.parse(this.aggregate(type).initial), "the state");
+  }
+
+  /**
+   * @param {Described} owner
+   * @param {Kind} kind
+   * @param {string} name
+   * @param {unknown} value
+   */
+  mismatch(owner, kind, name, value) {
+    return this.#validators.get(this.part(owner, kind, name))?.(value);
+  }
+
+  /**
+   * Throws unless a value fits its schema.
+   * @param {Described} owner
+   * @param {Kind} kind
+   * @param {string} name
+   * @param {unknown} value
+   */
+  conform(owner, kind, name, value) {
+    const mismatch = this.mismatch(owner, kind, name, value);
+    if (mismatch) throw new ContractError(`\`${name}\` of ${owner.name} ${violation(mismatch)}`);
+  }
+
+  /**
+   * What a stored event is read as. A node trusts what upcasters return, so a test must not.
+   * @param {string} type
+   * @param {Event} stored
+   * @returns {Event[]}
+   */
+  read(type, { type: name, data, version }) {
+    const event = { type: name, data: sealObject(data, `the given event \`${name}\``), version };
+    if (!this.has(type)) return [event];
+    const aggregate = this.aggregate(type);
+    const current = this.part(aggregate, "events", name).version;
+    if (version !== undefined && !(Number.isInteger(version) && version >= 1 && version <= current)) {
+      throw new ContractError(`\`${name}\` of ${type} has no version ${version}: its newest is ${current}`);
+    }
+    if ((version ?? current) === current) this.conform(aggregate, "events", name, event.data);
+    const events = this.run((runner) => runner.upcast(type, event));
+    for (const it of events) this.conform(aggregate, "events", it.type, it.data);
+    return events;
+  }
+}
+
+/** @param {Mismatch} mismatch */
+export function violation({ pointer, detail }) {
+  return `violates its schema${pointer && ` at ${pointer}`}: ${detail}`;
+}
+
+/**
+ * @param {Described} part
+ * @param {Record<string, any>} definition A schema, or a command or event with one.
+ * @param {string} path
+ * @returns {(value: unknown) => Mismatch | undefined}
+ */
+function validator(part, definition, path) {
+  if (!part.isStandard) return compile(part.schema, path);
+  const schema = definition["~standard"] ? definition : definition.schema;
+  return (value) => sandboxed(() => validate(schema, value)).invalid;
+}
+
+/**
+ * @param {Described[]} all
+ * @param {string} name
+ * @param {string} subject
+ */
+function find(all, name, subject) {
+  const found = all.find((it) => it.name === name);
+  if (found) return found;
+  throw new ContractError(`\`${name}\` is not among ${subject}: ${all.map((it) => it.name).join(", ") || "there are none"}`);
+}

@@ -1,0 +1,157 @@
+// Aggregates: their definition, and the types that follow from it.
+
+import type { Fields, FieldsSchema, Frozen, Input, Json, JsonSchema, Literals, OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
+
+/** Times are epoch milliseconds. */
+export interface Context {
+  readonly id: string;
+  /** In `decide`, the number of events so far. In `effects`, the sequence number of the event. */
+  readonly sequence: number;
+  readonly now: number;
+  readonly principal: string | null;
+  /** When the command happened, if its sender has said so. */
+  readonly occurredAt: number | null;
+}
+
+/** The types of one aggregate. All but `state` are maps by name. */
+export interface AggregateTypes {
+  state: unknown;
+  /** The bodies, as they are sent. */
+  commands: object;
+  /** The data, as it is stored. */
+  events: object;
+  rejections: object;
+}
+
+declare const types: unique symbol;
+
+/** What `defineAggregate` returns. */
+export interface Aggregate<T extends AggregateTypes> {
+  /** It exists only as a type. */
+  readonly [types]: T;
+}
+
+export type AnyAggregate = Aggregate<AggregateTypes>;
+export type TypesOf<A> = A extends Aggregate<infer T> ? T : { state: any; commands: Untyped; events: Untyped; rejections: Untyped };
+type Untyped = Record<string, Record<string, any>>;
+
+export type StateOf<A> = Frozen<TypesOf<A>["state"]>;
+/** The data of an aggregate's events by their names, as `ForeignEvents` takes it. */
+export type EventsOf<A> = TypesOf<A>["events"];
+/** `{type, data}` */
+export type EventOf<A> = OneEvent<EventsOf<A>>;
+/** `{command, body}` */
+export type CommandOf<A> = OneCommand<TypesOf<A>["commands"]>;
+/** Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`. */
+export type Send<A> = { send: string; id: string; done?: Literals; rejected?: Literals } & CommandOf<A>;
+
+type OneCommand<Bodies> = { [Name in keyof Bodies]: { command: Name } & Fields<"body", Bodies[Name]> }[keyof Bodies];
+
+/** A command whose body lacks the field that receives the code of the rejection. */
+type WithCode<Name, Body> = {
+  [Field in keyof Body]-?: string extends Body[Field] ? { command: Name; field: Field } & Fields<"body", Omit<Body, Field>> : never;
+}[keyof Body];
+
+/** The commands that this aggregate gets when the target has answered. */
+interface Replies<Bodies> {
+  done?: OneCommand<Bodies>;
+  rejected?: (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithCode<Name, Bodies[Name]> }[keyof Bodies];
+}
+
+type EffectKind = "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt";
+type Only<Kind extends EffectKind, Value = string> = { [_ in Kind]: Value } & { [_ in Exclude<EffectKind, Kind>]?: never };
+
+/** An effect of an aggregate whose commands have these bodies. */
+export type Effect<Bodies = Untyped> =
+  | (Only<"timer"> & { at: number } & OneCommand<Bodies>)
+  | Only<"cancel">
+  | (Only<"send"> & { id: string; command: string; body?: { readonly [field: string]: Json | undefined } } & Replies<Bodies>)
+  | (Only<"claim"> & { value: string } & Replies<Bodies>)
+  | (Only<"release"> & { value: string })
+  | (Only<"erase"> & { id: string } & Replies<Bodies>)
+  | Only<"eraseAt", number | null>;
+
+type Rejection<Schemas> = {
+  [Code in keyof Schemas]: { rejection: Code; detail?: string } & Frozen<WithoutEmpty<Input<Schemas[Code]>>>;
+}[keyof Schemas];
+type WithoutEmpty<T> = T extends Record<string, never> ? (string extends keyof T ? (0 extends 1 & T[string] ? T : {}) : T) : T;
+
+type State<Initial, Schema> = Schema extends StandardSchema<unknown, unknown> ? Output<Schema> : Initial;
+type SchemaOf<Schemas, Name> = Name extends keyof Schemas ? Schemas[Name] : unknown;
+type Taken<Schemas, Names extends string> = { [Name in Names]: Input<SchemaOf<Schemas, Name>> };
+
+export interface Types<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string> {
+  state: State<Initial, StateSchema>;
+  commands: Taken<Commands, CommandName>;
+  events: { [Name in EventName]: Output<SchemaOf<Events, Name>> };
+  rejections: Outputs<Rejections>;
+}
+
+interface CommandDefinition<S, Schema, Outcome> {
+  description?: string;
+  /** Of the body. Without one, the body is empty. */
+  schema?: Schema & FieldsSchema;
+  /** Only effects may send it. */
+  internal?: boolean;
+  decide: (state: S, body: NoInfer<Output<Schema>>, context: Context) => Outcome;
+}
+
+interface StoredEvent<Schema> {
+  description?: string;
+  /** Of the data. Without one, the data is empty. */
+  schema?: Schema & FieldsSchema;
+  version?: number;
+  /** For each earlier version, a function from its data to that of the next. */
+  upcast?: Record<number, (old: any) => object>;
+}
+
+interface LiveEvent<S, Data, Effects, Names> {
+  evolve: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, S>;
+  /** It gets the state after the event. */
+  effects?: (state: NoInfer<S>, data: NoInfer<Data>, context: Context) => Returns<Names, readonly Effects[] | undefined>;
+  /** Derives the data again from the state before it, for what-if questions. */
+  reconsider?: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, Data | undefined>;
+  replace?: never;
+}
+
+interface RetiredEvent<Data, Events, Names> {
+  /** The events as which this one is read. */
+  replace: (data: NoInfer<Data>) => Returns<Names, readonly Events[]>;
+  evolve?: never;
+}
+
+/**
+ * `Commands` and `Events` map names to schemas. The names are inferred apart from them, because TypeScript infers no
+ * map at all where no entry has a schema.
+ */
+export interface Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName extends string, EventName extends string> {
+  description?: string;
+  /** It gives the state its type, and describes it. States are not validated. */
+  state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
+  initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
+  /** Raise it when the same events give another state. */
+  stateVersion?: number;
+  /** The reasons for reading the state, each with its reads per second. */
+  justifications?: Record<string, number | { perSecond: number; description?: string }>;
+  /** The schema of each rejection's fields, by its code. */
+  rejections?: Rejections & Record<string, FieldsSchema>;
+  commands?: Record<CommandName, unknown> & {
+    [Name in keyof Commands]: CommandDefinition<
+      NoInfer<Frozen<State<Initial, StateSchema>>>,
+      Commands[Name],
+      Returns<EventName, readonly OneEvent<Taken<Events, EventName>>[] | Rejection<Rejections>>
+    >;
+  };
+  events?: Record<EventName, unknown> & {
+    [Name in keyof Events]: StoredEvent<Events[Name]> &
+      (
+        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, Effect<Taken<Commands, CommandName>>, EventName>
+        | RetiredEvent<Frozen<Output<Events[Name]>>, OneEvent<Taken<Events, EventName>>, EventName>
+      );
+  };
+  /** Allows erasure. It returns the effects of the erasure, or refuses it. */
+  erase?: (
+    state: NoInfer<Frozen<State<Initial, StateSchema>>>,
+    context: Context,
+  ) => Returns<EventName, readonly Effect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
+}

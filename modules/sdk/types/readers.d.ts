@@ -1,0 +1,98 @@
+// Views and publications, which read the events of aggregates.
+
+import type { EventsOf, StateOf } from "./aggregate.js";
+import type { FieldsSchema, Frozen, Inputs, Json, OneEvent, Returns } from "./schema.js";
+
+/**
+ * The events of types outside the module, whether in Rust or in another module. Declare those that you read:
+ *
+ * ```ts
+ * declare module "phalanx-sdk" {
+ *   interface ForeignEvents {
+ *     account: { MoneyDeposited: { amount_cents: number } };
+ *   }
+ * }
+ * ```
+ */
+export interface ForeignEvents {}
+
+/** The data of the events that a module can read, by aggregate type and name. */
+export type Sources<Aggregates> = { [Type in keyof Aggregates]: EventsOf<Aggregates[Type]> } & Omit<ForeignEvents, keyof Aggregates>;
+
+/** Times are epoch milliseconds. */
+export interface Meta {
+  readonly id: string;
+  readonly sequence: number;
+  readonly time: number;
+  readonly principal: string | null;
+  readonly occurredAt: number | null;
+}
+
+interface ColumnValues {
+  text: string;
+  integer: number;
+  float: number;
+  boolean: boolean;
+  /** Epoch milliseconds. */
+  time: number;
+  list: readonly string[];
+  json: Json;
+}
+
+export type Column =
+  | keyof ColumnValues
+  | { type: keyof ColumnValues; description?: string; nullable?: boolean; hidden?: boolean; searchable?: boolean };
+export type Columns = Record<string, Column>;
+
+// Not `C extends {nullable: true}`: an inferred column is still a literal, whose other keys would count as excess.
+type Option<C, Key> = Key extends keyof C ? C[Key] : never;
+type Value<C> = C extends keyof ColumnValues
+  ? ColumnValues[C]
+  : Option<ColumnValues, Option<C, "type">> | (true extends Option<C, "nullable"> ? null : never);
+type Nullable<Cs> = { [Name in keyof Cs]: true extends Option<Cs[Name], "nullable"> ? Name : never }[keyof Cs];
+
+export type Row<Cs> = { -readonly [Name in keyof Cs]: Value<Cs[Name]> };
+/** A nullable column may be left out. */
+export type NewRow<Cs> = Omit<Row<Cs>, Nullable<Cs>> & Partial<Pick<Row<Cs>, Nullable<Cs>>>;
+
+export interface Rows<Cs> {
+  get(key: string | number): Row<Cs> | null;
+  put(row: NewRow<Cs>): void;
+  delete(key: string | number): void;
+}
+
+export interface View<From, Cs> {
+  description?: string;
+  /** Raise it to rebuild the view with changed handlers. */
+  version?: number;
+  columns: Cs;
+  key: NoInfer<keyof Cs>;
+  indexes?: NoInfer<readonly (readonly (keyof Cs)[])[]>;
+  on?: NoInfer<{
+    [Type in keyof From]?: { [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: Rows<Cs>) => void };
+  }>;
+  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: Rows<Cs>) => void }>;
+}
+
+type Published<Events> = Returns<keyof Events, OneEvent<Inputs<Events>> | null>;
+type Mappers<Aggregates, Result, WithState> = {
+  [Type in keyof Sources<Aggregates>]?: {
+    [Name in keyof Sources<Aggregates>[Type]]?: (
+      data: Frozen<Sources<Aggregates>[Type][Name]>,
+      meta: Meta,
+      ...state: WithState extends true ? [state: Type extends keyof Aggregates ? StateOf<Aggregates[Type]> : any] : []
+    ) => Result;
+  };
+};
+
+/** A handler returns one of the public events, or `null` to publish nothing. */
+export type Publication<Aggregates, Events> = {
+  description?: string;
+  version?: number;
+  /** The schema of each public event, by its type. */
+  events: Events & Record<string, FieldsSchema>;
+  onErased?: { [Type in keyof Sources<Aggregates>]?: (meta: Meta) => Published<Events> };
+} & (
+  | { withState: true; on?: Mappers<Aggregates, Published<Events>, true> }
+  | { withState?: false; on?: Mappers<Aggregates, Published<Events>, false> }
+);

@@ -1,0 +1,63 @@
+// The types of the values that a schema takes and gives.
+
+export type Json = null | boolean | number | string | readonly Json[] | { readonly [key: string]: Json | undefined };
+
+/** States and events are frozen at every level. */
+export type Frozen<T> = T extends string | number | boolean | null | undefined
+  ? T
+  : unknown extends T
+    ? T
+    : Json extends T
+      ? T
+      : { readonly [Key in keyof T]: Frozen<T[Key]> };
+
+/** What Phalanx uses of a Standard Schema: zod 4.2 and later has it, and valibot through `toStandardJsonSchema`. */
+export interface StandardSchema<In = unknown, Out = In> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => unknown;
+    readonly jsonSchema: object;
+    readonly types?: { readonly input: In; readonly output: Out } | undefined;
+  };
+}
+
+/** JSON Schema 2020-12. Its values are validated, but have the type `any`. */
+export interface JsonSchema {
+  readonly "~standard"?: never;
+  readonly [keyword: string]: unknown;
+}
+
+/** The schema of a body, an event or a rejection, which describes an object. */
+export type FieldsSchema = StandardSchema<object, object> | JsonSchema;
+
+/** The fields of what has no schema. */
+export type Empty = Record<string, never>;
+
+type Side<Schema, Name extends "input" | "output"> = unknown extends Schema
+  ? Empty
+  : Schema extends { readonly "~standard": { readonly types?: infer Both } }
+    ? NonNullable<Both> extends Record<Name, infer Value>
+      ? Value
+      : any
+    : Record<string, any>;
+
+/** Before defaults are filled in. */
+export type Input<Schema> = Side<Schema, "input">;
+export type Output<Schema> = Side<Schema, "output">;
+
+/** A property that may be left out if an empty object would do. */
+export type Fields<Key extends string, Value> = {} extends Value ? { [_ in Key]?: Frozen<Value> } : { [_ in Key]: Frozen<Value> };
+
+/** One of the events in a map from their names to their data. */
+export type OneEvent<Data> = { [Type in keyof Data]: { type: Type } & Fields<"data", Data[Type]> }[keyof Data];
+
+export type Inputs<Schemas> = { [Name in keyof Schemas]: Input<Schemas[Name]> };
+export type Outputs<Schemas> = { [Name in keyof Schemas]: Output<Schemas[Name]> };
+
+/** JSON, where an expected type keeps `"open"` or `1` from widening to `string` or `number`. */
+export type Literals = "" | (string & {}) | 0 | (number & {}) | boolean | null | undefined | readonly Literals[] | { readonly [key: string]: Literals };
+
+/**
+ * The return type `T`. TypeScript types a function without parameters, and the callback of a `map`, before it has
+ * inferred the declared `Names`. Their literals must survive that.
+ */
+export type Returns<Names, T> = NoInfer<T> | ([Names] extends [never] ? Literals : never);

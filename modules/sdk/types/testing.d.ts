@@ -1,0 +1,86 @@
+// The test kit. A `then...` method throws an `AssertionError` unless it holds, so any test runner will do.
+
+import type { AggregateTypes, Context, Effect, TypesOf } from "./aggregate.js";
+import type { Module } from "./index.js";
+import type { Meta, NewRow, Row, Sources } from "./readers.js";
+import type { Frozen, OneEvent, Outputs } from "./schema.js";
+
+/** A stored event. One of an earlier `version` passes through its upcasters. */
+export type Stored<Data> = (OneEvent<Data> & { version?: never }) | { type: keyof Data; version: number; data?: object };
+
+/** One aggregate after some events. It never changes, so tests can share it. */
+export interface Given<T extends AggregateTypes> {
+  readonly state: Frozen<T["state"]>;
+  /** Adds stored events. */
+  given(...events: Stored<T["events"]>[]): Given<T>;
+  /** Decides a command, which may be internal. */
+  when<Name extends keyof T["commands"]>(
+    command: Name,
+    ...rest: {} extends T["commands"][Name]
+      ? [body?: Frozen<T["commands"][Name]>, context?: Circumstances]
+      : [body: Frozen<T["commands"][Name]>, context?: Circumstances]
+  ): Outcome<T>;
+  whenErased(context?: Circumstances): Erasure<T>;
+  thenState(state: Frozen<T["state"]>): this;
+}
+
+/** By default `now` is 0, and the others are `null`. */
+export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">>;
+
+/** The aggregate after a command. Going on from a command that was refused needs `thenRejected` or `thenInvalid` first. */
+export interface Outcome<T extends AggregateTypes> extends Given<T> {
+  readonly events: readonly OneEvent<T["events"]>[];
+  readonly effects: readonly Effect<T["commands"]>[];
+  /** The command is accepted with exactly these events. */
+  thenEvents(...events: OneEvent<T["events"]>[]): this;
+  /** The command is accepted with exactly these effects. */
+  thenEffects(...effects: Effect<T["commands"]>[]): this;
+  /** `fields` are compared if they are given. */
+  thenRejected<Code extends keyof T["rejections"]>(code: Code, fields?: Frozen<T["rejections"][Code]>): this;
+  /** The body violates its schema, at this JSON pointer if one is given. */
+  thenInvalid(pointer?: string): this;
+}
+
+export interface Erasure<T extends AggregateTypes> {
+  thenEffects(...effects: Effect<T["commands"]>[]): void;
+  /** `reason` is the rejection's `detail`, or else its code. */
+  thenRefused(reason?: string): void;
+}
+
+/** A view or a publication after some events. It never changes, so tests can share it. */
+export interface Reader<From> {
+  /** Adds stored events of one aggregate. A publication `withState` needs the `state` of a type outside the module. */
+  given<Type extends keyof From>(type: Type, id: string, events: readonly Stored<From[Type]>[], meta?: Recorded): this;
+  givenErased(type: keyof From, id: string, meta?: Recorded): this;
+}
+
+/** By default `time` is 0, and the others are `null`. */
+export type Recorded = Partial<Pick<Meta, "time" | "principal" | "occurredAt">> & { state?: unknown };
+
+export interface ViewTest<From, Cs> extends Reader<From> {
+  /** In the order of their keys, with hidden columns. */
+  readonly rows: readonly Row<Cs>[];
+  /** The view has exactly these rows, in any order. */
+  thenRows(...rows: NewRow<Cs>[]): this;
+}
+
+export interface PublicationTest<From, Data> extends Reader<From> {
+  readonly events: readonly OneEvent<Data>[];
+  /** Exactly these events have been published, in this order. */
+  thenPublished(...events: OneEvent<Data>[]): this;
+}
+
+export interface TestKit<Aggregates, Views, Publications> {
+  /** An aggregate without events. Its id is `TYPE-1` by default. */
+  aggregate<Type extends keyof Aggregates>(type: Type, id?: string): Given<TypesOf<Aggregates[Type]>>;
+  view<Name extends keyof Views>(name: Name): ViewTest<Sources<Aggregates>, Views[Name]>;
+  publication<Name extends keyof Publications>(name: Name): PublicationTest<Sources<Aggregates>, Outputs<Publications[Name]>>;
+}
+
+/**
+ * Runs a module with the code that a node runs it with. It throws if the module has the wrong form.
+ * @param module The default export.
+ */
+export function testkit<Aggregates, Views, Publications>(
+  module: Module<Aggregates, Views, Publications>,
+): TestKit<Aggregates, Views, Publications>;
