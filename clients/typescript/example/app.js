@@ -48,11 +48,12 @@ function accountItem({ id, owner, balance_cents, currency }) {
 
 /** @param {import("../dist/index.js").QueueEntry} entry */
 function queueItem(entry) {
-  const item = element("li", element("span", `${entry.command} for ${entry.id}`), element("i", entry.problem?.detail ?? entry.status));
+  const item = element("li", element("span", `${entry.command} for ${entry.id.slice(0, 8)}`), element("i", entry.status));
   if (entry.problem) {
     item.append(
       button("Skip", () => queue.resolve(entry, "continue")),
       button("Drop with later ones", () => queue.resolve(entry, "drop")),
+      element("small", entry.problem.detail),
     );
   }
   return item;

@@ -33,13 +33,13 @@ export class Feed {
   /** Why it is not connected. */
   error: PhalanxError | undefined;
   readonly #transport: Transport;
-  readonly #view: string;
+  readonly #source: Source<ViewChange>;
   readonly #listeners = new Set<FeedListener>();
   #stream: Stream<ViewChange> | undefined;
 
   constructor(transport: Transport, view: string) {
     this.#transport = transport;
-    this.#view = view;
+    this.#source = changesOf(view);
   }
 
   listen(listener: FeedListener): () => void {
@@ -56,7 +56,7 @@ export class Feed {
       this.error = error;
       for (const listener of this.#listeners) listener.onConnection();
     };
-    const stream: Stream<ViewChange> = new ResumingStream(this.#transport, { ...changesOf(this.#view), onConnection }, {});
+    const stream: Stream<ViewChange> = new ResumingStream(this.#transport, { ...this.#source, onConnection }, {});
     this.#stream = stream;
     try {
       for await (const change of stream) {

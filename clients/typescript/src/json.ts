@@ -24,10 +24,10 @@ export function parse(text: string): unknown {
 }
 
 /** Like `JSON.stringify`, but it writes a `bigint`, and throws for a number that would arrive as another value. */
-export function stringify(value: unknown): string {
+export function stringify(value: unknown, checksNumbers = true): string {
   let prefix: string | undefined;
   const text = JSON.stringify(value, (name, member: unknown) => {
-    if (typeof member === "number") checkNumber(name, member);
+    if (checksNumbers && typeof member === "number") checkNumber(name, member);
     return typeof member === "bigint" ? `${(prefix ??= randomId())}${member}` : member;
   });
   return prefix ? text.replace(new RegExp(`"${prefix}(-?\\d+)"`, "g"), "$1") : text;

@@ -10,7 +10,7 @@ export interface ClientOptions {
   /** The nodes' base URLs, with any path prefix. In a page they may be relative. */
   urls: string | readonly string[];
   token?: string | TokenSource | undefined;
-  /** The result of another client's `exportPositions()`. */
+  /** The result of another client's `exportPositions()`, or a comma-separated list of positions. */
   positions?: string | undefined;
   /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without it, they throw `unsafe-integer`. */
   bigint?: boolean | undefined;

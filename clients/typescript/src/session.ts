@@ -175,6 +175,10 @@ export class Session {
     type Exported = [string | null, string | null, [string, string][], [string, Known][]];
     const session = new Session();
     try {
+      if (token.includes(":")) {
+        session.wrote(token, "0");
+        return session;
+      }
       const text = atob(token.replaceAll("-", "+").replaceAll("_", "/"));
       const [current, previous, positions, aggregates] = JSON.parse(text) as Exported;
       for (const timeline of [previous, current]) if (timeline !== null) session.observe(checkTimeline(timeline));
@@ -185,7 +189,7 @@ export class Session {
         if (given) session.gave(aggregate, Number(given.sequenceNumber), checkTimeline(given.timeline));
       }
     } catch (cause) {
-      throw new TypeError("positions must come from exportPositions()", { cause });
+      throw new TypeError("positions must come from exportPositions(), or be a list such as 0:17,3:908", { cause });
     }
     return session;
   }

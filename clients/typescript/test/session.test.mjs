@@ -44,5 +44,6 @@ test("an export keeps the highest positions and the restore, and fits a cookie",
   assert.match(imported.after(), /^0:3000001000,1:3000000999,/);
   assert.equal(imported.positionOf("account/b"), "0:3000000005");
   assert.equal(imported.expect("account/a", 7).timeline, "0");
+  assert.equal(Session.import("0:17,3:908").after(), "0:17,3:908");
   assert.throws(() => Session.import("nonsense"), /exportPositions/);
 });

@@ -109,10 +109,10 @@ function mayBeOfWholeBatch(error: PhalanxError): boolean {
 
 function failureOf(command: StoredCommand, result: Exclude<BatchResult, { status: "accepted" }>): StoredCommand["failure"] {
   // A rejection and a mismatch are stored under the key. Any other refusal says nothing about an earlier flush.
-  if (result.status === "rejected") return { problem: stringify(result.problem), uncertain: false };
+  if (result.status === "rejected") return { problem: stringify(result.problem, false), uncertain: false };
   const { problem, code, message } = result.error;
   const uncertain = result.status === "unknown" || (command.isSent === true && code !== "sequence-mismatch");
-  return { problem: stringify(problem ?? { code, detail: message }), uncertain };
+  return { problem: stringify(problem ?? { code, detail: message }, false), uncertain };
 }
 
 /** The client's tokens, each checked with the node, so that no command is sent in another user's name. */
