@@ -41,6 +41,10 @@ dist: ## Pack a profile-guided, stripped node as a tarball and a .deb, in target
 	PGO=$(PGO) PROFILE=$(PROFILE) config/build-dist .ci/train --bin phalanx
 	.ci/dist $(PHALANX) $(TARGET)/packages
 
+.PHONY: clients
+clients: ## Pack the TypeScript and Python client libraries, in target/packages
+	.ci/clients pack $(TARGET)/packages
+
 .PHONY: run
 run: build ## Start one node from config/node.toml
 	$(PHALANX) serve --config $(CONFIG)
@@ -96,6 +100,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	$(CARGO) fmt --all --check
 	.ci/deny --or-skip licenses bans sources
 	.ci/console check
+	.ci/clients check
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	.ci/lint-scripts
 	.ci/public-api
