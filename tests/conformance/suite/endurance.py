@@ -40,7 +40,7 @@ class Endurance:
         self.numbers = iter(range(1, count + 1))
         self.kill_every = min(DEPOSITS_PER_KILL, math.ceil(count / 2))
         self.restart: asyncio.Task[None] | None = None
-        self.killing = asyncio.Lock()
+        self.gate = asyncio.Lock()
         # By reference: the account, and the sequence number that the client was told.
         self.accepted: dict[str, tuple[str, int]] = {}
         self.tally: Counter[str] = Counter()
@@ -64,15 +64,16 @@ class Endurance:
 
     async def send_all(self) -> None:
         for number in self.numbers:
-            async with self.killing:
-                if number % self.kill_every == self.kill_every // 2:
-                    await self.kill()
+            async with self.gate:
+                # Waiting for a restart lets the senders run dry, so it happens well before the next kill.
+                if number % self.kill_every == 0 and self.restart:
+                    await self.restart
+                elif number % self.kill_every == self.kill_every // 2:
+                    self.kill()
             await self.deposit(number)
 
-    async def kill(self) -> None:
-        """Kills the node that the client uses and a random one in turns, but never two at a time."""
-        if self.restart:
-            await self.restart
+    def kill(self) -> None:
+        """Kills the node that the client uses and a random one in turns."""
         is_in_use = self.tally["kills"] % 2 == 0 and self.proxy.records
         number = self.proxy.records[-1]["node"] if is_in_use else random.randint(1, 3)
         self.cluster.kill(self.cluster.nodes[number - 1])
@@ -113,6 +114,7 @@ class Endurance:
         self.tally["lost replies"] = sum(
             "fault" in record and record.get("status") != 503 for record in self.proxy.records
         )
+        self.tally["requests cut by a kill"] = sum("status" not in record for record in self.proxy.records)
         expect("the faults", {"kills": {"MIN": 1}, "lost replies": {"MIN": 1}}, dict(self.tally))
 
 
