@@ -120,13 +120,13 @@ class AsyncClient:
     def events(
         self,
         *,
-        after: str = "now",
+        after: str = "start",
         cursor: str | None = None,
         aggregate_type: str | Sequence[str] | None = None,
         event_type: str | Sequence[str] | None = None,
         shards: str | Sequence[int] | None = None,
     ) -> AsyncStream:
-        """Streams committed events. Without a `cursor`, it begins at `after`: `now`, `start`, or positions."""
+        """Streams committed events. Without a `cursor`, it begins at `after`: `start`, `now`, or positions."""
         filters = {"aggregate_type": aggregate_type, "event_type": event_type, "shards": shards}
         query = [(name, _text(value)) for name, value in filters.items() if value is not None]
         return AsyncStream(self._cluster, self._positions, "/v1/events", [*query, ("after", after)], cursor)
