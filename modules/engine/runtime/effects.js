@@ -1,0 +1,88 @@
+// Checks the effects that a module returns, and gives each the form that the node reads.
+
+import { ContractError, fields, isPlain, kindOf, sealObject, text } from "./json.js";
+
+/** The years 1 to 9998, in epoch milliseconds. */
+const [MIN_TIME, MAX_TIME] = [-62_135_596_800_000, 253_370_764_800_000];
+const REPLIES = ["done", "rejected"];
+
+/** @type {Record<string, {keys: string[], read: (effect: Record<string, any>) => object}>} */
+const KINDS = {
+  timer: {
+    keys: ["at", "command", "body"],
+    read: (it) => ({ name: text(it.timer, "the name of a timer"), at: time(it.at, "`at` of a timer"), command: command(it) }),
+  },
+  cancel: { keys: [], read: (it) => ({ name: text(it.cancel, "the name of a timer") }) },
+  send: {
+    keys: ["id", "command", "body", ...REPLIES],
+    read: (it) => ({ ...target(it, "send"), command: command(it), ...replies(it) }),
+  },
+  claim: { keys: ["value", ...REPLIES], read: (it) => ({ ...claimed(it, "claim"), ...replies(it) }) },
+  release: { keys: ["value"], read: (it) => claimed(it, "release") },
+  erase: { keys: ["id", ...REPLIES], read: (it) => ({ ...target(it, "erase"), ...replies(it) }) },
+  eraseAt: { keys: [], read: (it) => ({ at: it.eraseAt === null ? null : time(it.eraseAt, "`eraseAt`") }) },
+};
+const KIND_NAMES = Object.keys(KINDS);
+
+/**
+ * @param {unknown} returned What `effects` or `erase` has returned.
+ * @param {number} event The index of their event in its command.
+ * @returns {{event: number, action: Record<string, any>}[]}
+ */
+export function readEffects(returned, event) {
+  if (returned === undefined) return [];
+  if (!Array.isArray(returned)) throw new ContractError(`it must return an array of effects, but returned ${kindOf(returned)}`);
+  return returned.map((effect) => {
+    const name = isPlain(effect) ? KIND_NAMES.find((it) => it in effect) : undefined;
+    const kind = name && KINDS[name];
+    if (!kind) throw new ContractError(`an effect must be an object with one of the keys ${KIND_NAMES.join(", ")}`);
+    return { event, action: { [name]: kind.read(fields(effect, `the effect \`${name}\``, [name, ...kind.keys])) } };
+  });
+}
+
+/**
+ * @param {Record<string, any>} effect
+ * @param {string} key
+ */
+function target(effect, key) {
+  return { type: text(effect[key], `the type in \`${key}\``), id: text(effect.id, `\`id\` of the effect \`${key}\``) };
+}
+
+/**
+ * @param {Record<string, any>} effect
+ * @param {string} key
+ */
+function claimed(effect, key) {
+  return { namespace: text(effect[key], `the namespace in \`${key}\``), value: text(effect.value, `\`value\` of the effect \`${key}\``) };
+}
+
+/** @param {Record<string, any>} owner */
+function command(owner) {
+  const name = text(owner.command, "`command` of an effect");
+  return { name, body: JSON.stringify(sealObject(owner.body, `the body of \`${name}\``)) };
+}
+
+/** @param {Record<string, any>} effect */
+function replies({ done, rejected }) {
+  return {
+    done: done === undefined ? null : { command: command(fields(done, "`done`", ["command", "body"])) },
+    rejected:
+      rejected === undefined
+        ? null
+        : {
+            command: command(fields(rejected, "`rejected`", ["command", "body", "field"])),
+            field: rejected.field === undefined ? null : text(rejected.field, "`rejected.field`"),
+          },
+  };
+}
+
+/**
+ * Rounded up, so that a timer never fires early.
+ * @param {unknown} value
+ * @param {string} subject
+ */
+function time(value, subject) {
+  if (typeof value === "number" && value >= MIN_TIME && value <= MAX_TIME) return Math.ceil(value);
+  const found = typeof value === "number" ? value : kindOf(value);
+  throw new ContractError(`${subject} must be a time in epoch milliseconds, but is ${found}`);
+}

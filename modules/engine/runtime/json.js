@@ -1,0 +1,153 @@
+// Turns what a module's functions return into frozen JSON, or says why it is none.
+
+/** Readers of stored JSON stop at 128 levels, and wrap it in a few more. */
+const MAX_DEPTH = 100;
+
+/** What is frozen and checked already. A state shares most of its objects with the one before. */
+const sealed = new WeakSet();
+
+/** A module broke its contract. */
+export class ContractError extends Error {
+  /** @override */
+  name = "ContractError";
+}
+
+/** A value that JSON cannot hold. Its path grows while the stack unwinds. */
+class NotJson {
+  path = "";
+
+  /** @param {string} what */
+  constructor(what) {
+    this.what = what;
+  }
+}
+
+/**
+ * Freezes a value deeply, and drops `undefined` properties. It equals what its JSON text parses to.
+ * @param {unknown} value
+ * @param {string} subject What the value is, for the error.
+ * @returns {any}
+ */
+export function seal(value, subject) {
+  try {
+    return visit(value, 0);
+  } catch (error) {
+    if (!(error instanceof NotJson)) throw error;
+    const place = error.path ? `has, at ${error.path.slice(0, 200)},` : "is";
+    throw new ContractError(`${subject} ${place} ${error.what}`);
+  }
+}
+
+/**
+ * @param {any} value
+ * @param {number} depth
+ * @returns {unknown}
+ */
+function visit(value, depth) {
+  switch (typeof value) {
+    case "string":
+      if (value.isWellFormed()) return value;
+      throw new NotJson("a string with half of a surrogate pair, as when `slice` cuts an emoji in two");
+    case "number":
+      // Adding zero turns -0 into 0, as JSON does.
+      if (value <= Number.MAX_SAFE_INTEGER && value >= Number.MIN_SAFE_INTEGER) return value + 0;
+      throw new NotJson(Number.isFinite(value) ? `${value}, which is beyond the exact integers` : `${value}, which is not JSON`);
+    case "boolean":
+      return value;
+    case "object":
+      return value === null || sealed.has(value) ? value : visitObject(value, depth + 1);
+    default:
+      throw new NotJson(`${kindOf(value)}, which is not JSON`);
+  }
+}
+
+/**
+ * @param {any} object
+ * @param {number} depth
+ * @returns {object}
+ */
+function visitObject(object, depth) {
+  if (depth > MAX_DEPTH) throw new NotJson(`a cycle, or more than ${MAX_DEPTH} levels`);
+  const isArray = Array.isArray(object);
+  if (!isArray && !isPlain(object)) throw new NotJson(`${kindOf(object)}, which is not JSON`);
+  // The module may go on using what it has passed, so it gets frozen as a copy.
+  /** @type {any} */
+  const copy = isArray ? [...object] : { ...object };
+  /** @type {string | number} */
+  let key = 0;
+  try {
+    if (isArray) {
+      for (let index = 0; index < copy.length; index++) copy[(key = index)] = visit(copy[index], depth);
+    } else {
+      for (key in copy) {
+        if (!key.isWellFormed()) throw new NotJson("a key with half of a surrogate pair");
+        const item = copy[key];
+        if (item === undefined) delete copy[key];
+        else copy[key] = visit(item, depth);
+      }
+    }
+  } catch (error) {
+    if (error instanceof NotJson) error.path = `/${key}${error.path}`;
+    throw error;
+  }
+  sealed.add(Object.freeze(copy));
+  return copy;
+}
+
+/**
+ * Whether a value is an object literal.
+ * @param {unknown} value
+ * @returns {value is Record<string, any>}
+ */
+export function isPlain(value) {
+  if (typeof value !== "object" || value === null) return false;
+  const prototype = Object.getPrototypeOf(value);
+  return prototype === Object.prototype || prototype === null;
+}
+
+/**
+ * Names a value's type without showing its content.
+ * @param {unknown} value
+ */
+export function kindOf(value) {
+  if (value === undefined || value === null) return String(value);
+  if (Array.isArray(value)) return "an array";
+  if (isPlain(value)) return "an object";
+  return typeof value === "object" ? `an instance of ${value.constructor?.name}` : `a ${typeof value}`;
+}
+
+/**
+ * Checks that a value is an object with no other keys than these.
+ * @param {unknown} value
+ * @param {string} subject
+ * @param {readonly string[]} keys
+ * @returns {Record<string, any>}
+ */
+export function fields(value, subject, keys) {
+  if (!isPlain(value)) throw new ContractError(`${subject} must be an object, but is ${kindOf(value)}`);
+  for (const key in value) {
+    if (!keys.includes(key)) throw new ContractError(`${subject} has the unknown key \`${key}\`; it may have ${keys.join(", ")}`);
+  }
+  return value;
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} subject
+ * @returns {string}
+ */
+export function text(value, subject) {
+  if (typeof value !== "string") throw new ContractError(`${subject} must be a string, but is ${kindOf(value)}`);
+  return seal(value, subject);
+}
+
+/**
+ * The data of an event or the body of a command: an object, which is empty if it is omitted.
+ * @param {unknown} value
+ * @param {string} subject
+ * @returns {Record<string, any>}
+ */
+export function sealObject(value, subject) {
+  if (value !== undefined && !isPlain(value)) throw new ContractError(`${subject} must be an object, but is ${kindOf(value)}`);
+  return seal(value ?? {}, subject);
+}

@@ -1,0 +1,94 @@
+// Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the other side.
+
+import { seal } from "./json.js";
+import { describe } from "./manifest.js";
+import { Runner } from "./runner.js";
+
+/** The bytes of heap that a byte of a state's JSON takes. */
+const HEAP_PER_JSON_BYTE = 6;
+
+/** Large states by their tokens, oldest first, which spares each command their JSON. */
+class StateCache {
+  /** @type {Map<number, {state: unknown, bytes: number}>} */
+  #entries = new Map();
+  #bytes = 0;
+
+  /** @param {number} capacity */
+  constructor(capacity) {
+    this.capacity = capacity;
+  }
+
+  /** @param {number} token */
+  get(token) {
+    return this.#entries.get(token);
+  }
+
+  /** @param {number} token */
+  delete(token) {
+    this.#bytes -= this.#entries.get(token)?.bytes ?? 0;
+    this.#entries.delete(token);
+  }
+
+  /**
+   * @param {{token: number, bytes: number}} keep
+   * @param {unknown} state
+   */
+  set(keep, state) {
+    const bytes = keep.bytes * HEAP_PER_JSON_BYTE;
+    this.#entries.set(keep.token, { state, bytes });
+    this.#bytes += bytes;
+    if (this.#bytes <= this.capacity) return;
+    for (const token of this.#entries.keys()) {
+      if (this.#bytes <= this.capacity) break;
+      this.delete(token);
+    }
+  }
+}
+
+const NOT_CACHED = { notCached: true };
+
+/**
+ * @param {any} module The default export.
+ * @param {number} cacheBytes
+ */
+export function start(module, cacheBytes) {
+  const manifest = JSON.stringify(describe(module));
+  const runner = new Runner(module);
+  const cache = new StateCache(cacheBytes);
+
+  /** @type {Record<string, (request: any) => object>} */
+  const operations = {
+    decide({ type, state, token, keep, command, body, context }) {
+      const before = token === undefined ? { state: seal(state, "the state") } : cache.get(token);
+      if (!before) return NOT_CACHED;
+      const reply = runner.decide(type, before.state, command, body, context);
+      if (keep === undefined || !reply.events?.length) return reply;
+      cache.delete(token);
+      cache.set(keep, reply.state);
+      return { events: reply.events, effects: reply.effects };
+    },
+    cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
+    fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, seal(state, "the state"), events, reconsiders) }),
+    erase: ({ type, state, context }) => runner.erase(type, seal(state, "the state"), context),
+    upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
+    check({ type, kind, name, data }) {
+      const checked = runner.check(type, kind, name, data);
+      if (checked.invalid) return checked;
+      return kind === "events" ? { data: seal(checked.value, "the event") } : {};
+    },
+    project: ({ view, type, event, meta, rows }) => runner.project(view, type, event, meta, rows),
+    publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),
+  };
+
+  return {
+    manifest,
+    /** @param {string} input */
+    call(input) {
+      const request = JSON.parse(input);
+      const operation = /** @type {(request: any) => object} */ (operations[request.op]);
+      return JSON.stringify(operation(request));
+    },
+    place: () => runner.place,
+    step: () => runner.step,
+  };
+}

@@ -1,0 +1,248 @@
+// Checks the form of a module's default export, and describes it as JSON: its manifest.
+
+import { ContractError, fields, isPlain, kindOf, seal, text } from "./json.js";
+import { describeFields, jsonSchemaOf } from "./schema.js";
+
+/** @typedef {{pattern: RegExp, rule: string}} NameForm */
+
+const TYPE = { pattern: /^[a-z0-9][a-z0-9_]{0,63}$/, rule: "1 to 64 of a-z, 0-9 and _, not starting with _" };
+const SQL = { pattern: /^[a-z][a-z0-9_]{0,47}$/, rule: "a letter, then up to 47 of a-z, 0-9 and _" };
+const VARIANT = { pattern: /^[A-Za-z][A-Za-z0-9_-]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9, _ and -" };
+const PUBLIC_EVENT = { pattern: /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/, rule: "up to 128 of A-Z, a-z, 0-9, ., _ and -" };
+const COLUMN_TYPES = ["text", "integer", "boolean", "time", "float", "list", "json"];
+/** Higher numbers mark other records in the log. */
+const MAX_VERSION = 60_000;
+
+/**
+ * @param {unknown} definition
+ * @returns {Record<string, any>}
+ */
+export function describe(definition) {
+  if (definition === undefined) throw new ContractError("the module needs `export default {api: 1, ...}`");
+  const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "accepts"]);
+  if (module.api !== 1) throw new ContractError("the default export needs `api: 1`, the only version that this release runs");
+  const aggregates = each(module.aggregates, "aggregates", TYPE, aggregate);
+  const views = each(module.views, "views", SQL, view);
+  for (const type of aggregates) {
+    type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
+  }
+  return {
+    description: description(module, "the default export"),
+    aggregates,
+    views,
+    publications: each(module.publications, "publications", TYPE, publication),
+    accepts: each(module.accepts, "accepts", TYPE, (events, path) => ({
+      events: each(events, path, VARIANT, (accepted, at) => ({ version: version(accepted, at) })),
+    })),
+  };
+}
+
+/**
+ * Describes the entries of a collection, which is empty if it is omitted.
+ * @param {unknown} collection
+ * @param {string} path
+ * @param {NameForm} form
+ * @param {(value: any, path: string) => Record<string, any>} describeOne
+ * @returns {Record<string, any>[]}
+ */
+function each(collection, path, form, describeOne) {
+  if (collection === undefined) return [];
+  if (!isPlain(collection)) throw new ContractError(`${path} must be an object, but is ${kindOf(collection)}`);
+  return Object.entries(collection).map(([name, value]) => {
+    if (!form.pattern.test(name)) throw new ContractError(`${path} has the invalid name \`${name}\`: use ${form.rule}`);
+    return { name, ...describeOne(value, `${path}.${name}`) };
+  });
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function aggregate(value, path) {
+  const keys = ["description", "initial", "state", "stateVersion", "justifications", "rejections", "commands", "events", "erase"];
+  const it = fields(value, path, keys);
+  if (it.erase !== undefined) callable(it.erase, `${path}.erase`);
+  return {
+    description: description(it, path),
+    initial: JSON.stringify(seal(it.initial === undefined ? {} : it.initial, `${path}.initial`)),
+    state: it.state === undefined ? {} : jsonSchemaOf(it.state, "output", `${path}.state`),
+    stateVersion: version(it.stateVersion, `${path}.stateVersion`),
+    justifications: each(it.justifications, `${path}.justifications`, VARIANT, justification),
+    rejections: each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
+    commands: each(it.commands, `${path}.commands`, VARIANT, command),
+    events: each(it.events, `${path}.events`, VARIANT, event),
+    isErasable: it.erase !== undefined,
+  };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function justification(value, path) {
+  const it = isPlain(value) ? fields(value, path, ["description", "perSecond"]) : { perSecond: value };
+  if (!Number.isInteger(it.perSecond) || it.perSecond < 0 || it.perSecond > 1e9) {
+    throw new ContractError(`${path} must be a whole number of reads per second, up to 1e9`);
+  }
+  if (path.endsWith(".after-write")) throw new ContractError(`${path} is built in`);
+  return { description: description(it, path), perSecond: it.perSecond };
+}
+
+/**
+ * @param {unknown} schema
+ * @param {string} path
+ */
+function bareSchema(schema, path) {
+  const described = describeFields(schema, "output", path);
+  return { description: description(described.schema, path), ...described };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function command(value, path) {
+  const it = fields(value, path, ["description", "schema", "internal", "decide"]);
+  callable(it.decide, `${path}.decide`);
+  return {
+    description: description(it, path),
+    ...describeFields(it.schema, "input", `${path}.schema`),
+    isInternal: flag(it.internal, `${path}.internal`),
+  };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function event(value, path) {
+  const isRetired = isPlain(value) && value.replace !== undefined;
+  const hooks = isRetired ? ["replace"] : ["evolve", "effects", "reconsider"];
+  const it = fields(value, path, ["description", "schema", "version", "upcast", ...hooks]);
+  for (const hook of hooks) {
+    if (hook === hooks[0] || it[hook] !== undefined) callable(it[hook], `${path}.${hook}`);
+  }
+  const current = version(it.version, `${path}.version`);
+  if (current === 1 && it.upcast !== undefined) throw new ContractError(`${path} has an \`upcast\`, so it needs a \`version\` above 1`);
+  const steps = Array.from({ length: current - 1 }, (_, index) => String(index + 1));
+  const upcast = fields(it.upcast ?? {}, `${path}.upcast`, steps);
+  for (const step of steps) callable(upcast[step], `${path}.upcast[${step}], which turns version ${step} into the next,`);
+  return { description: description(it, path), ...describeFields(it.schema, "output", `${path}.schema`), version: current, isRetired };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function view(value, path) {
+  const it = fields(value, path, ["description", "version", "key", "columns", "indexes", "on", "onErased"]);
+  const indexes = it.indexes ?? [];
+  if (!Array.isArray(indexes) || !indexes.every(Array.isArray)) {
+    throw new ContractError(`${path}.indexes must be an array of arrays of column names, such as [["guest"]]`);
+  }
+  return {
+    ...reader(it, path),
+    key: text(it.key, `${path}.key`),
+    columns: each(it.columns, `${path}.columns`, SQL, column),
+    indexes: indexes.map((index) => index.map((name) => text(name, `a column in ${path}.indexes`))),
+  };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function column(value, path) {
+  const it = typeof value === "string" ? { type: value } : fields(value, path, ["description", "type", "nullable", "hidden", "searchable"]);
+  if (!COLUMN_TYPES.includes(it.type)) throw new ContractError(`the type of ${path} must be one of ${COLUMN_TYPES.join(", ")}`);
+  return {
+    type: it.type,
+    isNullable: flag(it.nullable, `${path}.nullable`),
+    isHidden: flag(it.hidden, `${path}.hidden`),
+    isSearchable: flag(it.searchable, `${path}.searchable`),
+  };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function publication(value, path) {
+  const it = fields(value, path, ["description", "version", "events", "withState", "on", "onErased"]);
+  return {
+    ...reader(it, path),
+    events: each(it.events, `${path}.events`, PUBLIC_EVENT, bareSchema),
+    withState: flag(it.withState, `${path}.withState`),
+  };
+}
+
+/**
+ * What views and publications have in common.
+ * @param {Record<string, any>} it
+ * @param {string} path
+ */
+function reader(it, path) {
+  let code = "";
+  /** @type {(value: unknown, at: string) => {}} */
+  const handler = (value, at) => {
+    code += `${at}=${callable(value, at)};`;
+    return {};
+  };
+  const on = each(it.on, `${path}.on`, TYPE, (events, at) => ({ events: each(events, at, VARIANT, handler).map(({ name }) => name) }));
+  const erased = each(it.onErased, `${path}.onErased`, TYPE, handler).map(({ name }) => name);
+  const names = [...new Set([...on.map(({ name }) => name), ...erased])];
+  if (names.length === 0) throw new ContractError(`${path} has no handler in \`on\``);
+  const sources = names.map((name) => ({
+    name,
+    events: on.find((source) => source.name === name)?.events ?? [],
+    handlesErasure: erased.includes(name),
+  }));
+  return { description: description(it, path), version: version(it.version, `${path}.version`), sources, codeHash: hash(code) };
+}
+
+/**
+ * FNV-1a of source text without its white space.
+ * @param {string} code
+ */
+function hash(code) {
+  let result = 0x811c9dc5;
+  for (const character of code.replace(/\s+/g, "")) result = Math.imul(result ^ character.charCodeAt(0), 0x01000193);
+  return result >>> 0;
+}
+
+/**
+ * @param {Record<string, unknown>} owner
+ * @param {string} path
+ */
+function description(owner, path) {
+  return text(owner.description ?? "", `the description of ${path}`);
+}
+
+/**
+ * @param {any} value
+ * @param {string} path
+ * @returns {number}
+ */
+function version(value = 1, path) {
+  if (Number.isInteger(value) && value >= 1 && value <= MAX_VERSION) return value;
+  throw new ContractError(`${path} must be a whole number from 1 to ${MAX_VERSION}`);
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function flag(value = false, path) {
+  if (typeof value === "boolean") return value;
+  throw new ContractError(`${path} must be true or false`);
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function callable(value, path) {
+  if (typeof value !== "function") throw new ContractError(`${path} must be a function, but is ${kindOf(value)}`);
+  if (value.constructor.name === "AsyncFunction") throw new ContractError(`${path} must not be async: a module does no I/O`);
+  return value;
+}

@@ -1,0 +1,275 @@
+// Runs the functions of a module whose form has been checked. The node and the SDK's test kit both use it, so
+// that a test sees what a cluster does.
+
+import { readEffects } from "./effects.js";
+import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
+import { conform, validate } from "./schema.js";
+
+/** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
+/** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
+
+const EVENT_KEYS = ["type", "data"];
+/** Ends a handler that reads a row which it has not been given. */
+const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run again");
+
+/**
+ * @param {Record<string, any> | undefined} collection
+ * @param {string} name
+ * @returns {any}
+ */
+function own(collection, name) {
+  return collection !== undefined && Object.hasOwn(collection, name) ? collection[name] : undefined;
+}
+
+export class Runner {
+  /** The function that runs or ran last: its aggregate, view or publication; its command or event; its name. */
+  #owner = "";
+  #subject = "";
+  #hook = "";
+  /** The index of the event that is being folded. */
+  step = 0;
+
+  /** @param {Record<string, any>} module */
+  constructor(module) {
+    this.module = module;
+  }
+
+  /** Names the function that has failed. */
+  get place() {
+    return `\`${this.#hook}\` of ${this.#owner}${this.#subject && `.${this.#subject}`}`;
+  }
+
+  /**
+   * @param {string} owner
+   * @param {string} subject
+   * @param {string} hook
+   */
+  #enter(owner, subject, hook) {
+    this.#owner = owner;
+    this.#subject = subject;
+    this.#hook = hook;
+  }
+
+  /**
+   * Passes the body of a command or the data of an event through its schema.
+   * @param {string} type
+   * @param {"commands" | "events"} kind
+   * @param {string} name
+   * @param {unknown} data
+   */
+  check(type, kind, name, data) {
+    this.#enter(type, name, "schema");
+    return validate(this.module.aggregates[type][kind][name].schema, data);
+  }
+
+  /**
+   * Validates a command, decides it, folds its events and collects their effects.
+   * @param {string} type
+   * @param {unknown} state It must be sealed.
+   * @param {string} name
+   * @param {unknown} body
+   * @param {Context} context
+   * @returns {Record<string, any>} `invalid`; or `rejection`; or `events`, `effects` and `state`.
+   */
+  decide(type, state, name, body, context) {
+    const aggregate = this.module.aggregates[type];
+    const checked = this.check(type, "commands", name, body);
+    if (checked.invalid) return checked;
+    this.#hook = "decide";
+    const outcome = aggregate.commands[name].decide(state, checked.value, Object.freeze(context));
+    if (!Array.isArray(outcome)) return { rejection: this.#rejection(aggregate, outcome) };
+    const events = outcome.map((event) => this.#newEvent(aggregate, event));
+    const effects = [];
+    for (let index = 0; index < events.length; index++) {
+      const event = /** @type {Event} */ (events[index]);
+      state = this.#evolve(type, state, event.type, event.data);
+      const definition = aggregate.events[event.type];
+      if (definition.effects === undefined) continue;
+      this.#hook = "effects";
+      const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
+      effects.push(...readEffects(definition.effects(state, event.data, after), index));
+    }
+    return { events, effects, state };
+  }
+
+  /**
+   * @param {Record<string, any>} aggregate
+   * @param {unknown} outcome
+   */
+  #rejection(aggregate, outcome) {
+    if (!isPlain(outcome) || outcome.rejection === undefined) {
+      throw new ContractError(`it must return an array of events or {rejection}, but returned ${kindOf(outcome)}`);
+    }
+    const { rejection, detail, ...rest } = outcome;
+    const code = text(rejection, "`rejection`");
+    if (!Object.hasOwn(aggregate.rejections ?? {}, code)) throw new ContractError(`\`${code}\` is not declared in \`rejections\``);
+    const subject = `the rejection \`${code}\``;
+    const checked = conform(aggregate.rejections[code], rest, subject);
+    return { code, detail: text(detail ?? code, "`detail`"), fields: sealObject(checked, subject) };
+  }
+
+  /**
+   * @param {Record<string, any>} aggregate
+   * @param {unknown} returned
+   * @returns {Event}
+   */
+  #newEvent(aggregate, returned) {
+    const event = fields(returned, "an event", EVENT_KEYS);
+    const type = text(event.type, "`type` of an event");
+    const definition = own(aggregate.events, type);
+    if (definition === undefined) throw new ContractError(`\`${type}\` is not declared in \`events\``);
+    if (definition.replace !== undefined) throw new ContractError(`the event \`${type}\` is retired`);
+    const subject = `the event \`${type}\``;
+    return { type, data: sealObject(conform(definition.schema, event.data ?? {}, subject), subject) };
+  }
+
+  /**
+   * @param {string} type
+   * @param {unknown} state
+   * @param {string} name
+   * @param {unknown} data
+   * @returns {unknown}
+   */
+  #evolve(type, state, name, data) {
+    this.#enter(type, name, "evolve");
+    const next = this.module.aggregates[type].events[name].evolve(state, data);
+    if (next === undefined) throw new ContractError("it must return the next state, but returned undefined");
+    return seal(next, "the state");
+  }
+
+  /**
+   * What a stored event is in this version of the module. Without a version, it is of the current one.
+   * @param {string} type
+   * @param {Event} stored
+   * @returns {Event[]}
+   */
+  upcast(type, stored) {
+    const aggregate = this.module.aggregates[type];
+    const definition = aggregate.events[stored.type];
+    const current = definition.version ?? 1;
+    let data = seal(stored.data, "the event");
+    for (let version = stored.version ?? current; version < current; version++) {
+      this.#enter(type, stored.type, `upcast[${version}]`);
+      const next = definition.upcast[version](data);
+      if (next === undefined) throw new ContractError("it must return the event's data, but returned undefined");
+      data = sealObject(next, "the result");
+    }
+    if (definition.replace === undefined) return [{ type: stored.type, data }];
+    this.#enter(type, stored.type, "replace");
+    const parts = definition.replace(data);
+    if (!Array.isArray(parts)) throw new ContractError(`it must return an array of events, but returned ${kindOf(parts)}`);
+    return parts.map((part) => this.#newEvent(aggregate, part));
+  }
+
+  /**
+   * @param {string} type
+   * @param {unknown} state It must be sealed.
+   * @param {Event[]} events
+   * @param {boolean} reconsiders Whether each event is derived again from the state before it.
+   */
+  fold(type, state, events, reconsiders) {
+    for (this.step = 0; this.step < events.length; this.step++) {
+      for (const { type: name, data: recorded } of this.upcast(type, /** @type {Event} */ (events[this.step]))) {
+        let data = recorded;
+        const definition = this.module.aggregates[type].events[name];
+        if (reconsiders && definition.reconsider !== undefined) {
+          this.#enter(type, name, "reconsider");
+          data = sealObject(definition.reconsider(state, data) ?? data, "the result");
+        }
+        state = this.#evolve(type, state, name, data);
+      }
+    }
+    return state;
+  }
+
+  /**
+   * @param {string} type
+   * @param {unknown} state It must be sealed.
+   * @param {Context} context
+   * @returns {{refusal: string} | {effects: ReturnType<typeof readEffects>}}
+   */
+  erase(type, state, context) {
+    this.#enter(type, "", "erase");
+    const outcome = this.module.aggregates[type].erase(state, Object.freeze(context));
+    if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
+    // A forgotten `return` must not erase.
+    if (outcome === undefined) throw new ContractError("it must return an array of effects or {rejection}, but returned undefined");
+    return { effects: readEffects(outcome, 0) };
+  }
+
+  /**
+   * Runs a view's handler over the rows that it has asked for so far.
+   * @param {string} name
+   * @param {string} type
+   * @param {Event | null} event `null` for the aggregate's erasure.
+   * @param {object} meta
+   * @param {[unknown, unknown][]} known Keys with their rows, or with `null`.
+   * @returns {{needs: unknown} | {changes: Record<string, any>[]}}
+   */
+  project(name, type, event, meta, known) {
+    const view = this.module.views[name];
+    const cache = new Map(known);
+    /** @type {Record<string, any>[]} */
+    const changes = [];
+    /** @type {{needs: unknown} | undefined} */
+    let aborted;
+    /** @param {unknown} key */
+    const checked = (key) => {
+      if (typeof key === "object" || key === undefined) throw new ContractError(`the key of a row cannot be ${kindOf(key)}`);
+      return seal(key, "the key of a row");
+    };
+    const rows = {
+      /** @param {unknown} key */
+      get(key) {
+        if (cache.has(checked(key))) return JSON.parse(JSON.stringify(cache.get(key)));
+        aborted ??= { needs: key };
+        throw ROW_NEEDED;
+      },
+      /** @param {unknown} given */
+      put(given) {
+        const row = { ...sealObject(given, "a row") };
+        for (const column in view.columns) {
+          if (view.columns[column].nullable) row[column] ??= null;
+        }
+        cache.set(checked(row[view.key]), row);
+        changes.push({ put: row });
+      },
+      /** @param {unknown} key */
+      delete(key) {
+        cache.set(checked(key), null);
+        changes.push({ delete: key });
+      },
+    };
+    this.#enter(`the view ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
+    try {
+      const result = event ? view.on[type][event.type](event.data, meta, rows) : view.onErased[type](meta, rows);
+      if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
+    } catch (error) {
+      if (!aborted) throw error;
+    }
+    // Also where the handler has caught the abort.
+    return aborted ?? { changes };
+  }
+
+  /**
+   * @param {string} name
+   * @param {string} type
+   * @param {Event | null} event `null` for the aggregate's erasure.
+   * @param {object} meta
+   * @param {unknown} state
+   * @returns {Event | null}
+   */
+  publish(name, type, event, meta, state) {
+    const publication = this.module.publications[name];
+    this.#enter(`the publication ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
+    const result = event ? publication.on[type][event.type](event.data, meta, state) : publication.onErased[type](meta);
+    if (result === null) return null;
+    // A forgotten `return` would lose messages silently.
+    if (result === undefined) throw new ContractError("it must return an event or null, but returned undefined");
+    const mapped = fields(result, "a public event", EVENT_KEYS);
+    const publicType = text(mapped.type, "`type` of a public event");
+    if (!Object.hasOwn(publication.events ?? {}, publicType)) throw new ContractError(`\`${publicType}\` is not declared in \`events\``);
+    const subject = `the public event \`${publicType}\``;
+    return { type: publicType, data: sealObject(conform(publication.events[publicType], mapped.data ?? {}, subject), subject) };
+  }
+}

@@ -1,0 +1,89 @@
+// Schemas: a Standard Schema validates here, and a JSON Schema in the node.
+
+import { ContractError, isPlain, kindOf } from "./json.js";
+
+const EMPTY = { type: "object", properties: {}, additionalProperties: false };
+
+/** @typedef {{pointer: string, detail: string}} Mismatch */
+
+/**
+ * The JSON Schema of what a schema takes or gives.
+ * @param {any} schema
+ * @param {"input" | "output"} side
+ * @param {string} path
+ * @returns {Record<string, unknown>}
+ */
+export function jsonSchemaOf(schema, side, path) {
+  const standard = schema?.["~standard"];
+  if (!standard) {
+    if (isPlain(schema)) return withoutDialect(schema);
+    throw new ContractError(`${path} must be a JSON Schema or a Standard Schema, but is ${kindOf(schema)}`);
+  }
+  if (typeof standard.jsonSchema?.[side] !== "function") {
+    throw new ContractError(
+      `${path} is a Standard Schema without \`jsonSchema\`; use zod 4.2 or later (not zod/mini), ` +
+        "or wrap a valibot schema in `toStandardJsonSchema`",
+    );
+  }
+  try {
+    return withoutDialect(standard.jsonSchema[side]({ target: "draft-2020-12" }));
+  } catch (error) {
+    throw new ContractError(`${path} has no JSON Schema: ${error instanceof Error ? error.message : error}`);
+  }
+}
+
+/** @param {Record<string, unknown>} schema */
+function withoutDialect(schema) {
+  const copy = { ...schema };
+  delete copy.$schema;
+  return copy;
+}
+
+/**
+ * Describes the fields of a command, an event or a rejection.
+ * @param {any} schema
+ * @param {"input" | "output"} side
+ * @param {string} path
+ */
+export function describeFields(schema, side, path) {
+  const json = jsonSchemaOf(schema ?? EMPTY, side, path);
+  if (json.type !== undefined && json.type !== "object") throw new ContractError(`${path} must describe an object`);
+  return { schema: json, isStandard: Boolean(schema?.["~standard"]) };
+}
+
+/**
+ * Passes a value through a Standard Schema, which may add defaults and drop unknown keys.
+ * @param {any} schema
+ * @param {unknown} value
+ * @returns {{value: any, invalid?: undefined} | {invalid: Mismatch}}
+ */
+export function validate(schema, value) {
+  const standard = schema?.["~standard"];
+  if (!standard) return { value };
+  const result = standard.validate(value);
+  if (result instanceof Promise) {
+    // zod answers so when a refinement throws, too.
+    result.catch(() => {});
+    throw new ContractError("the schema throws, or validates asynchronously");
+  }
+  if (!result.issues) return { value: result.value };
+  const [issue] = result.issues;
+  /** @type {any[]} */
+  const path = issue?.path ?? [];
+  const pointer = path.map((part) => `/${String(part?.key ?? part).replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
+  return { invalid: { pointer: pointer.toWellFormed(), detail: String(issue?.message).toWellFormed() } };
+}
+
+/**
+ * The same for what the module itself has made.
+ * @param {any} schema
+ * @param {unknown} value
+ * @param {string} subject
+ * @returns {any}
+ */
+export function conform(schema, value, subject) {
+  const result = validate(schema, value);
+  if (!result.invalid) return result.value;
+  const { pointer, detail } = result.invalid;
+  throw new ContractError(`${subject} violates its schema${pointer && ` at ${pointer}`}: ${detail}`);
+}

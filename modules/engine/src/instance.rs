@@ -1,0 +1,280 @@
+//! One module in a QuickJS runtime of its own.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use rquickjs::convert::Coerced;
+use rquickjs::{
+    CatchResultExt as _, CaughtError, Context, Ctx, Function, Module, Object, Persistent, Runtime,
+    Value,
+};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::location::SourceFile;
+use crate::protocol::{Limits, Loaded, ScriptFailure};
+
+/// The files of `runtime/`, each after those that it imports.
+macro_rules! runtime_files {
+    ($($name:literal),*) => {
+        [$((concat!("phalanx:/", $name), include_str!(concat!("../runtime/", $name)))),*]
+    };
+}
+const GLOBALS: [(&str, &str); 1] = runtime_files!("globals.js");
+const RUNTIME: [(&str, &str); 6] = runtime_files!(
+    "json.js",
+    "schema.js",
+    "manifest.js",
+    "effects.js",
+    "runner.js",
+    "main.js"
+);
+
+/// The stack that JavaScript may use. Its thread has several times as much.
+const MAX_STACK_BYTES: usize = 1 << 20;
+/// The share of the heap for cached states. Their size is an estimate.
+const CACHE_SHARE: usize = 4;
+/// A message may quote a whole state.
+const MAX_MESSAGE_CHARS: usize = 1000;
+
+pub(crate) fn cpu_time(clock: ClockId) -> Duration {
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
+}
+
+/// The CPU time of the running call, as the interrupt handler sees it.
+#[derive(Debug, Default)]
+struct Budget {
+    limit: Cell<Duration>,
+    /// Set when QuickJS first asks, after some thousand instructions. Most calls need no clock then.
+    deadline: Cell<Option<Duration>>,
+    is_exceeded: Cell<bool>,
+}
+
+impl Budget {
+    fn begin(&self, limit: Duration) {
+        self.limit.set(limit);
+        self.deadline.set(None);
+        self.is_exceeded.set(false);
+    }
+
+    fn check(&self) -> bool {
+        let now = cpu_time(ClockId::ThreadCPUTime);
+        let deadline = self.deadline.get().unwrap_or(now + self.limit.get());
+        self.deadline.set(Some(deadline));
+        self.is_exceeded.set(now > deadline);
+        now > deadline
+    }
+}
+
+/// A loaded module.
+pub(crate) struct Instance {
+    /// What `start` of `runtime/main.js` has returned. It must be dropped before the context.
+    exports: Persistent<Object<'static>>,
+    context: Context,
+    reporter: Reporter,
+    /// Its heap is exhausted, perhaps by what it has kept, so it must be loaded again.
+    pub(crate) is_spent: bool,
+}
+
+impl Instance {
+    pub(crate) fn load(
+        name: &str,
+        source: &str,
+        limits: Limits,
+    ) -> Result<(Self, Loaded), ScriptFailure> {
+        let began = cpu_time(ClockId::ThreadCPUTime);
+        let failed = |error| ScriptFailure::new(format!("failed to start QuickJS: {error}"));
+        let runtime = Runtime::new().map_err(failed)?;
+        runtime.set_memory_limit(limits.heap_bytes);
+        runtime.set_max_stack_size(MAX_STACK_BYTES);
+        let budget = Rc::new(Budget::default());
+        budget.begin(limits.cpu_of(true));
+        let checked = Rc::clone(&budget);
+        runtime.set_interrupt_handler(Some(Box::new(move || checked.check())));
+        let context = Context::full(&runtime).map_err(failed)?;
+        let file = SourceFile::new(name, source);
+        let reporter = Reporter {
+            file,
+            limits,
+            budget,
+        };
+        let (exports, manifest) = context.with(|ctx| {
+            let started = start(&ctx, &reporter.file.name, source, limits)
+                .and_then(|exports| Ok((exports.get("manifest")?, exports)));
+            match started.catch(&ctx) {
+                Ok((manifest, exports)) => Ok((Persistent::save(&ctx, exports), manifest)),
+                Err(error) => Err(ScriptFailure::new(reporter.explain(&error))),
+            }
+        })?;
+        let loaded = Loaded {
+            manifest,
+            cpu: cpu_time(ClockId::ThreadCPUTime).saturating_sub(began),
+            heap_bytes: u64::try_from(runtime.memory_usage().malloc_size).unwrap_or(0),
+        };
+        let instance = Self {
+            exports,
+            context,
+            reporter,
+            is_spent: false,
+        };
+        Ok((instance, loaded))
+    }
+
+    pub(crate) fn call(&mut self, input: &str, is_long: bool) -> Result<String, ScriptFailure> {
+        let reporter = &self.reporter;
+        reporter.budget.begin(reporter.limits.cpu_of(is_long));
+        let result = self.context.with(|ctx| {
+            let exports = self.exports.clone().restore(&ctx);
+            let exports = exports.map_err(|error| (ScriptFailure::new(error.to_string()), true))?;
+            let function = |name| exports.get::<_, Function<'_>>(name);
+            let output = function("call").and_then(|call| call.call((input,)));
+            output.catch(&ctx).map_err(|error| {
+                let mut detail = reporter.explain(&error);
+                reporter.budget.begin(reporter.limits.cpu);
+                if let Ok(place) = function("place")
+                    .and_then(|it| it.call::<_, String>(()))
+                    .catch(&ctx)
+                {
+                    detail = format!("{detail} (in {place})");
+                }
+                let step = function("step").and_then(|it| it.call(())).catch(&ctx);
+                let failure = ScriptFailure {
+                    detail,
+                    step: step.unwrap_or(0),
+                };
+                (failure, is_out_of_memory(&error))
+            })
+        });
+        result.map_err(|(failure, is_spent)| {
+            self.is_spent = is_spent;
+            failure
+        })
+    }
+}
+
+/// Evaluates the runtime and the module.
+fn start<'js>(
+    ctx: &Ctx<'js>,
+    file: &str,
+    source: &str,
+    limits: Limits,
+) -> rquickjs::Result<Object<'js>> {
+    let host = Object::new(ctx.clone())?;
+    host.set("parseUrl", Function::new(ctx.clone(), parse_url)?)?;
+    if limits.is_development {
+        host.set(
+            "print",
+            Function::new(ctx.clone(), |line: String| eprintln!("{line}"))?,
+        )?;
+    }
+    let install: Function<'_> = evaluate(ctx, &GLOBALS)?.get("install")?;
+    install.call::<_, ()>((host,))?;
+    let start: Function<'_> = evaluate(ctx, &RUNTIME)?.get("start")?;
+    let module: Value<'_> = evaluate(ctx, &[(file, source)])?.get("default")?;
+    let exports = start.call((module, limits.heap_bytes / CACHE_SHARE))?;
+    // Only now, because libraries keep their registries there.
+    ctx.eval::<(), _>("Object.freeze(globalThis), undefined")?;
+    Ok(exports)
+}
+
+/// Returns the exports of the last file.
+fn evaluate<'js>(ctx: &Ctx<'js>, files: &[(&str, &str)]) -> rquickjs::Result<Object<'js>> {
+    let mut exports = Object::new(ctx.clone())?;
+    for (name, source) in files {
+        let (module, done) = Module::declare(ctx.clone(), *name, *source)?.eval()?;
+        done.finish::<()>()?;
+        exports = module.namespace()?;
+    }
+    Ok(exports)
+}
+
+/// The parts that `runtime/globals.js` lists.
+fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
+    use url::{Url, quirks};
+    let url = match base {
+        Some(base) => Url::parse(&base).ok()?.join(&text).ok()?,
+        None => Url::parse(&text).ok()?,
+    };
+    let parts = [
+        quirks::href(&url),
+        &quirks::origin(&url),
+        quirks::protocol(&url),
+        quirks::username(&url),
+        quirks::password(&url),
+        quirks::host(&url),
+        quirks::hostname(&url),
+        quirks::port(&url),
+        quirks::pathname(&url),
+        quirks::search(&url),
+        quirks::hash(&url),
+    ];
+    Some(parts.map(str::to_owned).into())
+}
+
+/// QuickJS throws `null` where it cannot even allocate the error.
+fn is_out_of_memory(error: &CaughtError<'_>) -> bool {
+    match error {
+        CaughtError::Exception(error) => error.message().is_some_and(|it| it == "out of memory"),
+        CaughtError::Value(value) => value.is_null(),
+        CaughtError::Error(error) => matches!(error, rquickjs::Error::Allocation),
+    }
+}
+
+/// Puts a module's failures into words.
+struct Reporter {
+    file: SourceFile,
+    limits: Limits,
+    budget: Rc<Budget>,
+}
+
+impl Reporter {
+    fn explain(&self, error: &CaughtError<'_>) -> String {
+        let message = if self.budget.is_exceeded.get() {
+            let limit = self.budget.limit.get().as_millis();
+            format!("it took more than {limit} ms of CPU time (modules.cpu_limit_ms)")
+        } else if is_out_of_memory(error) {
+            let limit = self.limits.heap_bytes;
+            format!("it needs more than {limit} bytes of memory (modules.heap_bytes)")
+        } else {
+            message_of(error).chars().take(MAX_MESSAGE_CHARS).collect()
+        };
+        let frames = match error {
+            CaughtError::Exception(error) => self.file.frames(&error.stack().unwrap_or_default()),
+            CaughtError::Value(_) | CaughtError::Error(_) => Vec::new(),
+        };
+        if self.limits.is_development && frames.len() > 1 {
+            eprintln!("{message}\n    at {}", frames.join("\n    at "));
+        }
+        format!("{}: {message}", frames.first().unwrap_or(&self.file.name))
+    }
+}
+
+fn message_of(error: &CaughtError<'_>) -> String {
+    match error {
+        CaughtError::Exception(error) => {
+            let message = error.message().unwrap_or_default();
+            match error.get::<_, String>("name").as_deref() {
+                Ok("ContractError") | Err(_) => message,
+                Ok(_) if message.starts_with("could not load module") => format!(
+                    "{message}: a module is one file without imports; `phalanx deploy` bundles them"
+                ),
+                Ok(name) if message.contains("read-only") || message.contains("not extensible") => {
+                    format!(
+                        "{name}: {message}; states and events are frozen, so return a changed copy"
+                    )
+                }
+                Ok(name) => format!("{name}: {message}"),
+            }
+        }
+        CaughtError::Value(value) => {
+            let json = value.ctx().json_stringify(value.clone()).catch(value.ctx());
+            let text = json.ok().flatten().and_then(|it| it.to_string().ok());
+            let text = text.or_else(|| Some(value.get::<Coerced<String>>().ok()?.0));
+            format!("it threw {}", text.unwrap_or_default())
+        }
+        CaughtError::Error(rquickjs::Error::WouldBlock) => {
+            "it awaits a promise that never settles".to_owned()
+        }
+        CaughtError::Error(error) => error.to_string(),
+    }
+}

@@ -1,0 +1,56 @@
+//! Finds the lines of a module's source in a stack trace, through its inline source map if it has one.
+
+use sourcemap::DecodedMap;
+
+const INLINE_MAP: &str = "//# sourceMappingURL=data:application/json;";
+
+/// A module's source, as far as errors refer to it.
+#[derive(Debug)]
+pub(crate) struct SourceFile {
+    pub(crate) name: String,
+    /// It is decoded for each error, because it takes more memory than the module itself.
+    map_url: Option<String>,
+}
+
+impl SourceFile {
+    pub(crate) fn new(module: &str, source: &str) -> Self {
+        let base64 = (source.rsplit_once(INLINE_MAP))
+            .and_then(|(_, rest)| rest.lines().next()?.split_once("base64,"));
+        Self {
+            name: format!("{module}.js"),
+            map_url: base64.map(|(_, map)| format!("data:application/json;base64,{}", map.trim())),
+        }
+    }
+
+    /// The frames within the module as `file:line`, innermost first. Those of libraries come last.
+    pub(crate) fn frames(&self, stack: &str) -> Vec<String> {
+        let map = (self.map_url.as_deref()).and_then(|url| sourcemap::decode_data_url(url).ok());
+        let places = stack.lines().filter_map(|frame| self.place_of(frame));
+        let mut frames: Vec<_> = places.map(|it| self.show(map.as_ref(), it)).collect();
+        frames.sort_by_key(|frame| frame.contains("node_modules/"));
+        frames
+    }
+
+    /// Reads `at decide (seats.js:12:7)`.
+    fn place_of(&self, frame: &str) -> Option<(u32, u32)> {
+        let (_, place) = frame.trim_end_matches(')').rsplit_once(['(', ' '])?;
+        let mut numbers = place.strip_prefix(&self.name)?.split(':').skip(1);
+        let line = numbers.next()?.parse().ok()?;
+        let column = numbers.next().and_then(|it| it.parse().ok());
+        Some((line, column.unwrap_or(1)))
+    }
+
+    fn show(&self, map: Option<&DecodedMap>, (line, column): (u32, u32)) -> String {
+        let (line0, column0) = (line.saturating_sub(1), column.saturating_sub(1));
+        // A column before a line's first token would give the last token of the line above.
+        let on_line = |column| {
+            map?.lookup_token(line0, column)
+                .filter(|it| it.get_dst_line() == line0)
+        };
+        let token = on_line(column0).or_else(|| on_line(u32::MAX));
+        match token.and_then(|it| Some((it.get_source()?, it.get_src_line()))) {
+            Some((file, line)) => format!("{file}:{}", line + 1),
+            None => format!("{}:{line}", self.name),
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! A node's engines. They start on demand, and each takes one call at a time.
+//!
+//! Calls are synchronous, like those of an aggregate in Rust. One that takes longer than a millisecond moves
+//! off its worker of Tokio, so a module never delays a heartbeat.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::connection::{Connection, SHORT_WAIT, blocking};
+use crate::protocol::{Limits, Loaded, Reply, Request, ScriptFailure};
+
+/// Each waiting call holds a thread, so commands are refused beyond this number.
+const MAX_WAITING: usize = 128;
+/// With [`SILENCE_FACTOR`] times the CPU limit, the time after which a silent engine is replaced.
+const MIN_SILENCE: Duration = Duration::from_secs(30);
+const SILENCE_FACTOR: u32 = 10;
+
+/// Where engines run.
+#[derive(Debug, Clone)]
+pub enum Host {
+    /// In child processes of a program that calls [`serve_parent`](crate::serve_parent).
+    Processes {
+        /// The program.
+        program: PathBuf,
+        /// Its arguments.
+        arguments: Vec<OsString>,
+    },
+    /// In threads, where a loop around slow built-in functions can far exceed the CPU limit.
+    Threads,
+}
+
+/// One version of a module.
+#[derive(Debug)]
+pub struct Program {
+    id: u64,
+    name: String,
+    source: Mutex<Option<Arc<str>>>,
+}
+
+impl Program {
+    /// Programs with one `id` must have the same name and source.
+    #[must_use]
+    pub fn new(id: u64, name: &str, source: Arc<str>) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            source: Mutex::new(Some(source)),
+        }
+    }
+
+    /// Frees the source. Engines that have not loaded it refuse further calls.
+    pub fn release(&self) {
+        *self.source.lock() = None;
+    }
+}
+
+/// A request to `runtime/main.js`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Call<'a> {
+    /// Its JSON.
+    pub input: &'a str,
+    /// The engine that has its state cached.
+    pub engine: Option<usize>,
+    /// It folds many events, and may take longer.
+    pub is_long: bool,
+    /// A client waits for it, so it is refused under overload.
+    pub is_command: bool,
+}
+
+/// The result of a [`Call`].
+#[derive(Debug)]
+pub struct Output {
+    /// Its JSON.
+    pub text: String,
+    /// The engine that made it.
+    pub engine: usize,
+}
+
+/// Why a call has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    /// The module is at fault.
+    #[error(transparent)]
+    Script(#[from] ScriptFailure),
+    /// Too many calls are waiting.
+    #[error("all engines for modules are busy (modules.engines)")]
+    Busy,
+    /// The program was released.
+    #[error("this version of the module is no longer active")]
+    Released,
+    /// The system has refused a process or a thread.
+    #[error("failed to start an engine for modules: {0}")]
+    Start(#[source] io::Error),
+}
+
+#[derive(Debug)]
+enum Slot {
+    Stopped,
+    Idle(Connection),
+    Busy,
+}
+
+#[derive(Debug)]
+struct Slots {
+    all: Vec<Slot>,
+    waiting: usize,
+}
+
+impl Slots {
+    /// Prefers an engine that runs already.
+    fn any_free(&self) -> Option<usize> {
+        let idle = self.all.iter().position(|it| matches!(it, Slot::Idle(_)));
+        idle.or_else(|| self.all.iter().position(|it| matches!(it, Slot::Stopped)))
+    }
+
+    fn if_free(&self, index: usize) -> Option<usize> {
+        (!matches!(self.all.get(index)?, Slot::Busy)).then_some(index)
+    }
+}
+
+/// The engines of a node. They end when this is dropped.
+#[derive(Debug)]
+pub struct Engines {
+    host: Host,
+    limits: Limits,
+    slots: Mutex<Slots>,
+    freed: Condvar,
+}
+
+impl Engines {
+    /// Starts none yet.
+    #[must_use]
+    pub fn new(host: Host, count: usize, limits: Limits) -> Self {
+        let all = (0..count.max(1)).map(|_| Slot::Stopped).collect();
+        Self {
+            host,
+            limits,
+            slots: Mutex::new(Slots { all, waiting: 0 }),
+            freed: Condvar::new(),
+        }
+    }
+
+    /// Evaluates a module and checks its form.
+    ///
+    /// # Errors
+    /// See [`EngineError`].
+    pub fn load(&self, program: &Program) -> Result<Loaded, EngineError> {
+        self.load_into(&mut self.lease(None, false)?, program)
+    }
+
+    /// Calls a module, which is loaded first if the engine lacks it.
+    ///
+    /// # Errors
+    /// See [`EngineError`].
+    pub fn call(&self, program: &Program, call: Call<'_>) -> Result<Output, EngineError> {
+        let request = Request::Call {
+            id: program.id,
+            input: call.input.into(),
+            is_long: call.is_long,
+            is_command: call.is_command,
+        };
+        let mut lease = self.lease(call.engine, call.is_command)?;
+        // A call has no side effect. It is repeated once if its engine dies, and a new engine has to load.
+        for _ in 0..4 {
+            match self.ask(&mut lease, program, &request, call.is_long)? {
+                Some(Reply::Output(text)) => {
+                    return Ok(Output {
+                        text,
+                        engine: lease.index,
+                    });
+                }
+                Some(Reply::Failed(failure)) => return Err(failure.into()),
+                Some(Reply::NotLoaded | Reply::Loaded(_)) | None => {
+                    self.load_into(&mut lease, program)?;
+                }
+            }
+        }
+        Err(crashed(program))
+    }
+
+    fn load_into(&self, lease: &mut Lease<'_>, program: &Program) -> Result<Loaded, EngineError> {
+        let source = program.source.lock().clone().ok_or(EngineError::Released)?;
+        let request = Request::Load {
+            id: program.id,
+            name: program.name.as_str().into(),
+            source: (&*source).into(),
+            limits: self.limits,
+        };
+        // The source exceeds the socket's buffer, so even writing it may block.
+        blocking(|| {
+            loop {
+                match self.ask(lease, program, &request, true)? {
+                    Some(Reply::Loaded(loaded)) => return Ok(loaded),
+                    Some(Reply::Failed(failure)) => return Err(failure.into()),
+                    Some(Reply::Output(_) | Reply::NotLoaded) => return Err(crashed(program)),
+                    None => {}
+                }
+            }
+        })
+    }
+
+    /// `None` if the engine has died for the first time under this lease.
+    fn ask(
+        &self,
+        lease: &mut Lease<'_>,
+        program: &Program,
+        request: &Request<'_>,
+        is_long: bool,
+    ) -> Result<Option<Reply>, EngineError> {
+        let mut connection = match lease.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let silence = MIN_SILENCE.max(self.limits.cpu_of(true) * SILENCE_FACTOR);
+                blocking(|| Connection::start(&self.host, silence)).map_err(EngineError::Start)?
+            }
+        };
+        let error = match connection.ask(request) {
+            Ok(reply) => {
+                lease.connection = Some(connection);
+                return Ok(Some(reply));
+            }
+            Err(error) => error,
+        };
+        if connection.exceeded_cpu_limit() {
+            let (name, limit) = (&program.name, self.limits.cpu_of(is_long).as_millis());
+            return Err(EngineError::Script(ScriptFailure::new(format!(
+                "{name}.js: it took more than {limit} ms of CPU time (modules.cpu_limit_ms), in a loop around \
+                 built-in functions such as `sort` or `JSON.stringify`"
+            ))));
+        }
+        tracing::warn!(module = program.name, %error, "an engine for modules has exited");
+        match std::mem::replace(&mut lease.has_died, true) {
+            true => Err(crashed(program)),
+            false => Ok(None),
+        }
+    }
+
+    fn lease(&self, preferred: Option<usize>, may_refuse: bool) -> Result<Lease<'_>, EngineError> {
+        let mut slots = self.slots.lock();
+        let wanted =
+            |slots: &Slots| preferred.map_or_else(|| slots.any_free(), |it| slots.if_free(it));
+        if wanted(&slots).is_none() {
+            let until = Instant::now() + SHORT_WAIT;
+            self.freed
+                .wait_while_until(&mut slots, |slots| wanted(slots).is_none(), until);
+        }
+        if let Some(index) = wanted(&slots).or_else(|| slots.any_free()) {
+            return Ok(self.take(&mut slots, index));
+        }
+        if may_refuse && slots.waiting >= MAX_WAITING {
+            return Err(EngineError::Busy);
+        }
+        slots.waiting += 1;
+        drop(slots);
+        Ok(blocking(|| {
+            let mut slots = self.slots.lock();
+            loop {
+                if let Some(index) = slots.any_free() {
+                    slots.waiting -= 1;
+                    return self.take(&mut slots, index);
+                }
+                self.freed.wait(&mut slots);
+            }
+        }))
+    }
+
+    fn take(&self, slots: &mut Slots, index: usize) -> Lease<'_> {
+        let connection = match std::mem::replace(&mut slots.all[index], Slot::Busy) {
+            Slot::Idle(connection) => Some(connection),
+            Slot::Stopped | Slot::Busy => None,
+        };
+        Lease {
+            engines: self,
+            index,
+            connection,
+            has_died: false,
+        }
+    }
+}
+
+fn crashed(program: &Program) -> EngineError {
+    let name = &program.name;
+    ScriptFailure::new(format!(
+        "{name}.js: its engine has exited twice during this call"
+    ))
+    .into()
+}
+
+/// The use of one engine.
+struct Lease<'a> {
+    engines: &'a Engines,
+    index: usize,
+    connection: Option<Connection>,
+    has_died: bool,
+}
+
+impl Drop for Lease<'_> {
+    fn drop(&mut self) {
+        let slot = self.connection.take().map_or(Slot::Stopped, Slot::Idle);
+        self.engines.slots.lock().all[self.index] = slot;
+        // All of them, because some wait for one particular engine.
+        self.engines.freed.notify_all();
+    }
+}

@@ -1,0 +1,102 @@
+//! The messages between a node and its engines. Both are the same program, so the form has no version.
+
+use std::borrow::Cow;
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The exit code of an engine that has ended itself, because a call could not be interrupted.
+pub(crate) const EXIT_CPU_LIMIT: i32 = 70;
+
+/// Loading a module and folding a chunk of events may take this many times as long as another call.
+const LONG_CALL_FACTOR: u32 = 10;
+
+/// What the code of a module may use.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Limits {
+    /// The CPU time of one call.
+    pub cpu: Duration,
+    /// The heap of one module in one engine.
+    pub heap_bytes: usize,
+    /// Prints `console.log` and stack traces, and repeats commands to expose module variables.
+    pub is_development: bool,
+}
+
+impl Limits {
+    pub(crate) fn cpu_of(&self, is_long: bool) -> Duration {
+        self.cpu * if is_long { LONG_CALL_FACTOR } else { 1 }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request<'a> {
+    Load {
+        id: u64,
+        name: Cow<'a, str>,
+        source: Cow<'a, str>,
+        limits: Limits,
+    },
+    Call {
+        id: u64,
+        input: Cow<'a, str>,
+        is_long: bool,
+        is_command: bool,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Loaded(Loaded),
+    Output(String),
+    NotLoaded,
+    Failed(ScriptFailure),
+}
+
+/// A module that has been evaluated.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Loaded {
+    /// Its description, as JSON.
+    pub manifest: String,
+    /// The CPU time that loading took.
+    pub cpu: Duration,
+    /// What it holds afterwards.
+    pub heap_bytes: u64,
+}
+
+/// A module's code has thrown, exceeded a limit or broken its contract.
+#[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
+#[error("{detail}")]
+pub struct ScriptFailure {
+    /// What happened, with the file and line where those are known.
+    pub detail: String,
+    /// Of a fold: the index of the event.
+    pub step: usize,
+}
+
+impl ScriptFailure {
+    pub(crate) fn new(detail: String) -> Self {
+        Self { detail, step: 0 }
+    }
+}
+
+/// Writes a message behind its length, in one system call.
+pub(crate) fn write(mut out: impl Write, message: &impl Serialize) -> io::Result<()> {
+    let mut frame = Vec::with_capacity(1024);
+    frame.extend_from_slice(&[0; 4]);
+    bincode::serde::encode_into_std_write(message, &mut frame, bincode::config::standard())
+        .map_err(io::Error::other)?;
+    let length = u32::try_from(frame.len() - 4).map_err(io::Error::other)?;
+    frame[..4].copy_from_slice(&length.to_le_bytes());
+    out.write_all(&frame)
+}
+
+pub(crate) fn read<T: DeserializeOwned>(mut input: impl Read) -> io::Result<T> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let mut frame = vec![0; u32::from_le_bytes(length) as usize];
+    input.read_exact(&mut frame)?;
+    let decoded = bincode::serde::decode_from_slice(&frame, bincode::config::standard());
+    Ok(decoded.map_err(io::Error::other)?.0)
+}

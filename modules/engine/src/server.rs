@@ -1,0 +1,211 @@
+//! The engine's side of the protocol: loads modules, and answers calls one at a time.
+
+use std::io::{self, BufReader};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, JoinHandle, Thread};
+use std::time::Duration;
+
+use rustix::time::ClockId;
+
+use crate::instance::{Instance, cpu_time};
+use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Reply, Request, ScriptFailure};
+
+const STACK_BYTES: usize = 8 << 20;
+/// Loaded versions of one module: the active one, the one before, and a candidate.
+const MAX_VERSIONS: usize = 3;
+/// Loaded modules in all. One that is dropped is loaded again when it is called.
+const MAX_LOADED: usize = 256;
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Serves the node that has started this process, until it closes the socket on standard input.
+///
+/// # Errors
+/// When standard input is no socket, or a thread cannot be started.
+pub fn serve_parent() -> io::Result<()> {
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.local_addr()?;
+    let serving = spawn(socket, Some(Watchdog::start()?))?;
+    serving
+        .join()
+        .map_err(|_| io::Error::other("the engine has panicked"))
+}
+
+pub(crate) fn spawn(socket: UnixStream, watchdog: Option<Watchdog>) -> io::Result<JoinHandle<()>> {
+    let serve = move || {
+        let mut server = Server {
+            modules: Vec::new(),
+            watchdog,
+        };
+        let mut input = BufReader::new(&socket);
+        // Any error means that the node has closed the socket.
+        while let Ok(request) = protocol::read(&mut input)
+            && protocol::write(&socket, &server.answer(request)).is_ok()
+        {}
+    };
+    let thread = thread::Builder::new().name("module-engine".to_owned());
+    thread.stack_size(STACK_BYTES).spawn(serve)
+}
+
+/// Ends the process when a call has used twice its CPU time, which takes a loop around slow built-in functions.
+#[derive(Debug)]
+pub(crate) struct Watchdog {
+    /// The running call's number in the upper half, and its limit in milliseconds in the lower. 0 between calls.
+    call: Arc<AtomicU64>,
+    calls: u32,
+    thread: Thread,
+}
+
+impl Watchdog {
+    fn start() -> io::Result<Self> {
+        let call = Arc::new(AtomicU64::new(0));
+        let watched = Arc::clone(&call);
+        let watch = move || {
+            let (mut seen, mut since) = (0, Duration::ZERO);
+            loop {
+                thread::sleep(WATCHDOG_INTERVAL);
+                let (call, now) = (
+                    watched.load(Ordering::Acquire),
+                    cpu_time(ClockId::ProcessCPUTime),
+                );
+                if call == 0 {
+                    thread::park();
+                } else if call != seen {
+                    (seen, since) = (call, now);
+                } else if now - since > 2 * Duration::from_millis(call & u64::from(u32::MAX)) {
+                    std::process::exit(EXIT_CPU_LIMIT);
+                }
+            }
+        };
+        let thread = thread::Builder::new()
+            .name("watchdog".to_owned())
+            .spawn(watch)?;
+        Ok(Self {
+            call,
+            calls: 0,
+            thread: thread.thread().clone(),
+        })
+    }
+
+    fn watch<T>(this: &mut Option<Self>, limit: Duration, run: impl FnOnce() -> T) -> T {
+        let Some(this) = this else {
+            return run();
+        };
+        this.calls = this.calls.wrapping_add(1);
+        let limit_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX).max(1);
+        let call = u64::from(this.calls) << 32 | u64::from(limit_ms);
+        this.call.store(call, Ordering::Release);
+        this.thread.unpark();
+        let result = run();
+        this.call.store(0, Ordering::Release);
+        result
+    }
+}
+
+struct Module {
+    id: u64,
+    name: String,
+    limits: Limits,
+    instance: Instance,
+    /// Kept in development, to load it afresh.
+    source: Option<String>,
+}
+
+struct Server {
+    /// The most recently used one last.
+    modules: Vec<Module>,
+    watchdog: Option<Watchdog>,
+}
+
+impl Server {
+    fn answer(&mut self, request: Request<'_>) -> Reply {
+        let answered = match request {
+            Request::Load {
+                id,
+                name,
+                source,
+                limits,
+            } => self.load(id, &name, &source, limits),
+            Request::Call {
+                id,
+                input,
+                is_long,
+                is_command,
+            } => self.call(id, &input, is_long, is_command),
+        };
+        answered.unwrap_or_else(Reply::Failed)
+    }
+
+    fn load(
+        &mut self,
+        id: u64,
+        name: &str,
+        source: &str,
+        limits: Limits,
+    ) -> Result<Reply, ScriptFailure> {
+        let load = || Instance::load(name, source, limits);
+        let (instance, loaded) = Watchdog::watch(&mut self.watchdog, limits.cpu_of(true), load)?;
+        self.modules.retain(|module| module.id != id);
+        let mut versions = (self.modules.iter().enumerate()).filter(|(_, it)| it.name == name);
+        let oldest = versions
+            .next()
+            .filter(|_| versions.count() + 1 >= MAX_VERSIONS);
+        let is_full = self.modules.len() >= MAX_LOADED;
+        if let Some(index) = oldest.map(|(index, _)| index).or(is_full.then_some(0)) {
+            self.modules.remove(index);
+        }
+        self.modules.push(Module {
+            id,
+            name: name.to_owned(),
+            limits,
+            instance,
+            source: limits.is_development.then(|| source.to_owned()),
+        });
+        Ok(Reply::Loaded(loaded))
+    }
+
+    fn call(
+        &mut self,
+        id: u64,
+        input: &str,
+        is_long: bool,
+        is_command: bool,
+    ) -> Result<Reply, ScriptFailure> {
+        let Some(index) = self.modules.iter().rposition(|module| module.id == id) else {
+            return Ok(Reply::NotLoaded);
+        };
+        let mut module = self.modules.remove(index);
+        let limit = module.limits.cpu_of(is_long);
+        let call = || module.instance.call(input, is_long);
+        let mut output = Watchdog::watch(&mut self.watchdog, limit, call);
+        if let (Ok(first), Some(source), true) = (&output, &module.source, is_command) {
+            let repeat = || repeat(&module, source, input);
+            let second = Watchdog::watch(&mut self.watchdog, module.limits.cpu_of(true), repeat);
+            if second.ok().as_ref() != Some(first) {
+                module.instance.is_spent = true;
+                output = Err(ScriptFailure::new(format!(
+                    "{}.js: the command has another result in a freshly loaded module, so it depends on a \
+                     variable that an earlier call has changed; keep such values in the state",
+                    module.name
+                )));
+            }
+        }
+        if !module.instance.is_spent {
+            self.modules.push(module);
+        }
+        output.map(Reply::Output)
+    }
+}
+
+/// Makes a call once more, in a fresh instance that prints nothing.
+fn repeat(module: &Module, source: &str, input: &str) -> Result<String, ScriptFailure> {
+    let limits = Limits {
+        is_development: false,
+        ..module.limits
+    };
+    Instance::load(&module.name, source, limits)?
+        .0
+        .call(input, false)
+}
