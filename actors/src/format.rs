@@ -13,6 +13,7 @@ pub mod idempotency;
 pub mod json_patch;
 mod json_text;
 pub mod lasting;
+pub mod modules;
 pub(crate) mod payload;
 pub mod record;
 pub mod schedule_id;

@@ -69,6 +69,8 @@ mod compat;
 #[doc(hidden)]
 pub mod format;
 #[doc(hidden)]
+pub mod modules;
+#[doc(hidden)]
 pub mod replay;
 #[doc(hidden)]
 pub mod runtime;

@@ -11,4 +11,5 @@ pub mod ports;
 pub mod refresh;
 pub(crate) mod rules;
 mod snapshots;
+pub(crate) mod states;
 pub mod verify;

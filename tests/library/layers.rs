@@ -14,9 +14,9 @@ const MAX_FILES_PER_FOLDER: usize = 20;
 const LAYERS: &[(&str, &str)] = &[
     (
         "src",
-        "util timeline settings telemetry journal net replication cluster projection outbox auth backup erasure http client domain node verify testkit cli bin",
+        "util timeline settings telemetry journal net replication cluster projection outbox auth modules backup erasure http client domain node verify testkit cli bin",
     ),
-    ("actors/src", "api+format+replay runtime testkit"),
+    ("actors/src", "api+format+replay runtime+modules testkit"),
     ("src/journal", "format disk write read purge open"),
     (
         "src/net",

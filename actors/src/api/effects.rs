@@ -75,6 +75,8 @@ pub(crate) enum EffectError {
     UnknownCall(String),
     #[error("the command has {count} effects; effects.max_per_command allows {limit}")]
     TooMany { count: usize, limit: usize },
+    #[error("{0}")]
+    Module(String),
 }
 
 impl<'a, A: Aggregate> Effects<'a, A> {

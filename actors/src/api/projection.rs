@@ -10,6 +10,7 @@
 mod columns;
 mod ddl;
 mod encoding;
+mod error;
 mod extras;
 mod matches;
 mod registry;
@@ -30,15 +31,15 @@ pub use self::columns::Columns;
 pub use self::ddl::{Dialect, SUM_COLUMN, create_table, index_name, quoted};
 #[doc(hidden)]
 pub use self::encoding::{float_from_stored, float_to_stored};
+pub use self::error::ProjectionError;
 #[doc(hidden)]
 pub use self::extras::{
     ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_for_handlers, terms_table,
 };
 #[doc(hidden)]
 pub use self::matches::Scan;
-pub use self::registry::{
-    DecodedEvent, ProjectionDefinition, ProjectionError, ProjectionRegistry, Subscriptions,
-};
+pub(crate) use self::registry::{Body, Handler, Origin};
+pub use self::registry::{DecodedEvent, ProjectionDefinition, ProjectionRegistry, Subscriptions};
 pub use self::row::{Key, Row, Value, moment};
 pub use self::rows::Rows;
 pub use self::table::{Column, ColumnType, Table};

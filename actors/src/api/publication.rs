@@ -14,8 +14,10 @@ use super::aggregate::Aggregate;
 use super::names::{Position, ShardId};
 use super::projection::EventMeta;
 use crate::format::record::{Record, RecordView};
-use crate::replay::fold::{self, Bound, Folded, LoadError, guarded};
+use crate::replay::fold::{self, LoadError, Replayed, guarded};
 use crate::replay::ports::{BoxFuture, Journal};
+use crate::replay::rules::Native;
+use crate::replay::states;
 
 /// A versioned set of public events, with the mappings from internal events.
 ///
@@ -138,32 +140,36 @@ impl<E: 'static> Mappings<E> {
     }
 }
 
-/// The public event of a tombstone, if it has one.
-pub(crate) fn map_tombstone<E>(
-    map: ErasedFn<E>,
-    aggregate_type: &'static str,
-    shard: ShardId,
-    tombstone: &Record,
-) -> Option<Mapped<E>> {
-    let (sequence_number, number) = (tombstone.first_sequence, tombstone.first_position);
-    let meta = EventMeta {
-        aggregate_type,
+/// What a mapping learns of an erasure.
+pub(crate) fn tombstone_meta(shard: ShardId, tombstone: &Record) -> EventMeta<'_> {
+    let number = tombstone.first_position;
+    EventMeta {
+        aggregate_type: tombstone.stream.aggregate_type(),
         aggregate_id: tombstone.stream.id(),
-        sequence_number,
+        sequence_number: tombstone.first_sequence,
         position: Position { shard, number },
         time: Timestamp::from_microsecond(tombstone.time_us).unwrap_or_default(),
         principal: None,
         occurred_at: None,
-    };
+    }
+}
+
+/// The public event of a tombstone, if it has one.
+pub(crate) fn map_tombstone<E>(
+    map: ErasedFn<E>,
+    shard: ShardId,
+    tombstone: &Record,
+) -> Option<Mapped<E>> {
+    let meta = tombstone_meta(shard, tombstone);
     let event = guarded(|| Ok(map(&meta))).transpose()?;
     Some(Mapped {
-        sequence_number,
+        sequence_number: meta.sequence_number,
         part: 0,
         event,
     })
 }
 
-/// A [`Folded`] of the mapping's aggregate type.
+/// A [`Replayed`] state of the mapping's aggregate type.
 pub(crate) type AnyState = Box<dyn Any + Send + Sync>;
 
 /// A public event and its place in the stream.
@@ -215,25 +221,10 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
                 return Ok(None);
             }
             let folded = cached.as_deref().and_then(|state| state.downcast_ref());
-            if folded.is_some_and(|folded: &Folded<A>| folded.sequence == sequence) {
+            if folded.is_some_and(|folded: &Replayed<A::State>| folded.sequence == sequence) {
                 return Ok(cached);
             }
-            let bound = Bound {
-                sequence,
-                ..Bound::NEWEST
-            };
-            let (mut folded, _) = fold::load::<A>(journal, shard, &record.stream, bound).await?;
-            if folded.sequence < sequence {
-                // The index lags behind the feed. Waiting forces an index write, so it comes second.
-                journal.wait_indexed(shard, record.first_position).await?;
-                (folded, _) = fold::load::<A>(journal, shard, &record.stream, bound).await?;
-            }
-            if folded.sequence != sequence {
-                return Err(LoadError::Fold {
-                    sequence: record.first_sequence,
-                    reason: format!("event {} is missing", folded.sequence + 1),
-                });
-            }
+            let folded = states::before(&Native::<A>::new(), journal, shard, record).await?;
             Ok(Some(Box::new(folded) as AnyState))
         })
     }
@@ -246,7 +237,8 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
     ) -> Result<Vec<Mapped<E>>, LoadError> {
         let before = state.take().and_then(|state| state.downcast().ok());
         let mapped = guarded(|| {
-            let mut folded: Box<Folded<A>> = before.unwrap_or_default();
+            let mut folded: Box<Replayed<A::State>> =
+                before.unwrap_or_else(|| Box::new(Replayed::new(A::State::default())));
             let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
             let metadata = view.metadata().map_err(|e| e.to_string())?;
             let events = fold::decode_events::<A>(&view).map_err(|e| e.to_string())?;

@@ -17,6 +17,8 @@ use crate::runtime::admission::Charge;
 
 /// With [`FailureKind::Internal`], marks [`Failure::erased`].
 const ERASED_POINTER: &str = "/erased";
+/// The same for [`Failure::module_failed`].
+const MODULE_POINTER: &str = "/module";
 
 /// A command for an aggregate. Clones share the body.
 #[derive(Debug, Clone)]
@@ -262,5 +264,22 @@ impl Failure {
     #[must_use]
     pub fn is_erased(&self) -> bool {
         self.kind == FailureKind::Internal && self.pointer.as_deref() == Some(ERASED_POINTER)
+    }
+
+    /// The code of a module has failed a command. The state is intact.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn module_failed(detail: impl Into<String>) -> Self {
+        Self {
+            pointer: Some(MODULE_POINTER.to_owned()),
+            ..Self::new(FailureKind::Internal, detail)
+        }
+    }
+
+    /// Whether it is [`Self::module_failed`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_module(&self) -> bool {
+        self.kind == FailureKind::Internal && self.pointer.as_deref() == Some(MODULE_POINTER)
     }
 }

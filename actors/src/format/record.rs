@@ -16,7 +16,7 @@
 //! the hash of the resulting state if [`FLAG_STATE_HASH`] is. Each is placed so that a reader unaware of it can still parse the rest.
 //!
 //! An event is `variant index, fields` in bincode, or
-//! `0xFF, variant index (bincode), fields (MessagePack)`. The command metadata may be followed,
+//! `0xFF, variant index (bincode), fields (MessagePack)`, or that of a [module](super::modules). The command metadata may be followed,
 //! within its length, by the fingerprint of the command's canonical body (a bincode
 //! `Option<[u8; 16]>`), and the effects section by an `Option<`[`StepId`]`>`, which in the header of a
 //! [group](super::group) is followed by its content. The schema versions just below [`MIXED`] mark the records of
@@ -207,7 +207,20 @@ impl EncodedEvents {
         schema: &EventSchema<A::Event>,
         events: &mut [A::Event],
     ) -> Result<Self, (usize, CodecError)> {
-        let mut versions = events.iter().map(|event| schema.version_of(event));
+        let append = |event: &mut A::Event, out: &mut Vec<u8>| {
+            *event = schema.append(out, event)?;
+            Ok(())
+        };
+        Self::of(events, |event| schema.version_of(event), append)
+    }
+
+    /// The same for any encoding.
+    pub(crate) fn of<E>(
+        events: &mut [E],
+        version_of: impl Fn(&E) -> u16,
+        append: impl Fn(&mut E, &mut Vec<u8>) -> Result<(), CodecError>,
+    ) -> Result<Self, (usize, CodecError)> {
+        let mut versions = events.iter().map(&version_of);
         let first = versions.next().unwrap_or(1);
         if first >= FIRST_RESERVED_VERSION {
             return Err((0, CodecError::encoding("its version is reserved")));
@@ -215,13 +228,13 @@ impl EncodedEvents {
         let is_mixed = versions.any(|version| version != first);
         let mut bytes = Vec::with_capacity(64 * events.len());
         for (index, event) in events.iter_mut().enumerate() {
-            let read_back = codec::append_sized(&mut bytes, |out| {
+            let appended = codec::append_sized(&mut bytes, |out| {
                 if is_mixed {
-                    out.extend_from_slice(&schema.version_of(event).to_le_bytes());
+                    out.extend_from_slice(&version_of(event).to_le_bytes());
                 }
-                Ok(schema.append(out, event)?)
+                append(event, out)
             });
-            *event = read_back.map_err(|error| (index, error))?;
+            appended.map_err(|error| (index, error))?;
         }
         let version = if is_mixed { MIXED } else { first };
         Ok(Self { version, bytes })

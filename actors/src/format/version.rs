@@ -2,7 +2,7 @@
 
 use super::effects::{self, Action, Section, StoredEffect};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
-use super::{calls, erasure, group, schedule_id};
+use super::{calls, erasure, group, modules, schedule_id};
 use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.
@@ -21,6 +21,7 @@ pub fn required(record: &Record) -> u32 {
     let has_step_id = record.flags & FLAG_LASTING_KEY != 0
         && RecordView::open(&record.bytes).is_ok_and(|it| matches!(it.step_id(), Ok(Some(_))));
     if kind == SHAPES_TYPE
+        || kind == modules::MODULES_TYPE
         || is_new_sample
         || has_step_id
         || erasure::is_in(record)

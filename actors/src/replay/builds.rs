@@ -21,8 +21,8 @@ pub struct Builds {
     earlier: Vec<u64>,
 }
 
-/// Who made a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Who made a snapshot, from the most trusted to the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Maker {
     Running,
     Earlier,
@@ -63,7 +63,10 @@ impl Builds {
     }
 
     pub(crate) fn maker_of(&self, snapshot: &[u8]) -> Maker {
-        let (_, build) = split(snapshot);
+        self.maker(split(snapshot).1)
+    }
+
+    pub(crate) fn maker(&self, build: u64) -> Maker {
         if build == self.running {
             Maker::Running
         } else if build == UNSIGNED || self.earlier.contains(&build) {

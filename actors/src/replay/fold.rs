@@ -45,6 +45,11 @@ pub enum LoadError {
     },
 }
 
+/// Inside [`JournalError::Io`]: the code of a module could not be run now. The stream is not at fault.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Postponed(pub(crate) String);
+
 impl LoadError {
     /// Whether the stream is erased, which is no fault.
     #[must_use]
@@ -56,6 +61,9 @@ impl LoadError {
     #[must_use]
     pub fn into_failure(self, stream: &StreamName) -> Failure {
         match self {
+            Self::Journal(JournalError::Io(error)) if error.is::<Postponed>() => {
+                Failure::new(FailureKind::NotReady, error.to_string())
+            }
             Self::Journal(error) => {
                 tracing::error!(%stream, %error, "failed to load an aggregate");
                 let kind = match error {

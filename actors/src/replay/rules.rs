@@ -10,6 +10,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 pub(crate) use self::native::Native;
+use super::builds::Maker;
 use super::fold::{LoadError, Replayed};
 use crate::api::evolution::Upcast;
 use crate::api::request::Failure;
@@ -47,6 +48,12 @@ pub(crate) trait Rules: Clone + Debug + Send + Sync + 'static {
 
     /// The state before the first event.
     fn initial(&self) -> Self::State;
+
+    /// Which version of the code made the snapshot that a state was read from, where that is more than the
+    /// program's [build](super::builds) says.
+    fn maker_of(&self, _state: &Self::State) -> Maker {
+        Maker::Running
+    }
 
     /// Folds consecutive records, but no event beyond sequence number `until`. It does not panic.
     fn fold(

@@ -74,7 +74,7 @@ async fn usable<R: Rules>(
     let Some(start) = start else {
         return Ok(None);
     };
-    if maker == Maker::Running {
+    if maker.max(rules.maker_of(&start.state)) == Maker::Running {
         return Ok(Some(start));
     }
     let covering = journal.fetch_stream(shard, stream, start.sequence, 1);
@@ -91,7 +91,7 @@ pub(super) fn is_trusted<R: Rules>(
     last: &Record,
 ) -> bool {
     let hash = || guarded(|| Ok(StateHash::by(rules, &snapshot.state).ok())).ok()?;
-    match maker {
+    match maker.max(rules.maker_of(&snapshot.state)) {
         Maker::Running => true,
         Maker::Earlier => recorded_hash(last).is_some_and(|recorded| hash() == Some(recorded)),
         Maker::RolledBack => false,

@@ -104,7 +104,8 @@ pub struct StreamCheck {
     pub failure: Option<String>,
 }
 
-/// Checks one stream. A stream that cannot be folded is a result, too. An erased one has no events.
+/// Checks one stream. A stream that cannot be folded is a result, too. An erased one has no events. Once
+/// `is_late` says so, the result covers only the beginning of the stream.
 ///
 /// # Errors
 /// When the journal cannot be read.
@@ -113,6 +114,7 @@ pub(crate) fn check<R: Rules>(
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
+    is_late: &dyn Fn() -> bool,
 ) -> Result<StreamCheck, JournalError> {
     let snapshot = journal.read_snapshot(shard, stream)?;
     let snapshot = snapshot.filter(|bytes| journal.builds().maker_of(bytes) != Maker::RolledBack);
@@ -130,7 +132,7 @@ pub(crate) fn check<R: Rules>(
                 }
             }
         }
-        if ports::reached_end(&records, CHUNK) {
+        if ports::reached_end(&records, CHUNK) || is_late() {
             return Ok(checker.found);
         }
     }
@@ -150,7 +152,8 @@ struct Checker<'a, R: Rules> {
 impl<'a, R: Rules> Checker<'a, R> {
     fn new(rules: &'a R, snapshot: Option<&[u8]>) -> Self {
         let mut found = StreamCheck::default();
-        let readable = snapshot.and_then(|bytes| Replayed::from_snapshot(rules, bytes));
+        let readable = (snapshot.and_then(|bytes| Replayed::from_snapshot(rules, bytes)))
+            .filter(|it| rules.maker_of(&it.state) != Maker::RolledBack);
         if snapshot.is_some() && readable.is_none() {
             found.not_comparable += 1;
         }

@@ -168,6 +168,11 @@ impl<R: Decider> Actor for AggregateActor<R> {
             (Ok(stored), AggregateMessage::Lend(lend)) => {
                 Box::pin(state.lend(lend, stored)).await?;
             }
+            (Ok(stored), message) if R::IS_MODULE => {
+                let term = Arc::clone(&state.shard_term);
+                let _turn = term.services().revisions.turn().await;
+                state.handle(message, &stored);
+            }
             (Ok(stored), message) => state.handle(message, &stored),
             (Err(error), message) => {
                 message.fail(LoadError::from(error).into_failure(&state.stream));
@@ -181,10 +186,12 @@ impl<R: Decider> Actor for AggregateActor<R> {
 impl<R: Decider> AggregateState<R> {
     /// If the aggregate must be loaded again for this message, the ticket that must be committed first.
     fn reloads_after(&self, message: &AggregateMessage<R>) -> Option<u64> {
+        let types = || self.shard_term.services().types();
+        let is_outdated = R::IS_MODULE && types().is_some_and(|it| self.rules.is_outdated(it));
         match &self.phase {
-            Phase::Live(live) if live.is_stale => Some(live.ticket),
+            Phase::Live(live) if live.is_stale || is_outdated => Some(live.ticket),
             // The hook needs a state, and the stored events may well fold.
-            Phase::Quarantined(_, _, ticket) if message.is_erasure() => {
+            Phase::Quarantined(_, _, ticket) if message.is_erasure() || is_outdated => {
                 let clock = &self.shard_term.services().clock;
                 self.occupancy.count_uses(clock.monotonic_ns());
                 Some(*ticket)
@@ -196,6 +203,9 @@ impl<R: Decider> AggregateState<R> {
     async fn activate(&mut self) -> Result<(), Failure> {
         if self.rules.name() != self.stream.aggregate_type() {
             return self.stand_in().await;
+        }
+        if let Some(types) = self.shard_term.services().types() {
+            self.rules = self.rules.resolve(types);
         }
         match Live::activate(
             &self.rules,

@@ -48,6 +48,12 @@ impl Leadership {
         self.term.sequencer().closed().await;
     }
 
+    /// Tells the term of its shard's marker. Until then, it serves no module's aggregate.
+    pub fn require_revision(&self, revision: u64) {
+        self.term.marked_revision.get_or_init(|| revision);
+        self.term.services().revisions.has(revision);
+    }
+
     /// Waits until everything appended so far is committed and indexed, and this node is known to have led
     /// after the call began.
     ///
@@ -168,7 +174,11 @@ impl Leadership {
         self.released_indexed().await
     }
 
-    async fn released_indexed(&self) -> Result<(), Failure> {
+    /// Waits until the index shows every record that a reply has told of, in this term or before.
+    ///
+    /// # Errors
+    /// When the journal fails.
+    pub async fn released_indexed(&self) -> Result<(), Failure> {
         let released = self.term.sequencer().released_position();
         let journal = &self.term.services().journal;
         let indexed = journal.wait_indexed(self.shard(), released).await;

@@ -20,15 +20,18 @@ use super::actor::room::check_partition_gate;
 use super::admission::Permit;
 use super::envelope::{CommandEnvelope, Lasting};
 use super::leadership::Leadership;
+use super::publications::PublicationRegistry;
 use super::sequencer::Reply;
 use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm, overloaded};
 use super::types::{AnswerReceiver, ErasedType, unknown_type};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
 use crate::api::names::{ShardId, StreamName};
+use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
 use crate::format::effects::BOOKKEEPING_TYPE;
 use crate::format::lasting::Refusal;
+use crate::modules::Revisions;
 pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 
 /// How long a request waits for passivation to make room.
@@ -126,10 +129,31 @@ impl CommandModel {
         }
     }
 
-    /// The types it serves.
+    /// The types it serves now, those of modules included.
     #[must_use]
     pub fn types(&self) -> &TypeRegistry {
-        &self.0.types
+        let deployed = self.0.services.revisions.current();
+        deployed.map_or(&self.0.types, |revision| &revision.types)
+    }
+
+    /// The sets of modules that this node has installed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revisions(&self) -> &Arc<Revisions> {
+        &self.0.services.revisions
+    }
+
+    /// Lets modules join the program's types, views and publications. From now on, the caller must tell each
+    /// term of [its marker](Leadership::require_revision).
+    #[doc(hidden)]
+    pub fn follow_revisions(
+        &self,
+        projections: ProjectionRegistry,
+        publications: PublicationRegistry,
+        engines: usize,
+    ) {
+        let types = Arc::clone(&self.0.types);
+        (self.revisions()).follow(types, projections, publications, engines);
     }
 
     /// The newest data format that every member is known to read.
@@ -221,7 +245,7 @@ impl CommandModel {
             Ok(())
         };
         let mut checks = vec![("admission".to_owned(), admitting)];
-        checks.extend(self.failed_shape_check());
+        checks.extend(self.failed_code_checks());
         for handle in &self.0.shards {
             let state = match (handle.refusal(), handle.serving()) {
                 (Some(reason), _) => Err(reason),
@@ -233,12 +257,21 @@ impl CommandModel {
         checks
     }
 
-    /// The entry of [`Self::readiness`] while events may not be read.
+    /// The entries of [`Self::readiness`] while this node lacks the code for the stored events.
     #[doc(hidden)]
-    #[must_use]
-    pub fn failed_shape_check(&self) -> Option<(String, Result<(), String>)> {
-        let failure = self.0.types.shapes().check().err()?;
-        Some(("event shapes".to_owned(), Err(failure.detail)))
+    pub fn failed_code_checks(&self) -> impl Iterator<Item = (String, Result<(), String>)> {
+        let revisions = self.revisions();
+        let mut terms = self.0.shards.iter().filter_map(ShardHandle::serving);
+        let modules = revisions.check().and_then(|()| match revisions.number() {
+            0 => Ok(()),
+            _ => terms.try_for_each(|term| term.check_revision()),
+        });
+        let checks = [
+            ("event shapes", self.0.types.shapes().check()),
+            ("modules", modules),
+        ];
+        (checks.into_iter())
+            .filter_map(|(name, check)| Some((name.to_owned(), Err(check.err()?.detail))))
     }
 
     /// Decides a command. Dropping the future does not undo the command.
@@ -276,7 +309,7 @@ impl CommandModel {
         let mut kind = stream.aggregate_type();
         // A refusal needs none of the aggregate's code, so the actor of any type can store it.
         if lasting.is_some()
-            && self.0.types.erased(kind).is_none()
+            && self.types().erased(kind).is_none()
             && Refusal::asked_by(&request).is_some()
         {
             kind = BOOKKEEPING_TYPE;
@@ -336,7 +369,7 @@ impl CommandModel {
         term: Option<u64>,
         bytes: usize,
     ) -> Result<Admitted<'_>, Failure> {
-        let erased = self.erased(kind)?;
+        let erased = self.erased(kind, stream)?;
         let (shard_term, permit) = self.admit_to_shard(stream, term, bytes)?;
         let turn = if self.must_queue(&shard_term, stream) {
             // Boxed, so that the usual way stays small.
@@ -418,17 +451,31 @@ impl CommandModel {
             })
     }
 
-    /// A type's code, unless its events may not be read yet.
-    fn erased(&self, name: &str) -> Result<&Arc<dyn ErasedType>, Failure> {
-        let erased = self
-            .0
-            .types
-            .erased(name)
-            .ok_or_else(|| unknown_type(name))?;
+    /// The code of a type for a request to this stream, unless its events may not be read yet.
+    fn erased(&self, name: &str, stream: &StreamName) -> Result<&Arc<dyn ErasedType>, Failure> {
+        let erased = match self.0.types.erased(name) {
+            Some(erased) => erased,
+            None => self.deployed(name, stream)?,
+        };
         if !name.starts_with('_') {
             self.0.types.shapes().check()?;
         }
         Ok(erased)
+    }
+
+    /// The same for a module's type. Only the shard's leader knows which revision it needs.
+    fn deployed(&self, name: &str, stream: &StreamName) -> Result<&Arc<dyn ErasedType>, Failure> {
+        let serving = self.serving(stream);
+        if let Ok((_, term)) = &serving {
+            term.check_revision()?;
+        }
+        match self.types().erased(name) {
+            Some(erased) => serving.map(|_| erased),
+            None if self.revisions().is_followed() => {
+                Err(serving.err().unwrap_or_else(|| unknown_type(name)))
+            }
+            None => Err(unknown_type(name)),
+        }
     }
 
     fn serving(&self, stream: &StreamName) -> Result<(&ShardHandle, Arc<ShardTerm>), Failure> {

@@ -70,7 +70,7 @@ pub struct UnmappedEvent {
 }
 
 /// A mapping whose output is JSON.
-trait JsonMapping: Send + Sync {
+pub(crate) trait JsonMapping: Send + Sync {
     fn publish<'a>(
         &'a self,
         journal: &'a dyn Journal,
@@ -98,7 +98,7 @@ impl<E: Serialize + 'static> JsonMapping for Arc<dyn Mapping<E>> {
 }
 
 /// The mapping of a type's tombstones, whose output is JSON.
-type TombstoneMapping =
+pub(crate) type TombstoneMapping =
     dyn Fn(ShardId, &Record) -> Option<Result<PublicEvent, UnmappedEvent>> + Send + Sync;
 
 fn render<E: Serialize>(mapped: Mapped<E>) -> Result<PublicEvent, UnmappedEvent> {
@@ -145,8 +145,8 @@ pub struct PublicationDefinition {
     pub description: &'static str,
     /// Its events with their JSON Schemas.
     pub events: Vec<VariantDescription>,
-    mappings: BTreeMap<&'static str, Box<dyn JsonMapping>>,
-    tombstones: BTreeMap<&'static str, Box<TombstoneMapping>>,
+    pub(crate) mappings: BTreeMap<&'static str, Box<dyn JsonMapping>>,
+    pub(crate) tombstones: BTreeMap<&'static str, Box<TombstoneMapping>>,
 }
 
 impl Debug for PublicationDefinition {
@@ -181,7 +181,7 @@ impl PublicationDefinition {
         for (aggregate_type, map) in declared.erased {
             let mapping: Box<TombstoneMapping> =
                 Box::new(move |shard: ShardId, record: &Record| {
-                    map_tombstone(map, aggregate_type, shard, record).map(render)
+                    map_tombstone(map, shard, record).map(render)
                 });
             if tombstones.insert(aggregate_type, mapping).is_some() {
                 return Err(PublicationError::Twice(name, aggregate_type));
@@ -229,6 +229,11 @@ impl PublicationRegistry {
             Some(_) => Err(PublicationError::Taken(P::NAME)),
             None => Ok(()),
         }
+    }
+
+    /// Adds that of a module, whose name is known to be free.
+    pub(crate) fn insert(&mut self, definition: PublicationDefinition) {
+        self.0.insert(definition.name, Arc::new(definition));
     }
 
     /// The publication of this name.

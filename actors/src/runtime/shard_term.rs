@@ -25,6 +25,7 @@ use super::types::TypeRegistry;
 use super::types::decider::Decider;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind, StateView};
+use crate::modules::{Revisions, not_installed};
 use crate::replay::ports::{Clock, Journal};
 
 /// Bounds on what lives in memory.
@@ -76,6 +77,7 @@ pub struct Services {
     pub(crate) turns: Arc<ActivationQueue>,
     /// Set by the command model, through which every command comes.
     pub(crate) types: OnceLock<Arc<TypeRegistry>>,
+    pub(crate) revisions: Arc<Revisions>,
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
 }
@@ -108,6 +110,7 @@ impl Services {
             room: Notify::new(),
             turns: Arc::default(),
             types: OnceLock::new(),
+            revisions: Arc::default(),
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
         }
@@ -153,7 +156,8 @@ impl Services {
     }
 
     pub(crate) fn types(&self) -> Option<&TypeRegistry> {
-        self.types.get().map(|types| &**types)
+        let deployed = self.revisions.current().map(|revision| &revision.types);
+        deployed.or_else(|| self.types.get().map(|types| &**types))
     }
 
     /// The most effects that one command may have.
@@ -222,6 +226,8 @@ pub struct ShardTerm {
     pub(crate) bookkeeping: Mutex<Option<(StreamName, u64)>>,
     /// Held while a transaction enters its participants' mailboxes.
     lending: Mutex<()>,
+    /// The revision of the shard's marker when the term began, once that has been read.
+    pub(crate) marked_revision: OnceLock<u64>,
 }
 
 impl std::fmt::Debug for ShardTerm {
@@ -250,6 +256,7 @@ impl ShardTerm {
             registry: DashMap::with_shard_amount(8),
             bookkeeping: Mutex::default(),
             lending: Mutex::default(),
+            marked_revision: OnceLock::new(),
         })
     }
 
@@ -269,6 +276,19 @@ impl ShardTerm {
 
     pub(crate) fn services(&self) -> &Services {
         &self.services
+    }
+
+    /// Fails unless this node has the modules with which earlier leaders have decided.
+    pub(crate) fn check_revision(&self) -> Result<(), Failure> {
+        let Services {
+            revisions, journal, ..
+        } = &*self.services;
+        let has_it = match self.marked_revision.get() {
+            Some(revision) => revisions.has(*revision),
+            // A marker is format 3.
+            None => !revisions.is_followed() || !journal.is_at_format_3(),
+        };
+        if has_it { Ok(()) } else { Err(not_installed()) }
     }
 
     /// Whether the stream's actor is in memory.

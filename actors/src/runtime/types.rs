@@ -2,7 +2,7 @@
 //! behind a type-erased interface.
 
 mod calls;
-pub(super) mod decider;
+pub(crate) mod decider;
 mod erased;
 mod guard;
 mod transactions;
@@ -17,10 +17,10 @@ use serde_json::{Map, Value, json};
 
 pub use self::calls::{CallHandler, CallSetupError};
 use self::erased::Typed;
-pub(crate) use self::erased::{AnswerReceiver, ErasedType};
+pub(crate) use self::erased::{AnswerReceiver, ErasedType, malformed};
 pub(crate) use self::transactions::Prepared;
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
-use self::validation::CommandSchemas;
+pub(crate) use self::validation::CommandSchemas;
 pub use self::validation::SchemaError;
 use super::shapes::Shapes;
 use crate::api::aggregate::{Aggregate, Justification};
@@ -31,6 +31,7 @@ use crate::api::request::{Failure, FailureKind};
 pub use crate::api::transaction::members::InvalidTransaction;
 use crate::format::record::Record;
 use crate::format::variant;
+use crate::modules::Scripted;
 use crate::replay::fold::guarded;
 use crate::replay::history::RecordedEvent;
 use crate::replay::import::StreamImport;
@@ -76,14 +77,34 @@ pub struct VariantDescription {
 /// Every type that this node knows.
 #[derive(Debug, Default)]
 pub struct TypeRegistry {
-    types: BTreeMap<&'static str, (TypeDescription, Arc<dyn ErasedType>)>,
+    types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<dyn ErasedType>)>,
+    /// Those of them that modules have.
+    scripted: BTreeMap<&'static str, Scripted>,
     /// Types of the runtime's own, which have no description.
     hidden: BTreeMap<&'static str, Arc<dyn ErasedType>>,
     /// For each type `A` that has any, its `Vec<Reactor<A>>`.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
     calls: BTreeMap<&'static str, CallHandler>,
-    transactions: BTreeMap<&'static str, transactions::Registered>,
-    shapes: Shapes,
+    transactions: BTreeMap<&'static str, Arc<transactions::Registered>>,
+    shapes: Arc<Shapes>,
+}
+
+/// An aggregate type of a module.
+#[derive(Debug)]
+pub(crate) struct DeployedType {
+    description: Arc<TypeDescription>,
+    rules: Scripted,
+    erased: Arc<dyn ErasedType>,
+}
+
+impl DeployedType {
+    pub(crate) fn new(description: TypeDescription, rules: Scripted) -> Self {
+        Self {
+            erased: Arc::new(Typed::new(rules.clone(), &description)),
+            description: Arc::new(description),
+            rules,
+        }
+    }
 }
 
 impl TypeRegistry {
@@ -103,9 +124,46 @@ impl TypeRegistry {
         }
         let description = describe::<A>()?;
         let typed = Typed::new(Native::<A>::new(), &description);
-        self.types.insert(name, (description, Arc::new(typed)));
-        self.shapes.register::<A>();
+        self.types
+            .insert(name, (Arc::new(description), Arc::new(typed)));
+        // Only `with_modules` shares them, and nothing is registered after that.
+        if let Some(shapes) = Arc::get_mut(&mut self.shapes) {
+            shapes.register::<A>();
+        }
         Ok(())
+    }
+
+    /// A registry of these types and those of modules.
+    pub(crate) fn with_modules<'a>(
+        &self,
+        deployed: impl Iterator<Item = &'a DeployedType>,
+    ) -> Self {
+        let (mut types, mut scripted) = (self.types.clone(), BTreeMap::new());
+        for DeployedType {
+            description,
+            rules,
+            erased,
+        } in deployed
+        {
+            types.insert(
+                description.name,
+                (Arc::clone(description), Arc::clone(erased)),
+            );
+            scripted.insert(description.name, rules.clone());
+        }
+        Self {
+            types,
+            scripted,
+            hidden: self.hidden.clone(),
+            reactors: self.reactors.clone(),
+            calls: self.calls.clone(),
+            transactions: self.transactions.clone(),
+            shapes: Arc::clone(&self.shapes),
+        }
+    }
+
+    pub(crate) fn scripted(&self, name: &str) -> Option<&Scripted> {
+        self.scripted.get(name)
     }
 
     /// Adds a type that serves the runtime itself: nobody finds it by its name but who knows it. Its
@@ -170,12 +228,12 @@ impl TypeRegistry {
     /// The description of a type that is not hidden.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&TypeDescription> {
-        self.types.get(name).map(|(description, _)| description)
+        self.types.get(name).map(|(description, _)| &**description)
     }
 
     /// All of them but the hidden ones, by name.
     pub fn iter(&self) -> impl Iterator<Item = &TypeDescription> {
-        self.types.values().map(|(description, _)| description)
+        self.types.values().map(|(description, _)| &**description)
     }
 
     /// The events of a stored record as they are shown to readers; none when its type is not
@@ -201,8 +259,20 @@ impl TypeRegistry {
         shard: ShardId,
         stream: &StreamName,
     ) -> Option<Result<StreamCheck, JournalError>> {
+        self.verify_until(journal, shard, stream, &|| false)
+    }
+
+    /// [`Self::verify`] for as much of the stream as there is time for.
+    #[doc(hidden)]
+    pub fn verify_until(
+        &self,
+        journal: &dyn Journal,
+        shard: ShardId,
+        stream: &StreamName,
+        is_late: &dyn Fn() -> bool,
+    ) -> Option<Result<StreamCheck, JournalError>> {
         let known = self.erased(stream.aggregate_type())?;
-        Some(known.verify(journal, shard, stream))
+        Some(known.verify(journal, shard, stream, is_late))
     }
 
     /// The steps that bring the snapshots of a stream with `sequence` events up to date, for a snapshot every
@@ -303,7 +373,7 @@ pub enum RegistrationError {
 }
 
 /// What a problem document has anyway, beside which the fields of a rejection stand.
-const PROBLEM_FIELDS: [&str; 10] = [
+pub(crate) const PROBLEM_FIELDS: [&str; 10] = [
     "type",
     "title",
     "status",

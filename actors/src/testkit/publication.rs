@@ -140,7 +140,7 @@ impl<P: Publication> Publishing<P> {
         self.published.clear();
         let mut mappings = self.mappings.erased.iter();
         if let Some((_, map)) = mappings.find(|(name, _)| *name == A::TYPE)
-            && let Some(mapped) = map_tombstone(*map, A::TYPE, 0, &record)
+            && let Some(mapped) = map_tombstone(*map, 0, &record)
         {
             self.published.push(checked(mapped));
         }

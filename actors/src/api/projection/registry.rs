@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
+use super::error::ProjectionError;
 use super::extras::{Link, add_derived};
 use super::rows::Rows;
 use super::table::{Table, is_name};
@@ -14,7 +15,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::evolution::{Upcast, schema_of};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::erasure;
-use crate::format::record::{CommandMetadata, Record, RecordView};
+use crate::format::record::{Record, RecordView};
 use crate::format::variant;
 use crate::replay::fold::guarded;
 use crate::runtime::types::TypeRegistry;
@@ -76,10 +77,16 @@ impl Subscriptions {
     }
 }
 
-trait Handler: Debug + Send + Sync {
+/// Decodes the records of one aggregate type for a projection.
+pub(crate) trait Handler: Debug + Send + Sync {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>);
 
     fn only(&self) -> Option<&[&'static str]>;
+
+    /// What handles an erasure, unless that is a function of [`Subscriptions::on_erased`].
+    fn erasure(&self, _aggregate_type: &str) -> Option<Box<dyn Body>> {
+        None
+    }
 }
 
 struct Typed<A: Aggregate> {
@@ -101,7 +108,8 @@ impl<A: Aggregate> Typed<A> {
         mut each: impl FnMut(u64, Box<dyn Body>, Origin),
     ) -> Result<(), String> {
         let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-        let origin = Origin::of(view.metadata().map_err(|e| e.to_string())?);
+        let metadata = view.metadata().map_err(|e| e.to_string())?;
+        let origin = Origin::new(metadata.principal, metadata.occurred_at());
         let schema = schema_of::<A>();
         let wanted = |event: &A::Event| match &self.only {
             None => true,
@@ -126,17 +134,8 @@ impl<A: Aggregate> Typed<A> {
 
 impl<A: Aggregate> Handler for Typed<A> {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        let event = |sequence_number: u64, body, origin| DecodedEvent {
-            stream: record.stream.clone(),
-            sequence_number,
-            position: Position {
-                shard,
-                number: record.first_position + (sequence_number - record.first_sequence),
-            },
-            time_us: record.time_us,
-            origin,
-            body,
-        };
+        let event =
+            |sequence, body, origin| DecodedEvent::new(shard, record, sequence, origin, body);
         let before = out.len();
         let decoded = guarded(|| {
             self.bodies(record, |sequence, body, origin| {
@@ -171,7 +170,7 @@ impl Handler for NoEvents {
 }
 
 /// A decoded event with its handler.
-trait Body: Debug + Send + Sync {
+pub(crate) trait Body: Debug + Send + Sync {
     fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled;
 
     fn name(&self) -> Option<&'static str>;
@@ -224,17 +223,17 @@ impl<A: Aggregate> Body for TypedBody<A> {
 
 /// Where a command came from, shared by all of its events.
 #[derive(Debug, Clone, Default)]
-struct Origin {
+pub(crate) struct Origin {
     principal: Option<Arc<str>>,
     occurred_at: Option<Timestamp>,
 }
 
 impl Origin {
-    fn of(circumstances: CommandMetadata<'_>) -> Self {
-        let known = !circumstances.principal.is_empty();
+    /// An empty principal is an unknown one.
+    pub(crate) fn new(principal: &str, occurred_at: Option<Timestamp>) -> Self {
         Self {
-            principal: known.then(|| circumstances.principal.into()),
-            occurred_at: circumstances.occurred_at(),
+            principal: (!principal.is_empty()).then(|| principal.into()),
+            occurred_at,
         }
     }
 }
@@ -255,6 +254,25 @@ pub struct DecodedEvent {
 }
 
 impl DecodedEvent {
+    /// The event of a record with this sequence number.
+    pub(crate) fn new(
+        shard: ShardId,
+        record: &Record,
+        sequence_number: u64,
+        origin: Origin,
+        body: Result<Box<dyn Body>, String>,
+    ) -> Self {
+        let number = record.first_position + (sequence_number - record.first_sequence);
+        Self {
+            stream: record.stream.clone(),
+            sequence_number,
+            position: Position { shard, number },
+            time_us: record.time_us,
+            origin,
+            body,
+        }
+    }
+
     pub(super) fn apply(&self, rows: &mut Rows<'_>) -> Handled {
         let body = match &self.body {
             Ok(body) => body,
@@ -332,17 +350,16 @@ impl ProjectionDefinition {
             handler.decode(shard, record, from, out);
         } else if erasure::is_tombstone(record) && record.first_sequence >= from {
             let on_erased = self.on_erased.get(aggregate_type).copied();
-            out.push(DecodedEvent {
-                stream: record.stream.clone(),
-                sequence_number: record.first_sequence,
-                position: Position {
-                    shard,
-                    number: record.first_position,
-                },
-                time_us: record.time_us,
-                origin: Origin::default(),
-                body: Ok(Box::new(Erased(on_erased))),
-            });
+            let body = handler.erasure(aggregate_type);
+            let body = Ok(body.unwrap_or_else(|| Box::new(Erased(on_erased))));
+            let sequence = record.first_sequence;
+            out.push(DecodedEvent::new(
+                shard,
+                record,
+                sequence,
+                Origin::default(),
+                body,
+            ));
         }
     }
 
@@ -352,15 +369,7 @@ impl ProjectionDefinition {
     /// See [`ProjectionError`].
     pub fn of<P: Projection>() -> Result<Self, ProjectionError> {
         let projection = P::NAME;
-        if !is_name(projection) || is_taken(projection) {
-            return Err(ProjectionError::Name { projection });
-        }
-        let mut tables = P::tables();
-        if tables.is_empty() || P::VERSION == 0 {
-            return Err(ProjectionError::Empty { projection });
-        }
-        check_tables(projection, &tables)?;
-        add_derived(&mut tables);
+        let definition = Self::new(projection, P::VERSION, P::DESCRIPTION, P::tables())?;
         let subscriptions = P::subscriptions();
         let mut handlers = by_type(projection, subscriptions.handlers)?;
         let on_erased = by_type(projection, subscriptions.on_erased)?;
@@ -368,15 +377,44 @@ impl ProjectionDefinition {
             let no_events = || Arc::new(NoEvents) as Arc<dyn Handler>;
             handlers.entry(aggregate_type).or_insert_with(no_events);
         }
+        let mut definition = definition.with_handlers(handlers);
+        definition.in_time_order |= subscriptions.in_time_order;
+        definition.on_erased = on_erased;
+        Ok(definition)
+    }
+
+    /// A definition without handlers.
+    pub(crate) fn new(
+        projection: &'static str,
+        version: u32,
+        description: &'static str,
+        mut tables: Vec<Table>,
+    ) -> Result<Self, ProjectionError> {
+        if !is_name(projection) || is_taken(projection) {
+            return Err(ProjectionError::Name { projection });
+        }
+        if tables.is_empty() || version == 0 {
+            return Err(ProjectionError::Empty { projection });
+        }
+        check_tables(projection, &tables)?;
+        add_derived(&mut tables);
         Ok(Self {
             name: projection,
-            version: P::VERSION,
-            description: P::DESCRIPTION,
+            version,
+            description,
             tables,
-            in_time_order: subscriptions.in_time_order || handlers.len() > 1,
-            handlers,
-            on_erased,
+            handlers: BTreeMap::new(),
+            on_erased: BTreeMap::new(),
+            in_time_order: false,
         })
+    }
+
+    pub(crate) fn with_handlers(self, handlers: BTreeMap<&'static str, Arc<dyn Handler>>) -> Self {
+        Self {
+            in_time_order: handlers.len() > 1,
+            handlers,
+            ..self
+        }
     }
 }
 
@@ -446,6 +484,12 @@ impl ProjectionRegistry {
         }
     }
 
+    /// Adds that of a module, whose name is known to be free.
+    pub(crate) fn insert(&mut self, definition: ProjectionDefinition) {
+        self.projections
+            .insert(definition.name, Arc::new(definition));
+    }
+
     /// The projection of this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<ProjectionDefinition>> {
@@ -509,60 +553,4 @@ impl ProjectionRegistry {
         }
         Ok(())
     }
-}
-
-/// Why a projection is invalid.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProjectionError {
-    /// The name is invalid.
-    #[error(
-        "`{projection}` is not a valid projection name: use a letter, then up to 47 of a-z, 0-9, _"
-    )]
-    Name {
-        /// The name.
-        projection: &'static str,
-    },
-    /// Two projections have the same name.
-    #[error("there are two projections called `{projection}`")]
-    Taken {
-        /// The name.
-        projection: &'static str,
-    },
-    /// It has no table, or its version is 0.
-    #[error("the projection `{projection}` needs a table and a version of at least 1")]
-    Empty {
-        /// Its name.
-        projection: &'static str,
-    },
-    /// A table definition is invalid.
-    #[error("the table `{table}` of the projection `{projection}` is invalid: {reason}")]
-    Table {
-        /// The projection.
-        projection: &'static str,
-        /// The table.
-        table: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// Two handlers for one aggregate type.
-    #[error("the projection `{projection}` subscribes to `{aggregate_type}` twice")]
-    Twice {
-        /// The projection.
-        projection: &'static str,
-        /// The aggregate type.
-        aggregate_type: &'static str,
-    },
-    /// It subscribes to an unknown aggregate type or event.
-    #[error(
-        "the projection `{projection}` subscribes to `{event}` of `{aggregate_type}`, which is \
-         not registered"
-    )]
-    UnknownEvents {
-        /// The projection.
-        projection: &'static str,
-        /// The aggregate type.
-        aggregate_type: &'static str,
-        /// The event, or `*` when the type is unknown.
-        event: String,
-    },
 }

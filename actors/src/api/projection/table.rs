@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::HandlerError;
 use super::columns::Columns;
 use super::encoding::{encode, float_text};
+use super::error::ProjectionError;
 use super::extras::{ColumnKind, float_of, is_derived};
-use super::registry::ProjectionError;
 use super::row::{Row, Value};
 
 /// The type of a column.

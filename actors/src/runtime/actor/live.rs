@@ -32,6 +32,7 @@ use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
+use crate::modules::check_targets;
 use crate::replay::fold::{self, Replayed};
 use crate::replay::rules::{RuleError, Rules};
 use crate::runtime::admission::Occupancy;
@@ -112,8 +113,12 @@ impl<R: Decider> Live<R> {
                 term: shard_term.term(),
                 charge,
             };
-            // Only large states are charged; keeping those would double their memory.
-            if view.charge.is_none() && shard_term.sequencer().has_committed(self.ticket) {
+            // Only large states are charged; keeping those would double their memory. A module's state may
+            // change with a deployment.
+            if view.charge.is_none()
+                && !R::IS_MODULE
+                && shard_term.sequencer().has_committed(self.ticket)
+            {
                 occupancy.keep_rendered(&view);
             }
             Answer::State(view)
@@ -307,7 +312,7 @@ impl<R: Decider> Live<R> {
         }
         accepted.created = self.folded.sequence == 0;
         let declared = self.rules.apply(&mut self.folded.state, decision, &context);
-        let effects = match checked_effects(shard_term, stream, declared) {
+        let effects = match checked_effects::<R>(shard_term, stream, declared) {
             Ok(effects) => effects,
             Err(failure) => {
                 self.is_stale = true;
@@ -432,12 +437,17 @@ impl<R: Decider> Live<R> {
 }
 
 /// The effects that a hook has declared, if they can be stored.
-fn checked_effects(
+fn checked_effects<R: Decider>(
     term: &ShardTerm,
     source: &StreamName,
     effects: Declared,
 ) -> Result<Vec<StoredEffect>, Failure> {
+    let types = term.services().types().filter(|_| R::IS_MODULE);
     let effects = match effects {
+        effects if let Some(types) = types => {
+            let list = effects.and_then(|list| deliverable(term, list));
+            Ok(check_targets(types, source, list)?)
+        }
         // The node that took a scheduled command had its target's type. This one may not have it yet.
         Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list),
         effects => effects,

@@ -9,6 +9,7 @@ use super::CommandModel;
 use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind, StateView};
 use crate::format::erasure::is_erased;
+use crate::modules::not_installed;
 use crate::replay::fold::LoadError;
 use crate::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use crate::replay::ports::{self, JournalError};
@@ -38,7 +39,7 @@ impl CommandModel {
         limit: usize,
         max_bytes: usize,
     ) -> Result<HistoryPage, Failure> {
-        let erased = self.erased(stream.aggregate_type())?;
+        let erased = self.erased(stream.aggregate_type(), stream)?;
         let expected_bytes = limit.saturating_mul(EXPECTED_EVENT_BYTES).min(max_bytes);
         let (shard_term, _permit) = self.settled(stream, expected_bytes, Past::Told).await?;
         let shard = shard_term.shard();
@@ -68,6 +69,9 @@ impl CommandModel {
                     return Ok(page);
                 }
                 let read = erased.events(shard, record, next).map_err(|reason| {
+                    if !self.revisions().can_read(record) {
+                        return not_installed();
+                    }
                     let sequence = record.first_sequence;
                     LoadError::Fold { sequence, reason }.into_failure(stream)
                 })?;
@@ -106,7 +110,7 @@ impl CommandModel {
         stream: &StreamName,
         at: At,
     ) -> Result<Option<StateView>, Failure> {
-        let erased = self.erased(stream.aggregate_type())?;
+        let erased = self.erased(stream.aggregate_type(), stream)?;
         let past = match at {
             At::Time(_) => Past::Decided,
             At::Sequence(_) => Past::Told,
@@ -138,7 +142,7 @@ impl CommandModel {
         stream: &StreamName,
         comparison: &Comparison,
     ) -> Result<Option<Compared>, Failure> {
-        let erased = self.erased(stream.aggregate_type())?;
+        let erased = self.erased(stream.aggregate_type(), stream)?;
         let bytes = comparison_weight(comparison);
         let (shard_term, _permit) = self.settled(stream, bytes, Past::Told).await?;
         let (shard, term) = (shard_term.shard(), shard_term.term());

@@ -23,9 +23,16 @@ impl CommandModel {
         transaction: TransactionEnvelope,
     ) -> TransactionAnswer {
         let (name, body) = (transaction.name(), &transaction.request.body);
-        let prepared = match self.0.types.prepare_transaction(name, body, self.shards()) {
+        let prepared = match self.types().prepare_transaction(name, body, self.shards()) {
             Ok(prepared) => prepared,
-            Err(invalid) => return TransactionAnswer::Invalid(invalid),
+            Err(invalid) => {
+                // It may name what a module has that this node lacks.
+                let behind = self.revisions().check().err();
+                return behind.map_or(
+                    TransactionAnswer::Invalid(invalid),
+                    TransactionAnswer::Failed,
+                );
+            }
         };
         let answer = self.run_transaction(term, transaction, prepared).await;
         answer.unwrap_or_else(TransactionAnswer::Failed)
@@ -53,7 +60,7 @@ impl CommandModel {
         let (mut reply, released) = Reply::new(permit);
         let mut lenders = Vec::with_capacity(streams.len());
         for stream in streams {
-            let erased = self.erased(stream.aggregate_type())?;
+            let erased = self.erased(stream.aggregate_type(), stream)?;
             lenders.push(erased.lender(&shard_term, stream, &mut reply)?);
         }
         let (reply, verdict) = TransactionReply::new(reply);

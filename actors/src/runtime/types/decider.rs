@@ -32,14 +32,27 @@ pub(crate) trait Decider: Rules {
     /// has nothing left to compute.
     type Decision: AsMut<[Self::Event]>;
 
+    /// Whether its code can change while the node runs, and its calls wait for an engine.
+    const IS_MODULE: bool = false;
+
     /// The code with which an actor is activated.
     fn resolve(&self, types: &TypeRegistry) -> Self;
+
+    /// Whether another version of the code has been deployed.
+    fn is_outdated(&self, _types: &TypeRegistry) -> bool {
+        false
+    }
 
     /// Whether there is such a command, also among those that only effects may send.
     fn has_command(&self, name: &str) -> bool;
 
     /// It does not panic.
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<Self::Command, Failure>;
+
+    /// Makes those checks of a command's form that [`Self::decide`] would make.
+    fn check_command(&self, _command: &Self::Command) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Compiles the schemas that the commands of clients must fit.
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError>;

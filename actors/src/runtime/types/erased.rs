@@ -3,12 +3,16 @@
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
+use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
 use super::{CommandSchemas, SchemaError, TypeDescription, VariantDescription};
 use crate::api::effects::guard::{Guard, GuardError, Stop};
 use crate::api::names::{Position, ShardId, StreamName};
-use crate::api::request::{Answer, CommandRequest, EventView, Failure, FailureKind, StateView};
+use crate::api::publication::AnyState;
+use crate::api::request::{
+    Answer, CommandRequest, EventView, Failure, FailureKind, Precondition, StateView,
+};
 use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::correlation_id;
 use crate::format::erasure::ERASE_COMMAND;
@@ -17,12 +21,13 @@ use crate::format::record::RecordView;
 use crate::format::variant::Mismatch;
 use crate::format::version::NEW_SAMPLE_COMMAND;
 use crate::replay::compare;
-use crate::replay::fold::{self, Bound, LoadError};
+use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
 use crate::replay::import::{Importing, StreamImport};
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::rules::{RuleError, Rules};
+use crate::replay::states;
 use crate::replay::verify::{self, StreamCheck};
 use crate::runtime::actor::room::check_format_3_gate;
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
@@ -102,7 +107,18 @@ pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
         journal: &dyn Journal,
         shard: ShardId,
         stream: &StreamName,
+        is_late: &dyn Fn() -> bool,
     ) -> Result<StreamCheck, JournalError>;
+
+    /// The state after each of a record's [`Self::events`]. `cache` holds the state from one record of the stream
+    /// to the next.
+    fn states_after<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a crate::format::record::Record,
+        cache: &'a mut Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Vec<Box<RawValue>>, LoadError>>;
 
     /// The steps that bring a stream's snapshots up to date.
     fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh>;
@@ -190,6 +206,10 @@ impl<R: Decider> Typed<R> {
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
+        // It will not be decided, and asks whether it could be.
+        if request.precondition == Precondition::Never {
+            self.rules.check_command(&command)?;
+        }
         if (self.rules.name(), name) == NEW_SAMPLE_COMMAND
             && !shard_term.services().journal.accepts_format_3()
         {
@@ -208,7 +228,7 @@ impl<R: Decider> Typed<R> {
     }
 }
 
-pub(super) fn malformed(mismatch: Mismatch) -> Failure {
+pub(crate) fn malformed(mismatch: Mismatch) -> Failure {
     Failure {
         pointer: Some(mismatch.pointer),
         ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
@@ -254,7 +274,7 @@ impl<R: Decider> ErasedType for Typed<R> {
         if is_effect && name == ERASE_COMMAND {
             return Ok(());
         }
-        self.parse(name, body, is_effect)?;
+        (self.rules).check_command(&self.parse(name, body, is_effect)?)?;
         self.validate(name, body, is_effect)
     }
 
@@ -323,8 +343,30 @@ impl<R: Decider> ErasedType for Typed<R> {
         journal: &dyn Journal,
         shard: ShardId,
         stream: &StreamName,
+        is_late: &dyn Fn() -> bool,
     ) -> Result<StreamCheck, JournalError> {
-        verify::check(&self.rules, journal, shard, stream)
+        verify::check(&self.rules, journal, shard, stream, is_late)
+    }
+
+    fn states_after<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a crate::format::record::Record,
+        cache: &'a mut Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Vec<Box<RawValue>>, LoadError>> {
+        Box::pin(async move {
+            let cached = cache
+                .take()
+                .and_then(|it| it.downcast::<Replayed<R::State>>().ok());
+            let mut folded = match cached.filter(|it| it.sequence + 1 == record.first_sequence) {
+                Some(folded) => folded,
+                None => Box::new(states::before(&self.rules, journal, shard, record).await?),
+            };
+            let states = states::after_each(&self.rules, &mut folded, record)?;
+            *cache = Some(folded);
+            Ok(states)
+        })
     }
 
     fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh> {

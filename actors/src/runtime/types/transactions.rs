@@ -174,7 +174,7 @@ impl TypeRegistry {
             parse,
             schema: OnceLock::new(),
         };
-        self.transactions.insert(name, registered);
+        self.transactions.insert(name, Arc::new(registered));
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl TypeRegistry {
     }
 
     fn registered(&self, name: &str) -> Result<&Registered, InvalidTransaction> {
-        self.transactions.get(name).ok_or_else(|| {
+        self.transactions.get(name).map(Arc::as_ref).ok_or_else(|| {
             let name = brief(name.to_owned());
             let detail = format!("there is no transaction `{name}`; GET /v1/types lists them");
             InvalidTransaction::Unknown(detail)

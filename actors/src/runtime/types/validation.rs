@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use boon::{Compiler, ErrorKind, Format, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
 use serde_json::Value;
 
-use super::transactions::Registered;
 use super::{TypeRegistry, variants};
 use crate::api::aggregate::Aggregate;
 use crate::format::variant::{self, Mismatch, brief};
@@ -56,7 +55,7 @@ impl TypeRegistry {
         types.try_for_each(|(_, erased)| erased.validate_commands())?;
         self.transactions
             .values()
-            .try_for_each(Registered::validate)
+            .try_for_each(|known| known.validate())
     }
 }
 
@@ -73,18 +72,32 @@ impl CommandSchemas {
             names.push((command.name, format!("{URL}#/$defs/{definition}")));
             root["$defs"][definition] = command.schema;
         }
-        Self::compile(A::TYPE, root, names)
+        Self::compile(A::TYPE, vec![(URL.to_owned(), root)], names)
     }
 
     /// The body of a transaction, as the only command of that name.
     pub(super) fn of_transaction(name: &'static str, schema: Value) -> Result<Self, SchemaError> {
-        Self::compile(name, schema, vec![(name.to_owned(), URL.to_owned())])
+        let names = vec![(name.to_owned(), URL.to_owned())];
+        Self::compile(name, vec![(URL.to_owned(), schema)], names)
     }
 
-    /// `names` has each command with the address of its schema within `root`.
+    /// Names, each with a schema that is a document of its own.
+    pub(crate) fn of_documents(
+        owner: &'static str,
+        schemas: impl IntoIterator<Item = (String, Value)>,
+    ) -> Result<Self, SchemaError> {
+        let placed = schemas.into_iter().map(|(name, schema)| {
+            let address = format!("phalanx:///{owner}/{name}");
+            ((address.clone(), schema), (name, address))
+        });
+        let (documents, names) = placed.unzip();
+        Self::compile(owner, documents, names)
+    }
+
+    /// `documents` are by address, and `names` has each command with the address of its schema within them.
     fn compile(
         aggregate_type: &'static str,
-        root: Value,
+        documents: Vec<(String, Value)>,
         names: Vec<(String, String)>,
     ) -> Result<Self, SchemaError> {
         let error = |reason| SchemaError {
@@ -96,8 +109,10 @@ impl CommandSchemas {
         compiler.use_loader(Box::new(SchemeUrlLoader::new()));
         compiler.enable_format_assertions();
         compiler.register_format(IP);
-        let added = compiler.add_resource(URL, root);
-        added.map_err(|reason| error(format!("{reason:#}")))?;
+        for (address, document) in documents {
+            let added = compiler.add_resource(&address, document);
+            added.map_err(|reason| error(format!("{reason:#}")))?;
+        }
         let (mut schemas, mut by_name) = (Schemas::new(), BTreeMap::new());
         for (name, address) in names {
             let compiled = compiler.compile(&address, &mut schemas);
@@ -113,11 +128,17 @@ impl CommandSchemas {
 
     /// Checks the body of a command. One without a schema has nothing to violate.
     pub(crate) fn check(&self, name: &str, body: &[u8]) -> Result<(), Mismatch> {
+        match self.has(name) {
+            true => self.check_value(name, &variant::parse_object(body)?),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_value(&self, name: &str, body: &Value) -> Result<(), Mismatch> {
         let Some(index) = self.by_name.get(name) else {
             return Ok(());
         };
-        let body: Value = variant::parse_object(body)?;
-        self.schemas.validate(&body, *index).map_err(|error| {
+        self.schemas.validate(body, *index).map_err(|error| {
             let cause = root_cause(&error);
             Mismatch {
                 pointer: brief(cause.instance_location.to_string()),

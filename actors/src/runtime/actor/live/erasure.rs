@@ -26,7 +26,7 @@ impl<R: Decider> Live<R> {
             Ok(effects) => effects,
             Err(reason) => return Plan::Answer(refused(stream, request, &reason)),
         };
-        let planned = checked_effects(term, stream, effects).and_then(|effects| {
+        let planned = checked_effects::<R>(term, stream, effects).and_then(|effects| {
             let sequence = self.folded.sequence + 1;
             let accepted = self.accepted(stream, term, [tombstone_event(sequence)].into());
             if request.dry_run {

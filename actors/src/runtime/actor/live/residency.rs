@@ -4,6 +4,7 @@ use super::Live;
 use crate::api::names::StreamName;
 use crate::api::request::Failure;
 use crate::format::state_hash::{Hasher, StateHash};
+use crate::replay::builds::Maker;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::size::StateSize;
@@ -20,10 +21,10 @@ impl<R: Decider> Live<R> {
         term: &ShardTerm,
         cached: Option<CachedState>,
     ) -> Result<Self, Failure> {
-        let types = term.services().types();
-        let rules = types.map_or_else(|| rules.clone(), |types| rules.resolve(types));
-        let decoded =
-            cached.and_then(|it| Some((Replayed::from_snapshot(&rules, &it.snapshot)?, it)));
+        let rules = rules.clone();
+        let decoded = cached
+            .and_then(|it| Some((Replayed::from_snapshot(&rules, &it.snapshot)?, it)))
+            .filter(|(folded, _)| rules.maker_of(&folded.state) == Maker::Running);
         let Some((folded, cached)) = decoded else {
             return Box::pin(Self::load(rules, stream, term)).await;
         };

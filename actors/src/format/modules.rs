@@ -1,0 +1,258 @@
+//! The stored forms of modules: their events, and the hidden streams that hold their code. All are format 3.
+//!
+//! ```text
+//! event    0xFE | revision, name (bincode) | data (JSON)
+//! ```
+//!
+//! An event names the *revision* that activated the code which decided it. A reader that lacks that revision must
+//! wait. No event of a Rust type begins with `0xFE`.
+//!
+//! | stream of `_modules` | holds |
+//! |---|---|
+//! | `code.<SHA-256>` | a source, a manifest or an index. These are in the shard of the head, and stand before it |
+//! | `code.head` | the newest revision, with the hash of its index |
+//! | one in each shard | its *marker*: the oldest revision with which the shard's leaders may decide |
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::codec::{self, CodecError};
+use super::erasure;
+use super::record::{Draft, FLAG_CREATED, FLAG_GENERATED_KEY, Record, RecordHead, RecordView};
+use crate::api::aggregate::{Aggregate, Context};
+use crate::api::names::{InvalidId, ShardId, StreamName, hash_name};
+use crate::replay::fold;
+
+/// The hidden type that holds the code of modules.
+pub const MODULES_TYPE: &str = "_modules";
+
+const EVENT_TAG: u8 = 0xFE;
+const HEAD_ID: &str = "code.head";
+/// How the names of the head and the texts begin. Only this much is hashed to find their shard.
+const CODE_PREFIX: &[u8] = b"_modules\0code.";
+
+/// The stream that names the newest revision.
+#[must_use]
+pub fn head_stream() -> StreamName {
+    StreamName::new(MODULES_TYPE, HEAD_ID).expect("a valid id")
+}
+
+/// The stream of a text with this SHA-256.
+///
+/// # Errors
+/// When the hash is no part of an id.
+pub fn text_stream(sha256: &str) -> Result<StreamName, InvalidId> {
+    StreamName::new(MODULES_TYPE, &format!("code.{sha256}"))
+}
+
+/// The stream of a shard's marker.
+///
+/// # Errors
+/// When there is no such shard.
+pub fn marker_stream(shard: ShardId, shards: u32) -> Result<StreamName, InvalidId> {
+    StreamName::in_shard(MODULES_TYPE, "marker", shard, shards)
+}
+
+/// Whether a record is of a text or of the head.
+#[must_use]
+pub fn is_code(record: &Record) -> bool {
+    record.stream.as_str().as_bytes().starts_with(CODE_PREFIX)
+}
+
+/// The hash that places the head or a text; `None` for any other name.
+pub(crate) fn code_hash(name: &[u8]) -> Option<u64> {
+    name.starts_with(CODE_PREFIX)
+        .then(|| hash_name(CODE_PREFIX))
+}
+
+/// An event of a module's aggregate.
+#[derive(Debug)]
+pub(crate) struct ModuleEvent<'a> {
+    pub(crate) revision: u64,
+    pub(crate) name: &'a str,
+    pub(crate) data: &'a str,
+}
+
+impl<'a> ModuleEvent<'a> {
+    pub(crate) fn append(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        out.push(EVENT_TAG);
+        codec::append(out, &(self.revision, self.name))?;
+        out.extend_from_slice(self.data.as_bytes());
+        Ok(())
+    }
+
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, CodecError> {
+        let Some((&EVENT_TAG, rest)) = bytes.split_first() else {
+            return Err(CodecError::decoding(
+                "a type in Rust wrote it, not a module",
+            ));
+        };
+        let ((revision, name), data) = codec::take_borrowed(rest)?;
+        let data = std::str::from_utf8(data).map_err(CodecError::decoding)?;
+        Ok(Self {
+            revision,
+            name,
+            data,
+        })
+    }
+}
+
+/// The revision of a record of a module's aggregate. A stub and a tombstone have none.
+#[must_use]
+pub fn revision_of(record: &Record) -> Option<u64> {
+    if erasure::is_erased(record) {
+        return None;
+    }
+    let event = RecordView::open(&record.bytes)
+        .ok()?
+        .events()
+        .next()?
+        .ok()?;
+    (event.bytes.first() == Some(&EVENT_TAG)).then_some(())?;
+    Some(ModuleEvent::read(event.bytes).ok()?.revision)
+}
+
+/// What a stream of [`ModuleLog`] holds as of this record; `None` for any other record.
+#[must_use]
+pub fn content_of(record: &Record) -> Option<Content> {
+    if record.stream.aggregate_type() != MODULES_TYPE {
+        return None;
+    }
+    let events = fold::decode_events::<ModuleLog>(&RecordView::open(&record.bytes).ok()?).ok()?;
+    let ModuleLogEvent::Stored { revision, text } =
+        events.into_iter().next_back()?.into_events().pop()?;
+    Some(Content { revision, text })
+}
+
+/// The first record of a stream of [`ModuleLog`], for a journal that is written without a node.
+///
+/// # Errors
+/// When the text is too large for a record.
+pub fn first_record(
+    stream: &StreamName,
+    content: Content,
+    time_us: i64,
+) -> Result<Draft, CodecError> {
+    let head = RecordHead {
+        stream: stream.as_str(),
+        first_sequence: 1,
+        event_count: 1,
+        time_us,
+        command: "Store",
+        key: "",
+        fingerprint: [0; 16],
+        flags: FLAG_CREATED | FLAG_GENERATED_KEY,
+        traceparent: "",
+    };
+    let Content { revision, text } = content;
+    Draft::new(&head, 1, &[ModuleLogEvent::Stored { revision, text }])
+}
+
+/// The hidden type of these streams.
+#[derive(Debug)]
+pub struct ModuleLog;
+
+/// What one of them holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Content {
+    /// Of the head or a marker. 0 for a text.
+    pub revision: u64,
+    /// The text, or the hash of the revision's index.
+    pub text: String,
+}
+
+/// The command of [`ModuleLog`].
+#[derive(Debug, Deserialize, JsonSchema)]
+pub enum ModuleLogCommand {
+    /// Fills an empty stream, or raises its revision. Otherwise it does nothing.
+    Store {
+        /// See [`Content`].
+        revision: u64,
+        /// See [`Content`].
+        text: String,
+    },
+}
+
+/// The event of [`ModuleLog`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ModuleLogEvent {
+    /// The stream's new [`Content`].
+    Stored {
+        /// See [`Content`].
+        revision: u64,
+        /// See [`Content`].
+        text: String,
+    },
+}
+
+/// The rejection of [`ModuleLog`].
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
+pub enum ModuleLogRejection {
+    /// There is nothing to store.
+    #[error("the text is empty")]
+    Empty {},
+}
+
+impl Aggregate for ModuleLog {
+    const TYPE: &'static str = MODULES_TYPE;
+    const DESCRIPTION: &'static str = "The code of modules, and which versions are active.";
+
+    type State = Content;
+    type Command = ModuleLogCommand;
+    type Event = ModuleLogEvent;
+    type Rejection = ModuleLogRejection;
+
+    fn decide(
+        state: &Content,
+        ModuleLogCommand::Store { revision, text }: ModuleLogCommand,
+        context: &Context<'_>,
+    ) -> Result<Vec<ModuleLogEvent>, ModuleLogRejection> {
+        if text.is_empty() {
+            return Err(ModuleLogRejection::Empty {});
+        }
+        let is_new = context.sequence_number == 0 || revision > state.revision;
+        Ok(Vec::from_iter(
+            is_new.then_some(ModuleLogEvent::Stored { revision, text }),
+        ))
+    }
+
+    fn evolve(state: &mut Content, ModuleLogEvent::Stored { revision, text }: &ModuleLogEvent) {
+        state.revision = *revision;
+        state.text.clone_from(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_are_in_the_shard_of_the_head_at_every_count() {
+        let text = text_stream("ab").unwrap();
+        assert!((1..100).all(|shards| text.shard(shards) == head_stream().shard(shards)));
+    }
+
+    #[test]
+    fn stored_forms_keep_their_bytes() {
+        let mut bytes = Vec::new();
+        let event = ModuleEvent {
+            revision: 7,
+            name: "Held",
+            data: r#"{"a":1}"#,
+        };
+        event.append(&mut bytes).unwrap();
+        assert_eq!(bytes, b"\xfe\x07\x04Held{\"a\":1}");
+        let read = ModuleEvent::read(&bytes).unwrap();
+        assert_eq!(
+            (read.revision, read.name, read.data),
+            (7, "Held", event.data)
+        );
+        let stored = ModuleLogEvent::Stored {
+            revision: 2,
+            text: "ab".to_owned(),
+        };
+        assert_eq!(codec::to_bytes(&stored).unwrap(), b"\x00\x02\x02ab");
+        assert!(ModuleEvent::read(b"\x00\x02\x02ab").is_err());
+    }
+}

@@ -1,0 +1,22 @@
+//! Aggregates, views and publications whose code is a JavaScript module.
+//!
+//! A [`Module`] adapts one version of that code to the interfaces that Rust types have, so the runtime treats
+//! both alike. A [`Revision`] is a set of active modules. The code itself runs behind the port [`Script`].
+
+mod commands;
+mod effects;
+pub mod manifest;
+mod module;
+mod names;
+mod readers;
+mod request;
+mod revision;
+mod rules;
+mod state;
+
+pub(crate) use self::effects::check_targets;
+pub use self::module::{Activation, InvalidModule, Module};
+pub use self::request::{Script, ScriptCall, ScriptError};
+pub(crate) use self::revision::not_installed;
+pub use self::revision::{Conflict, Revision, Revisions};
+pub(crate) use self::rules::Scripted;

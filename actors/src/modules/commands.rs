@@ -1,0 +1,298 @@
+//! Decides the commands of an aggregate type in a module. One call validates, decides, evolves and collects the
+//! effects, and changes nothing here until it has succeeded. So a failure needs no quarantine.
+
+use std::borrow::Cow;
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::effects::{self, Effect};
+use super::request::{Invalid, Keep, NewEvent, Request, ScriptContext, ScriptError};
+use super::rules::{Scripted, read_object};
+use super::state::{Cached, Event, State, next_token, present};
+use crate::api::aggregate::Context;
+use crate::api::effects::{EffectError, Guard, GuardError};
+use crate::api::request::{Answer, Failure, FailureKind};
+use crate::format::effects::StoredEffect;
+use crate::format::erasure::NOT_ERASABLE;
+use crate::format::variant::{self, Mismatch};
+use crate::replay::rules::Rules as _;
+use crate::runtime::types::decider::{Decider, Declared, Refused};
+use crate::runtime::types::{CommandSchemas, SchemaError, TypeRegistry, malformed};
+
+/// From this size on, a state stays in its engine.
+const LARGE_STATE_BYTES: usize = 1024;
+
+/// A command that has yet to be checked against its schema, which comes after the lookup of its key.
+#[derive(Debug)]
+pub(crate) struct Command {
+    name: String,
+    body: Box<RawValue>,
+    value: Value,
+}
+
+#[derive(Debug)]
+pub(crate) struct Decision {
+    events: Vec<Event>,
+    effects: Vec<StoredEffect>,
+    next: Next,
+}
+
+impl AsMut<[Event]> for Decision {
+    fn as_mut(&mut self) -> &mut [Event] {
+        &mut self.events
+    }
+}
+
+/// The state after a decision's events.
+#[derive(Debug)]
+enum Next {
+    Json(Box<RawValue>),
+    Cached(Cached),
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Decided {
+    not_cached: bool,
+    invalid: Option<Invalid>,
+    rejection: Option<Rejection>,
+    events: Vec<NewEvent>,
+    effects: Vec<Effect>,
+    #[serde(deserialize_with = "present")]
+    state: Option<Box<RawValue>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Rejection {
+    code: String,
+    detail: String,
+    fields: Value,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Erasure {
+    refusal: Option<String>,
+    effects: Vec<Effect>,
+}
+
+impl Scripted {
+    /// Checks a command as far as that needs no engine.
+    fn check_here(&self, command: &Command) -> Result<(), Failure> {
+        let name = &command.name;
+        if !self.has_command(name) {
+            let detail = format!("`{}` has no command `{name}`", self.name());
+            return Err(Failure::new(FailureKind::UnknownCommand, detail));
+        }
+        self.0
+            .commands
+            .check(name, &command.value)
+            .map_err(malformed)
+    }
+
+    /// Also returns where the next state is, if the reply has none.
+    fn call(
+        &self,
+        state: &State,
+        command: &Command,
+        context: &Context<'_>,
+    ) -> Result<(Decided, Cached), ScriptError> {
+        let (code, context) = (&self.0.code, ScriptContext::from(context));
+        let next = Keep {
+            token: next_token(),
+            bytes: state.known_bytes(),
+        };
+        // In development, each command is repeated in a fresh context, which has no cache.
+        let keep = Some(next).filter(|it| it.bytes >= LARGE_STATE_BYTES && !code.is_development);
+        let send = |state: Option<&RawValue>, cached: Option<Cached>| {
+            let request = Request::Decide {
+                r#type: self.name(),
+                state,
+                token: cached.map(|it| it.token),
+                keep,
+                command: &command.name,
+                body: &command.body,
+                context: &context,
+            };
+            let (decided, engine): (Decided, _) =
+                request.send_to(&*code.script, cached.map(|it| it.engine))?;
+            Ok((
+                decided,
+                Cached {
+                    engine,
+                    token: next.token,
+                },
+            ))
+        };
+        if let Some(cached) = state.cached() {
+            let reply = send(None, Some(cached))?;
+            if !reply.0.not_cached {
+                return Ok(reply);
+            }
+            state.forget_engine();
+        }
+        send(Some(&*self.json(state)?), None)
+    }
+
+    /// The inner error is a rejection.
+    fn try_decide(
+        &self,
+        state: &State,
+        command: &Command,
+        context: &Context<'_>,
+    ) -> Result<Result<Decision, Answer>, Failure> {
+        self.check_here(command)?;
+        let (decided, cached) = self.call(state, command, context)?;
+        if let Some(invalid) = decided.invalid {
+            return Err(malformed(invalid.into()));
+        }
+        let violation = |what: &str, name: &str, Mismatch { pointer, detail }| {
+            let (module, kind) = (&self.0.code.name, self.name());
+            let place = if pointer.is_empty() {
+                String::new()
+            } else {
+                format!(" at {pointer}")
+            };
+            Failure::module_failed(format!(
+                "{module}.js: the {what} `{name}`{place}: {detail} (in `decide` of {kind}.{})",
+                command.name
+            ))
+        };
+        if let Some(Rejection {
+            code,
+            detail,
+            fields,
+        }) = decided.rejection
+        {
+            let checked = self.0.rejections.check(&code, &fields);
+            checked.map_err(|mismatch| violation("rejection", &code, mismatch))?;
+            let Value::Object(fields) = fields else {
+                return Err(Failure::module_failed(
+                    "a rejection's fields must be an object",
+                ));
+            };
+            return Ok(Err(Answer::Rejected {
+                code,
+                detail,
+                fields,
+            }));
+        }
+        for NewEvent { r#type: name, data } in &decided.events {
+            let checked = self.0.events.check_json(name, data);
+            checked.map_err(|mismatch| violation("event", name, mismatch))?;
+        }
+        let effects = effects::stored(self.name(), context.aggregate_id, decided.effects);
+        Ok(Ok(Decision {
+            events: decided
+                .events
+                .into_iter()
+                .map(|it| self.event(it))
+                .collect(),
+            effects: effects.map_err(|(_, error)| effects::failure(&error))?,
+            next: decided.state.map_or(Next::Cached(cached), Next::Json),
+        }))
+    }
+
+    fn call_erase(&self, state: &State, context: &Context<'_>) -> Result<Erasure, ScriptError> {
+        let (state, context) = (self.json(state)?, ScriptContext::from(context));
+        Request::Erase {
+            r#type: self.name(),
+            state: &state,
+            context: &context,
+        }
+        .send(&*self.0.code.script)
+    }
+}
+
+impl Decider for Scripted {
+    type Command = Command;
+    type Decision = Decision;
+
+    const IS_MODULE: bool = true;
+
+    fn resolve(&self, types: &TypeRegistry) -> Self {
+        types.scripted(self.name()).unwrap_or(self).clone()
+    }
+
+    fn is_outdated(&self, types: &TypeRegistry) -> bool {
+        let current = types.scripted(self.name());
+        current.is_some_and(|current| current.0.code.revision != self.0.code.revision)
+    }
+
+    fn has_command(&self, name: &str) -> bool {
+        self.manifest().command(name).is_some()
+    }
+
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<Command, Failure> {
+        let value = read_object(body).map_err(malformed)?;
+        // The client's own text, because parsing and writing may change the last digit of a float.
+        let body = serde_json::from_slice(&variant::as_utf8(body));
+        let body =
+            body.map_err(|error| Failure::new(FailureKind::MalformedBody, error.to_string()))?;
+        Ok(Command {
+            name: name.to_owned(),
+            body,
+            value,
+        })
+    }
+
+    fn check_command(&self, command: &Command) -> Result<(), Failure> {
+        self.check_here(command)?;
+        if self.0.commands.is_checked_here(&command.name) {
+            return Ok(());
+        }
+        let checked = self.check("commands", &command.name, &command.body)?;
+        checked
+            .invalid
+            .map_or(Ok(()), |invalid| Err(malformed(invalid.into())))
+    }
+
+    fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {
+        // They are always enforced, in `decide`.
+        CommandSchemas::of_documents(self.name(), [])
+    }
+
+    fn decide(
+        &self,
+        state: &State,
+        command: Command,
+        context: &Context<'_>,
+    ) -> Result<Decision, Refused> {
+        let decided = self.try_decide(state, &command, context);
+        let decided = decided.unwrap_or_else(|failure| Err(Answer::Failed(failure)));
+        decided.map_err(|answer| Refused::Answer(Box::new(answer)))
+    }
+
+    fn apply(&self, state: &mut State, decision: Decision, _: &Context<'_>) -> Declared {
+        match decision.next {
+            Next::Json(json) => state.replace(json.into()),
+            Next::Cached(cached) => state.advance(decision.events, cached),
+        }
+        Ok(decision.effects)
+    }
+
+    fn erase(&self, state: &State, context: &Context<'_>) -> Result<Declared, Cow<'static, str>> {
+        if !self.manifest().is_erasable {
+            return Err(NOT_ERASABLE.into());
+        }
+        match self.call_erase(state, context) {
+            Ok(Erasure {
+                refusal: Some(refusal),
+                ..
+            }) => Err(refusal.into()),
+            Ok(Erasure { effects, .. }) if effects.iter().any(Effect::is_timer) => {
+                Ok(Err((0, EffectError::TimerAfterErasure)))
+            }
+            Ok(Erasure { effects, .. }) => {
+                Ok(effects::stored(self.name(), context.aggregate_id, effects))
+            }
+            Err(error) => Ok(Err((0, EffectError::Module(error.to_string())))),
+        }
+    }
+
+    fn guard(&self, _: &Guard<'_>) -> Result<(), GuardError> {
+        Ok(())
+    }
+}

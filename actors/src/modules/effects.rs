@@ -1,0 +1,235 @@
+//! Turns the effects that a module declares into stored ones, and checks what a compiler checks in Rust.
+
+use serde::Deserialize;
+
+use crate::api::effects::claims::{self, Claim, ClaimCommand};
+use crate::api::effects::{self, EffectError, MAX_TIMER_NAME_BYTES};
+use crate::api::names::{InvalidId, StreamName};
+use crate::api::request::{Failure, FailureKind};
+use crate::format::effects::{Action, Delivery, Fill, JsonCommand, Reply, StoredEffect, Timer};
+use crate::format::erasure::{ERASE_COMMAND, ERASE_TIMER};
+use crate::format::variant::brief;
+use crate::runtime::types::TypeRegistry;
+use crate::runtime::types::decider::Declared;
+
+/// As `modules/engine/runtime/effects.js` writes it. Times are epoch milliseconds.
+#[derive(Debug, Deserialize)]
+pub(super) struct Effect {
+    event: u32,
+    action: Declaration,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Declaration {
+    Timer {
+        name: String,
+        at: i64,
+        command: JsonCommand,
+    },
+    Cancel {
+        name: String,
+    },
+    Send {
+        r#type: String,
+        id: String,
+        command: JsonCommand,
+        done: Option<Response>,
+        rejected: Option<Response>,
+    },
+    Claim {
+        namespace: String,
+        value: String,
+        done: Option<Response>,
+        rejected: Option<Response>,
+    },
+    Release {
+        namespace: String,
+        value: String,
+    },
+    Erase {
+        r#type: String,
+        id: String,
+        done: Option<Response>,
+        rejected: Option<Response>,
+    },
+    EraseAt {
+        at: Option<i64>,
+    },
+}
+
+#[derive(Debug, Deserialize)]
+struct Response {
+    command: JsonCommand,
+    field: Option<String>,
+}
+
+impl From<Response> for Reply {
+    fn from(Response { command, field }: Response) -> Self {
+        Self {
+            command,
+            fill: field.map_or(Fill::Nothing, Fill::Code),
+        }
+    }
+}
+
+impl Effect {
+    pub(super) fn is_timer(&self) -> bool {
+        matches!(
+            self.action,
+            Declaration::Timer { .. } | Declaration::EraseAt { at: Some(_) }
+        )
+    }
+}
+
+/// The effects of the aggregate with this type and id.
+pub(super) fn stored(aggregate_type: &str, id: &str, effects: Vec<Effect>) -> Declared {
+    let stored = |Effect { event, action }| match action_of(aggregate_type, id, action) {
+        Ok(action) => Ok(StoredEffect { event, action }),
+        Err(error) => Err((event, error)),
+    };
+    effects.into_iter().map(stored).collect()
+}
+
+fn action_of(own_type: &str, own_id: &str, declared: Declaration) -> Result<Action, EffectError> {
+    let owner = || format!("{own_type}/{own_id}");
+    let erasure = || JsonCommand {
+        name: ERASE_COMMAND.to_owned(),
+        body: "{}".to_owned(),
+    };
+    let timer = |name, at: i64, command| {
+        let timer = Some(Timer {
+            name,
+            due_us: at.saturating_mul(1000),
+        });
+        Ok(Delivery {
+            timer,
+            ..Delivery::new(target(own_type, own_id)?, command)
+        })
+    };
+    let (delivery, done, rejected): (Delivery, Option<Response>, Option<Response>) = match declared
+    {
+        Declaration::Cancel { name } => return Ok(Action::Cancel(timer_name(name)?)),
+        Declaration::EraseAt { at: None } => return Ok(Action::Cancel(ERASE_TIMER.to_owned())),
+        Declaration::Timer { name, at, command } => {
+            (timer(timer_name(name)?, at, command)?, None, None)
+        }
+        Declaration::EraseAt { at: Some(at) } => {
+            (timer(ERASE_TIMER.to_owned(), at, erasure())?, None, None)
+        }
+        Declaration::Send {
+            r#type,
+            id,
+            command,
+            done,
+            rejected,
+        } => (
+            Delivery::new(target(&r#type, &id)?, command),
+            done,
+            rejected,
+        ),
+        Declaration::Erase {
+            r#type,
+            id,
+            done,
+            rejected,
+        } => (
+            Delivery::new(target(&r#type, &id)?, erasure()),
+            done,
+            rejected,
+        ),
+        Declaration::Claim {
+            namespace,
+            value,
+            done,
+            rejected,
+        } => {
+            let (id, command) = (
+                claims::id(&namespace, &value),
+                ClaimCommand::Claim { owner: owner() },
+            );
+            (effects::delivery::<Claim>(&id, &command)?, done, rejected)
+        }
+        Declaration::Release { namespace, value } => {
+            let (id, command) = (
+                claims::id(&namespace, &value),
+                ClaimCommand::Release { owner: owner() },
+            );
+            (effects::delivery::<Claim>(&id, &command)?, None, None)
+        }
+    };
+    let (done, rejected) = (done.map(Reply::from), rejected.map(Reply::from));
+    Ok(Action::Deliver(Box::new(Delivery {
+        done,
+        rejected,
+        ..delivery
+    })))
+}
+
+/// The node's own types are no targets.
+fn target(aggregate_type: &str, id: &str) -> Result<StreamName, EffectError> {
+    let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    if aggregate_type.is_empty()
+        || aggregate_type.starts_with('_')
+        || !aggregate_type.bytes().all(in_name)
+    {
+        return Err(EffectError::UnknownTarget(brief(aggregate_type.to_owned())));
+    }
+    StreamName::new(aggregate_type, id).map_err(|_| {
+        let aggregate_type = brief(aggregate_type.to_owned());
+        EffectError::Module(format!(
+            "the id of the target `{aggregate_type}` is invalid: {InvalidId}"
+        ))
+    })
+}
+
+fn timer_name(name: String) -> Result<String, EffectError> {
+    let is_valid = (1..=MAX_TIMER_NAME_BYTES).contains(&name.len()) && name != ERASE_TIMER;
+    is_valid.then_some(name).ok_or(EffectError::TimerName)
+}
+
+/// What a module's client hears of a mistake in an effect.
+pub(super) fn failure(error: &EffectError) -> Failure {
+    Failure::module_failed(format!("an effect is invalid: {error}"))
+}
+
+/// The effects of a module's aggregate, if their targets will take their commands and it will take the replies.
+pub(crate) fn check_targets(
+    types: &TypeRegistry,
+    source: &StreamName,
+    effects: Declared,
+) -> Result<Vec<StoredEffect>, Failure> {
+    let effects = effects.map_err(|(_, error)| failure(&error))?;
+    // `filled` is the field that gets a rejection's code, of which its schema may allow only some.
+    let check = |kind: &str, JsonCommand { name, body }: &JsonCommand, filled: Option<&str>| {
+        let Err(refused) = types.check_command(kind, name, body.as_bytes(), true) else {
+            return Ok(());
+        };
+        let place = match (refused.kind, refused.pointer.as_deref().unwrap_or_default()) {
+            (FailureKind::MalformedBody | FailureKind::UnknownCommand, "") => String::new(),
+            (FailureKind::MalformedBody, pointer) if pointer.get(1..) == filled => return Ok(()),
+            (FailureKind::MalformedBody, pointer) => format!(" at {pointer}"),
+            _ => return Err(refused),
+        };
+        let reason = format!(
+            "`{}` for `{kind}`{place}: {}",
+            brief(name.clone()),
+            refused.detail
+        );
+        Err(failure(&EffectError::Module(reason)))
+    };
+    for effect in &effects {
+        let Action::Deliver(delivery) = &effect.action else {
+            continue;
+        };
+        check(delivery.target.aggregate_type(), &delivery.command, None)?;
+        for reply in delivery.done.iter().chain(&delivery.rejected) {
+            let filled = match &reply.fill {
+                Fill::Code(field) | Fill::Outcome(field) => Some(field.as_str()),
+                Fill::Nothing => None,
+            };
+            check(source.aggregate_type(), &reply.filled("rejected"), filled)?;
+        }
+    }
+    Ok(effects)
+}

@@ -1,0 +1,196 @@
+//! What a module declares, as `modules/engine/runtime/manifest.js` describes it.
+//!
+//! A manifest is stored beside its source, so that every node builds the same types without running any code.
+//! It is a stored form: a field that is added needs a default.
+
+#![expect(
+    missing_docs,
+    reason = "the fields are those of a module, which the manual describes"
+)]
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Debug, Default, Deserialize)]
+#[non_exhaustive]
+pub struct Manifest {
+    pub description: String,
+    pub aggregates: Vec<AggregateManifest>,
+    pub views: Vec<ViewManifest>,
+    pub publications: Vec<PublicationManifest>,
+    /// Versions of other modules' events that its handlers are ready for.
+    pub accepts: Vec<AcceptedType>,
+}
+
+impl Manifest {
+    #[must_use]
+    pub fn aggregate(&self, name: &str) -> Option<&AggregateManifest> {
+        self.aggregates.iter().find(|it| it.name == name)
+    }
+
+    /// Its views and publications, each with the word for its kind.
+    pub fn readers(&self) -> impl Iterator<Item = (&'static str, &Reader)> {
+        let views = self.views.iter().map(|it| ("view", &it.reader));
+        views.chain(
+            self.publications
+                .iter()
+                .map(|it| ("publication", &it.reader)),
+        )
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct AggregateManifest {
+    pub name: String,
+    pub description: String,
+    /// As JSON.
+    pub initial: String,
+    pub state: Value,
+    pub state_version: u16,
+    pub justifications: Vec<JustificationManifest>,
+    pub rejections: Vec<Variant>,
+    pub commands: Vec<Variant>,
+    pub events: Vec<Variant>,
+    pub is_erasable: bool,
+    /// The module's own views of it.
+    pub views: Vec<String>,
+}
+
+impl AggregateManifest {
+    #[must_use]
+    pub fn command(&self, name: &str) -> Option<&Variant> {
+        self.commands.iter().find(|it| it.name == name)
+    }
+
+    #[must_use]
+    pub fn event(&self, name: &str) -> Option<&Variant> {
+        self.events.iter().find(|it| it.name == name)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct JustificationManifest {
+    pub name: String,
+    pub description: String,
+    pub per_second: u32,
+}
+
+/// A command, an event or a rejection.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Variant {
+    pub name: String,
+    pub description: String,
+    pub schema: Value,
+    /// The engine validates it, and `schema` only documents.
+    pub is_standard: bool,
+    #[serde(default = "first_version")]
+    pub version: u16,
+    #[serde(default)]
+    pub is_internal: bool,
+    #[serde(default)]
+    pub is_retired: bool,
+}
+
+fn first_version() -> u16 {
+    1
+}
+
+/// What views and publications have in common.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Reader {
+    pub name: String,
+    pub description: String,
+    pub version: u16,
+    pub sources: Vec<Source>,
+    /// Of its handlers' own text, without the functions that they call.
+    pub code_hash: u32,
+}
+
+impl Reader {
+    pub(super) fn source(&self, aggregate_type: &str) -> Option<&Source> {
+        self.sources.iter().find(|it| it.name == aggregate_type)
+    }
+}
+
+/// An aggregate type that a reader has handlers for.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Source {
+    pub name: String,
+    pub events: Vec<String>,
+    pub handles_erasure: bool,
+}
+
+impl Source {
+    pub(super) fn handles(&self, event: &str) -> bool {
+        self.events.iter().any(|it| it == event)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct ViewManifest {
+    #[serde(flatten)]
+    pub reader: Reader,
+    pub key: String,
+    pub columns: Vec<ColumnManifest>,
+    pub indexes: Vec<Vec<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ColumnManifest {
+    pub name: String,
+    #[serde(rename = "type")]
+    pub column_type: DeclaredType,
+    pub is_nullable: bool,
+    pub is_hidden: bool,
+    pub is_searchable: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum DeclaredType {
+    Text,
+    Integer,
+    Boolean,
+    Time,
+    Float,
+    List,
+    Json,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PublicationManifest {
+    #[serde(flatten)]
+    pub reader: Reader,
+    pub events: Vec<Variant>,
+    pub with_state: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct AcceptedType {
+    pub name: String,
+    pub events: Vec<AcceptedEvent>,
+}
+
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct AcceptedEvent {
+    pub name: String,
+    pub version: u16,
+}

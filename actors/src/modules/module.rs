@@ -1,0 +1,205 @@
+//! One version of a module, prepared to be part of revisions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::manifest::{AggregateManifest, JustificationManifest, Manifest, Variant};
+use super::names::intern;
+use super::readers::publication::PublicationCode;
+use super::readers::view::ViewCode;
+use super::request::Script;
+use super::rules::Scripted;
+use crate::api::aggregate::Justification;
+use crate::api::projection::ProjectionError;
+use crate::format::variant::{self, Mismatch};
+use crate::replay::builds::Builds;
+use crate::runtime::types::{
+    CommandSchemas, DeployedType, PROBLEM_FIELDS, SchemaError, TypeDescription, VariantDescription,
+};
+
+/// A version of a module, as a revision makes it active.
+#[derive(Debug)]
+pub struct Activation {
+    /// The module's name.
+    pub name: String,
+    /// Its version, after those that led up to it and were not rolled back.
+    pub lineage: Vec<u64>,
+    /// The revision that activates it. Its events carry this number.
+    pub revision: u64,
+    /// What it declares.
+    pub manifest: Arc<Manifest>,
+    /// Its code.
+    pub script: Arc<dyn Script>,
+    /// The version under which each view is built.
+    pub view_versions: BTreeMap<String, u32>,
+    /// Whether no state of another version is trusted, and each command may be repeated.
+    pub is_development: bool,
+}
+
+/// What the parts of a module share.
+#[derive(Debug)]
+pub(super) struct Code {
+    pub(super) name: String,
+    pub(super) version: u64,
+    /// Decides which snapshots are used, as for the builds of a Rust program.
+    pub(super) lineage: Builds,
+    pub(super) revision: u64,
+    pub(super) manifest: Arc<Manifest>,
+    pub(super) script: Arc<dyn Script>,
+    pub(super) is_development: bool,
+}
+
+/// A module declares something that cannot be served.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidModule {
+    /// A JSON Schema does not compile.
+    #[error("a schema of `{}` is invalid: {}", .0.aggregate_type, .0.reason)]
+    Schema(#[from] SchemaError),
+    /// A view's table is invalid.
+    #[error(transparent)]
+    View(#[from] ProjectionError),
+    /// A field of a rejection would not reach the client.
+    #[error("the rejection `{0}` has a field `{1}`, which is reserved in problem responses")]
+    TakenField(String, &'static str),
+    /// The manifest is not of the engine.
+    #[error("the module's description cannot be read: {0}")]
+    Json(#[from] serde_json::Error),
+}
+
+/// The types, views and publications of one version of a module.
+#[derive(Debug)]
+pub struct Module {
+    pub(super) code: Arc<Code>,
+    pub(super) types: Vec<DeployedType>,
+    pub(super) views: Vec<Arc<ViewCode>>,
+    pub(super) publications: Vec<Arc<PublicationCode>>,
+}
+
+impl Module {
+    /// Compiles its schemas and checks its tables. It runs none of the module's code.
+    ///
+    /// # Errors
+    /// See [`InvalidModule`].
+    pub fn new(activation: Activation) -> Result<Self, InvalidModule> {
+        let Activation {
+            name,
+            lineage,
+            revision,
+            manifest,
+            script,
+            view_versions,
+            is_development,
+        } = activation;
+        let version = lineage.last().copied().unwrap_or(1);
+        let lineage = Builds::after(&lineage, version);
+        let code = Arc::new(Code {
+            name,
+            version,
+            lineage,
+            revision,
+            manifest,
+            script,
+            is_development,
+        });
+        let manifest = &code.manifest;
+        let types = (manifest.aggregates.iter().enumerate()).map(|(index, it)| {
+            Ok(DeployedType::new(
+                describe(it)?,
+                Scripted::new(&code, index)?,
+            ))
+        });
+        let views = manifest.views.iter().enumerate().map(|(index, view)| {
+            let version = view_versions.get(&view.reader.name).copied();
+            ViewCode::new(&code, index, version.unwrap_or(view.reader.version.into())).map(Arc::new)
+        });
+        let publications = (0..manifest.publications.len())
+            .map(|index| PublicationCode::new(&code, index).map(Arc::new));
+        Ok(Self {
+            types: types.collect::<Result<_, InvalidModule>>()?,
+            views: views.collect::<Result<_, _>>()?,
+            publications: publications.collect::<Result<_, _>>()?,
+            code,
+        })
+    }
+
+    /// What it declares.
+    #[must_use]
+    pub fn manifest(&self) -> &Manifest {
+        &self.code.manifest
+    }
+
+    /// The revision that activated it.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.code.revision
+    }
+}
+
+fn describe(aggregate: &AggregateManifest) -> Result<TypeDescription, InvalidModule> {
+    for Variant { name, schema, .. } in &aggregate.rejections {
+        let is_declared = |field: &&str| schema["properties"].get(field).is_some();
+        if let Some(field) = PROBLEM_FIELDS.into_iter().find(is_declared) {
+            return Err(InvalidModule::TakenField(name.clone(), field));
+        }
+    }
+    let justification = |it: &JustificationManifest| Justification {
+        name: intern(&it.name),
+        description: intern(&it.description),
+        rate_limit_per_second: it.per_second,
+    };
+    Ok(TypeDescription {
+        name: intern(&aggregate.name),
+        description: intern(&aggregate.description),
+        commands: describe_variants(&aggregate.commands),
+        events: describe_variants(&aggregate.events),
+        rejections: describe_variants(&aggregate.rejections),
+        state: aggregate.state.clone(),
+        justifications: aggregate.justifications.iter().map(justification).collect(),
+        views: aggregate.views.iter().map(|name| intern(name)).collect(),
+    })
+}
+
+/// Those that clients can send or see.
+pub(super) fn describe_variants(variants: &[Variant]) -> Vec<VariantDescription> {
+    let public = variants
+        .iter()
+        .filter(|it| !it.is_internal && !it.is_retired);
+    let describe = |it: &Variant| VariantDescription {
+        name: it.name.clone(),
+        description: it.description.clone(),
+        schema: it.schema.clone(),
+        version: it.version,
+    };
+    public.map(describe).collect()
+}
+
+/// The JSON Schemas of some commands, events or rejections. Those with a Standard Schema are not among them.
+#[derive(Debug)]
+pub(super) struct VariantSchemas(CommandSchemas);
+
+impl VariantSchemas {
+    pub(super) fn compile(owner: &'static str, variants: &[Variant]) -> Result<Self, SchemaError> {
+        let plain = variants.iter().filter(|it| !it.is_standard);
+        let documents = plain.map(|it| (it.name.clone(), it.schema.clone()));
+        CommandSchemas::of_documents(owner, documents).map(Self)
+    }
+
+    pub(super) fn is_checked_here(&self, name: &str) -> bool {
+        self.0.has(name)
+    }
+
+    pub(super) fn check(&self, name: &str, value: &Value) -> Result<(), Mismatch> {
+        self.0.check_value(name, value)
+    }
+
+    pub(super) fn check_json(&self, name: &str, json: &RawValue) -> Result<(), Mismatch> {
+        match self.is_checked_here(name) {
+            true => self.check(name, &variant::parse_object(json.get().as_bytes())?),
+            false => Ok(()),
+        }
+    }
+}

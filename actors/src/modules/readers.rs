@@ -1,0 +1,27 @@
+//! The views and publications of modules. Both read the events of any type, Rust's included, as JSON.
+
+pub(super) mod publication;
+mod rows;
+pub(super) mod view;
+
+use serde_json::value::RawValue;
+
+use super::request::ScriptError;
+use super::rules::inexact;
+
+/// The digits of 2^53.
+const INEXACT_DIGITS: usize = 16;
+
+/// Fails for JSON with an integer that JavaScript would round, as a type in Rust may have written.
+fn check_exact(json: &RawValue) -> Result<(), ScriptError> {
+    let mut runs = json.get().split(|it: char| !it.is_ascii_digit());
+    if runs.all(|digits| digits.len() < INEXACT_DIGITS) {
+        return Ok(());
+    }
+    let value = serde_json::from_str(json.get()).map_err(ScriptError::failed)?;
+    inexact(&value).map_or(Ok(()), |pointer| {
+        Err(ScriptError::failed(format!(
+            "the number at {pointer} is beyond ±2^53, so a module cannot read it exactly"
+        )))
+    })
+}

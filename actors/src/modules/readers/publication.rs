@@ -1,0 +1,201 @@
+//! Runs the mappings of a module's publication.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::check_exact;
+use crate::api::names::ShardId;
+use crate::api::projection::EventMeta;
+use crate::api::publication::{AnyState, tombstone_meta};
+use crate::format::record::Record;
+use crate::modules::manifest::PublicationManifest;
+use crate::modules::module::{Code, InvalidModule, VariantSchemas, describe_variants};
+use crate::modules::names::intern;
+use crate::modules::request::{EventRef, NewEvent, Request, ScriptError, ScriptMeta};
+use crate::replay::fold::LoadError;
+use crate::replay::ports::{BoxFuture, Journal};
+use crate::runtime::publications::{
+    JsonMapping, PublicEvent, PublicationDefinition, TombstoneMapping, UnmappedEvent,
+};
+use crate::runtime::types::{ErasedType, TypeRegistry};
+
+/// One publication of one version of a module.
+#[derive(Debug)]
+pub(in crate::modules) struct PublicationCode {
+    code: Arc<Code>,
+    index: usize,
+    schemas: VariantSchemas,
+}
+
+#[derive(Debug, Deserialize)]
+struct Published {
+    event: Option<NewEvent>,
+}
+
+impl PublicationCode {
+    /// Of the publication at this index of the manifest.
+    pub(in crate::modules) fn new(code: &Arc<Code>, index: usize) -> Result<Self, InvalidModule> {
+        let manifest = &code.manifest.publications[index];
+        let schemas = VariantSchemas::compile(intern(&manifest.reader.name), &manifest.events)?;
+        Ok(Self {
+            code: Arc::clone(code),
+            index,
+            schemas,
+        })
+    }
+
+    fn manifest(&self) -> &PublicationManifest {
+        &self.code.manifest.publications[self.index]
+    }
+
+    /// It reads its sources with the code that they have in `types`.
+    pub(in crate::modules) fn definition(
+        self: &Arc<Self>,
+        types: &TypeRegistry,
+    ) -> PublicationDefinition {
+        let PublicationManifest { reader, events, .. } = self.manifest();
+        let (mut mappings, mut tombstones) = (BTreeMap::new(), BTreeMap::new());
+        for source in &reader.sources {
+            let name = intern(&source.name);
+            if let Some(erased) = types.erased(name).filter(|_| !source.events.is_empty()) {
+                let mapping = Mapping {
+                    code: Arc::clone(self),
+                    source: Arc::clone(erased),
+                };
+                mappings.insert(name, Box::new(mapping) as Box<dyn JsonMapping>);
+            }
+            if source.handles_erasure {
+                let code = Arc::clone(self);
+                let mapping = move |shard: ShardId, record: &Record| {
+                    let meta = tombstone_meta(shard, record);
+                    outcome(code.map(None, None, &meta, 0), meta.sequence_number, 0)
+                };
+                tombstones.insert(name, Box::new(mapping) as Box<TombstoneMapping>);
+            }
+        }
+        PublicationDefinition {
+            name: intern(&reader.name),
+            version: reader.version,
+            description: intern(&reader.description),
+            events: describe_variants(events),
+            mappings,
+            tombstones,
+        }
+    }
+
+    /// No event stands for the aggregate's erasure.
+    fn map(
+        &self,
+        event: Option<EventRef<'_>>,
+        state: Option<&RawValue>,
+        meta: &EventMeta<'_>,
+        part: usize,
+    ) -> Result<Option<PublicEvent>, ScriptError> {
+        (event.map(|it| it.data).into_iter().chain(state)).try_for_each(check_exact)?;
+        let publication = &self.manifest().reader.name;
+        let request = Request::Publish {
+            publication,
+            r#type: meta.aggregate_type,
+            event,
+            meta: &ScriptMeta::from(meta),
+            state,
+        };
+        let Published {
+            event: Some(NewEvent { r#type: name, data }),
+        } = request.send(&*self.code.script)?
+        else {
+            return Ok(None);
+        };
+        self.schemas.check_json(&name, &data).map_err(|mismatch| {
+            let (module, pointer, detail) = (&self.code.name, mismatch.pointer, mismatch.detail);
+            ScriptError::failed(format!(
+                "{module}.js: the public event `{name}` at `{pointer}`: {detail}"
+            ))
+        })?;
+        Ok(Some(PublicEvent {
+            event_type: intern(&name),
+            sequence_number: meta.sequence_number,
+            part,
+            data,
+        }))
+    }
+}
+
+fn outcome(
+    mapped: Result<Option<PublicEvent>, ScriptError>,
+    sequence_number: u64,
+    part: usize,
+) -> Option<Result<PublicEvent, UnmappedEvent>> {
+    let unmapped = |error: ScriptError| UnmappedEvent {
+        sequence_number,
+        part,
+        reason: error.to_string(),
+    };
+    mapped.map_err(unmapped).transpose()
+}
+
+struct Mapping {
+    code: Arc<PublicationCode>,
+    source: Arc<dyn ErasedType>,
+}
+
+impl JsonMapping for Mapping {
+    fn publish<'a>(
+        &'a self,
+        journal: &'a dyn Journal,
+        shard: ShardId,
+        record: &'a Record,
+        state: &'a mut Option<AnyState>,
+    ) -> BoxFuture<'a, Result<Vec<Result<PublicEvent, UnmappedEvent>>, LoadError>> {
+        Box::pin(async move {
+            let (manifest, stream, sequence) =
+                (self.code.manifest(), &record.stream, record.first_sequence);
+            let events = self.source.events(shard, record, 0);
+            let events = events.map_err(|reason| LoadError::Fold { sequence, reason })?;
+            let states = match manifest.with_state {
+                true => {
+                    self.source
+                        .states_after(journal, shard, record, state)
+                        .await?
+                }
+                false => Vec::new(),
+            };
+            let source = manifest.reader.source(stream.aggregate_type());
+            let mut published = Vec::new();
+            for (index, event) in events.iter().enumerate() {
+                if !source.is_some_and(|source| source.handles(&event.event_type)) {
+                    continue;
+                }
+                let sequence_number = event.sequence_number;
+                let earlier = events[..index].iter().rev();
+                let part = earlier
+                    .take_while(|it| it.sequence_number == sequence_number)
+                    .count();
+                let meta = EventMeta {
+                    aggregate_type: stream.aggregate_type(),
+                    aggregate_id: stream.id(),
+                    sequence_number,
+                    position: event.position,
+                    time: event.time,
+                    principal: Some(event.principal.as_str()).filter(|name| !name.is_empty()),
+                    occurred_at: event.occurred_at,
+                };
+                let given = Some(EventRef::current(&event.event_type, &event.data));
+                match self
+                    .code
+                    .map(given, states.get(index).map(Box::as_ref), &meta, part)
+                {
+                    // The message is not at fault, so it must not be parked.
+                    Err(error @ ScriptError::Unavailable(_)) => {
+                        return Err(error.into_load_error(|_| sequence));
+                    }
+                    mapped => published.extend(outcome(mapped, sequence_number, part)),
+                }
+            }
+            Ok(published)
+        })
+    }
+}

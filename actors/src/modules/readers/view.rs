@@ -1,0 +1,269 @@
+//! Runs the handlers of a module's view.
+//!
+//! An engine cannot call back. A handler that reads a row which it was not given ends, and runs again with it.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value as Json};
+
+use super::check_exact;
+use super::rows::{self, Layout};
+use crate::api::names::ShardId;
+use crate::api::projection::{
+    Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
+    Rows,
+};
+use crate::format::erasure::ERASED_EVENT;
+use crate::format::record::Record;
+use crate::modules::manifest::ViewManifest;
+use crate::modules::module::{Code, InvalidModule};
+use crate::modules::names::intern;
+use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta};
+use crate::modules::revision::Revisions;
+use crate::replay::history::RecordedEvent;
+
+/// The rows that a handler may read for one event. It runs once for each.
+const MAX_ROWS_READ: usize = 250;
+
+/// One view of one version of a module.
+#[derive(Debug)]
+pub(in crate::modules) struct ViewCode {
+    code: Arc<Code>,
+    index: usize,
+    /// Without handlers.
+    definition: ProjectionDefinition,
+    layout: Layout,
+    /// By type and event: whether the handler has read the row with its aggregate's id. It then gets that at once.
+    reads_own_row: BTreeMap<(&'static str, &'static str), AtomicBool>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Projected {
+    needs: Option<Json>,
+    changes: Vec<Change>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Change {
+    Put(Map<String, Json>),
+    Delete(Json),
+}
+
+impl ViewCode {
+    /// Of the view at this index of the manifest.
+    pub(in crate::modules) fn new(
+        code: &Arc<Code>,
+        index: usize,
+        version: u32,
+    ) -> Result<Self, InvalidModule> {
+        let manifest = &code.manifest.views[index];
+        let reader = &manifest.reader;
+        let (name, description) = (intern(&reader.name), intern(&reader.description));
+        let handlers = reader.sources.iter().flat_map(|source| {
+            (source.events.iter()).map(|event| {
+                (
+                    (intern(&source.name), intern(event)),
+                    AtomicBool::new(false),
+                )
+            })
+        });
+        Ok(Self {
+            code: Arc::clone(code),
+            index,
+            definition: ProjectionDefinition::new(
+                name,
+                version,
+                description,
+                vec![rows::table(manifest)],
+            )?,
+            layout: Layout::new(manifest),
+            reads_own_row: handlers.collect(),
+        })
+    }
+
+    pub(in crate::modules) fn name(&self) -> &'static str {
+        self.definition.name
+    }
+
+    fn manifest(&self) -> &ViewManifest {
+        &self.code.manifest.views[self.index]
+    }
+
+    /// Its handlers use the code of whichever revision is current, so only another version needs a restart.
+    pub(in crate::modules) fn definition(
+        &self,
+        revisions: Weak<Revisions>,
+    ) -> ProjectionDefinition {
+        let handler: Arc<dyn Handler> = Arc::new(ViewHandler {
+            revisions,
+            view: self.name(),
+        });
+        let sources = self.manifest().reader.sources.iter();
+        let handlers = sources.map(|source| (intern(&source.name), Arc::clone(&handler)));
+        self.definition.clone().with_handlers(handlers.collect())
+    }
+
+    /// No event stands for the aggregate's erasure.
+    fn run(
+        &self,
+        event: Option<EventRef<'_>>,
+        meta: &EventMeta<'_>,
+        rows: &mut Rows<'_>,
+    ) -> Handled {
+        let (view, kind) = (self.name(), meta.aggregate_type);
+        let is_handler = |key: &(&str, &str)| event.is_some_and(|it| *key == (kind, it.r#type));
+        let reads_own_row = self
+            .reads_own_row
+            .iter()
+            .find_map(|(key, it)| is_handler(key).then_some(it));
+        let own_key = Json::from(meta.aggregate_id);
+        let mut needed = reads_own_row
+            .filter(|it| it.load(Ordering::Relaxed))
+            .map(|_| own_key.clone());
+        let (meta, mut known) = (ScriptMeta::from(meta), Vec::new());
+        let changes = loop {
+            if let Some(key) = needed.take() {
+                if known.len() >= MAX_ROWS_READ {
+                    let reason =
+                        format!("a handler reads more than {MAX_ROWS_READ} rows for one event");
+                    return Err(HandlerError::refused(reason));
+                }
+                let stored_key = self.layout.key(&key)?;
+                if let Some(flag) = reads_own_row.filter(|_| key == own_key) {
+                    flag.store(true, Ordering::Relaxed);
+                }
+                let row = rows.get(view, stored_key)?;
+                known.push((
+                    key,
+                    row.map_or(Ok(Json::Null), |row| self.layout.json(&row))?,
+                ));
+            }
+            let request = Request::Project {
+                view,
+                r#type: kind,
+                event,
+                meta: &meta,
+                rows: &known,
+            };
+            match request.send(&*self.code.script).map_err(refused)? {
+                Projected {
+                    needs: None,
+                    changes,
+                } => break changes,
+                Projected { needs, .. } => needed = needs,
+            }
+        };
+        changes.iter().try_for_each(|change| match change {
+            Change::Put(fields) => rows.put(view, self.layout.row(fields)?),
+            Change::Delete(key) => rows.delete(view, self.layout.key(key)?),
+        })
+    }
+}
+
+fn refused(error: ScriptError) -> HandlerError {
+    HandlerError::refused(error.to_string())
+}
+
+#[derive(Debug)]
+struct ViewHandler {
+    revisions: Weak<Revisions>,
+    view: &'static str,
+}
+
+impl Handler for ViewHandler {
+    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
+        let revisions = self.revisions.upgrade();
+        let current = revisions.as_deref().and_then(Revisions::current);
+        let kind = record.stream.aggregate_type();
+        // A view is stopped before a revision without it, or with other sources, is installed.
+        let found = current.and_then(|it| Some((&it.types, it.views.get(self.view)?)));
+        let events = found.ok_or_else(|| "the view is no longer deployed".to_owned());
+        let events = events.and_then(|(types, code)| Ok((code, types.events(shard, record)?)));
+        let (code, mut events) = match events {
+            Ok(found) => found,
+            Err(reason) => {
+                let sequence = record.first_sequence.max(from);
+                return out.push(DecodedEvent::new(
+                    shard,
+                    record,
+                    sequence,
+                    Origin::default(),
+                    Err(reason),
+                ));
+            }
+        };
+        let source = code.manifest().reader.source(kind);
+        events.retain(|it| {
+            it.sequence_number >= from
+                && source.is_some_and(|source| source.handles(&it.event_type))
+        });
+        let mut events = events.into_iter().peekable();
+        while let Some(first) = events.next() {
+            let (sequence, origin) = (
+                first.sequence_number,
+                Origin::new(&first.principal, first.occurred_at),
+            );
+            let rest = std::iter::from_fn(|| events.next_if(|it| it.sequence_number == sequence));
+            let part = |event: RecordedEvent| (intern(&event.event_type), event.data);
+            let parts = std::iter::once(first).chain(rest).map(part).collect();
+            let body: Box<dyn Body> = Box::new(ViewEvent {
+                code: Arc::clone(code),
+                parts,
+            });
+            out.push(DecodedEvent::new(shard, record, sequence, origin, Ok(body)));
+        }
+    }
+
+    fn only(&self) -> Option<&[&'static str]> {
+        None
+    }
+
+    fn erasure(&self, aggregate_type: &str) -> Option<Box<dyn Body>> {
+        let code = Arc::clone(self.revisions.upgrade()?.current()?.views.get(self.view)?);
+        let is_handled = code
+            .manifest()
+            .reader
+            .source(aggregate_type)?
+            .handles_erasure;
+        is_handled.then(|| {
+            Box::new(ViewEvent {
+                code,
+                parts: Vec::new(),
+            }) as Box<dyn Body>
+        })
+    }
+}
+
+/// What one stored event is today. Without parts, it is an erasure.
+#[derive(Debug)]
+struct ViewEvent {
+    code: Arc<ViewCode>,
+    parts: Vec<(&'static str, Box<RawValue>)>,
+}
+
+impl Body for ViewEvent {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        if self.is_erasure() {
+            return self.code.run(None, meta, rows);
+        }
+        self.parts.iter().try_for_each(|(name, data)| {
+            check_exact(data).map_err(refused)?;
+            self.code
+                .run(Some(EventRef::current(name, data)), meta, rows)
+        })
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        Some(self.parts.first().map_or(ERASED_EVENT, |(name, _)| name))
+    }
+
+    fn is_erasure(&self) -> bool {
+        self.parts.is_empty()
+    }
+}

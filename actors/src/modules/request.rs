@@ -1,0 +1,252 @@
+//! The port to a module's code, and the requests that `modules/engine/runtime/main.js` answers.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::api::aggregate::Context;
+use crate::api::projection::EventMeta;
+use crate::api::request::{Failure, FailureKind};
+use crate::replay::fold::{LoadError, Postponed};
+use crate::replay::ports::JournalError;
+
+/// One version of a module's code.
+pub trait Script: Debug + Send + Sync {
+    /// Returns the reply's JSON, and the engine that made it. It may block.
+    ///
+    /// # Errors
+    /// See [`ScriptError`].
+    fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError>;
+}
+
+/// A request to a [`Script`].
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct ScriptCall<'a> {
+    /// Its JSON.
+    pub input: &'a str,
+    /// The engine that has its state cached.
+    pub engine: Option<usize>,
+    /// It folds many events, and may take longer.
+    pub is_long: bool,
+    /// A client waits for it, so it may be refused under overload.
+    pub is_command: bool,
+}
+
+/// Why a call has no reply.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum ScriptError {
+    /// The code has thrown, exceeded a limit or broken its contract.
+    #[error("{detail}")]
+    Failed {
+        /// What happened, and where.
+        detail: String,
+        /// Of a fold: the index of the event.
+        step: usize,
+    },
+    /// The code was not run. A later attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl ScriptError {
+    pub(super) fn failed(detail: impl ToString) -> Self {
+        let detail = detail.to_string();
+        Self::Failed { detail, step: 0 }
+    }
+
+    /// `sequence_of` gives the sequence number of the event at an index.
+    pub(super) fn into_load_error(self, sequence_of: impl FnOnce(usize) -> u64) -> LoadError {
+        match self {
+            Self::Failed { detail, step } => LoadError::Fold {
+                sequence: sequence_of(step),
+                reason: detail,
+            },
+            Self::Unavailable(reason) => JournalError::Io(Arc::new(Postponed(reason))).into(),
+        }
+    }
+}
+
+impl From<ScriptError> for Failure {
+    fn from(error: ScriptError) -> Self {
+        match error {
+            ScriptError::Failed { detail, .. } => Self::module_failed(detail),
+            ScriptError::Unavailable(reason) => Self::new(FailureKind::Overloaded, reason),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "op", rename_all = "lowercase")]
+pub(super) enum Request<'a> {
+    /// It has either the state or its token. With `keep`, the next state stays in the engine.
+    Decide {
+        r#type: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        state: Option<&'a RawValue>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        keep: Option<Keep>,
+        command: &'a str,
+        body: &'a RawValue,
+        context: &'a ScriptContext<'a>,
+    },
+    Cached {
+        token: u64,
+    },
+    Fold {
+        r#type: &'a str,
+        state: &'a RawValue,
+        events: &'a [EventRef<'a>],
+        reconsiders: bool,
+    },
+    Erase {
+        r#type: &'a str,
+        state: &'a RawValue,
+        context: &'a ScriptContext<'a>,
+    },
+    Upcast {
+        r#type: &'a str,
+        event: EventRef<'a>,
+    },
+    Check {
+        r#type: &'a str,
+        /// `commands` or `events`.
+        kind: &'a str,
+        name: &'a str,
+        data: &'a RawValue,
+    },
+    /// No event stands for the aggregate's erasure, here and in `Publish`.
+    Project {
+        view: &'a str,
+        r#type: &'a str,
+        event: Option<EventRef<'a>>,
+        meta: &'a ScriptMeta<'a>,
+        rows: &'a [(serde_json::Value, serde_json::Value)],
+    },
+    Publish {
+        publication: &'a str,
+        r#type: &'a str,
+        event: Option<EventRef<'a>>,
+        meta: &'a ScriptMeta<'a>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        state: Option<&'a RawValue>,
+    },
+}
+
+impl Request<'_> {
+    pub(super) fn send<T: DeserializeOwned>(&self, script: &dyn Script) -> Result<T, ScriptError> {
+        Ok(self.send_to(script, None)?.0)
+    }
+
+    /// Also returns the engine that answered.
+    pub(super) fn send_to<T: DeserializeOwned>(
+        &self,
+        script: &dyn Script,
+        engine: Option<usize>,
+    ) -> Result<(T, usize), ScriptError> {
+        let mut input = Vec::with_capacity(512);
+        serde_json::to_writer(&mut input, self).map_err(ScriptError::failed)?;
+        let (output, engine) = script.call(ScriptCall {
+            input: std::str::from_utf8(&input).map_err(ScriptError::failed)?,
+            engine,
+            is_long: matches!(self, Self::Fold { .. } | Self::Cached { .. }),
+            is_command: matches!(self, Self::Decide { .. }),
+        })?;
+        let unreadable =
+            |error| ScriptError::failed(format!("the module's result cannot be read: {error}"));
+        Ok((serde_json::from_str(&output).map_err(unreadable)?, engine))
+    }
+}
+
+/// How a state is cached.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(super) struct Keep {
+    pub(super) token: u64,
+    /// About the size of its JSON.
+    pub(super) bytes: usize,
+}
+
+/// An event on its way to a module.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(super) struct EventRef<'a> {
+    pub(super) r#type: &'a str,
+    pub(super) data: &'a RawValue,
+    /// `None` for the current one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) version: Option<u16>,
+}
+
+impl<'a> EventRef<'a> {
+    pub(super) fn current(name: &'a str, data: &'a RawValue) -> Self {
+        Self {
+            r#type: name,
+            data,
+            version: None,
+        }
+    }
+}
+
+/// An event that a module has made.
+#[derive(Debug, Deserialize)]
+pub(super) struct NewEvent {
+    pub(super) r#type: String,
+    pub(super) data: Box<RawValue>,
+}
+
+/// How data violates a Standard Schema.
+#[derive(Debug, Deserialize)]
+pub(super) struct Invalid {
+    pub(super) pointer: String,
+    pub(super) detail: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ScriptContext<'a> {
+    id: &'a str,
+    sequence: u64,
+    now: i64,
+    principal: Option<&'a str>,
+    occurred_at: Option<i64>,
+}
+
+impl<'a> From<&Context<'a>> for ScriptContext<'a> {
+    fn from(context: &Context<'a>) -> Self {
+        Self {
+            id: context.aggregate_id,
+            sequence: context.sequence_number,
+            now: context.now.as_millisecond(),
+            principal: context.principal,
+            occurred_at: context.occurred_at.map(Timestamp::as_millisecond),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ScriptMeta<'a> {
+    id: &'a str,
+    sequence: u64,
+    time: i64,
+    principal: Option<&'a str>,
+    occurred_at: Option<i64>,
+}
+
+impl<'a> From<&EventMeta<'a>> for ScriptMeta<'a> {
+    fn from(meta: &EventMeta<'a>) -> Self {
+        Self {
+            id: meta.aggregate_id,
+            sequence: meta.sequence_number,
+            time: meta.time.as_millisecond(),
+            principal: meta.principal,
+            occurred_at: meta.occurred_at.map(Timestamp::as_millisecond),
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! The revisions that a node has installed: numbered sets of active modules.
+//!
+//! Invariant: nothing reads or decides past an event whose revision is not installed. It waits or is refused as
+//! not ready, and never skips, parks or quarantines.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
+
+use super::module::Module;
+use super::readers::view::ViewCode;
+use crate::api::projection::ProjectionRegistry;
+use crate::api::request::{Failure, FailureKind};
+use crate::format::erasure;
+use crate::format::modules::revision_of;
+use crate::format::record::Record;
+use crate::runtime::publications::PublicationRegistry;
+use crate::runtime::types::TypeRegistry;
+
+/// Why modules do not fit together, or not with the program.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Conflict {
+    /// Other code has this name.
+    #[error("the module `{module}` declares the {kind} `{name}`, which {owner} has")]
+    NameTaken {
+        /// The module.
+        module: String,
+        /// `aggregate type`, `view` or `publication`.
+        kind: &'static str,
+        /// The name.
+        name: String,
+        /// The program or another module.
+        owner: String,
+    },
+    /// A view or a publication has a handler for something that does not exist.
+    #[error(
+        "the {reader} of the module `{module}` has a handler for {missing}, which does not exist"
+    )]
+    NoSource {
+        /// The reader's module.
+        module: String,
+        /// Its kind and name.
+        reader: String,
+        /// The type or event.
+        missing: String,
+    },
+}
+
+/// What a node serves under one set of active modules, together with the program's own.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Revision {
+    /// From 1.
+    pub number: u64,
+    /// Its aggregate types.
+    pub types: TypeRegistry,
+    /// Its views.
+    pub projections: ProjectionRegistry,
+    /// Its publications.
+    pub publications: PublicationRegistry,
+    pub(super) views: BTreeMap<&'static str, Arc<ViewCode>>,
+}
+
+/// What the program itself has.
+#[derive(Debug)]
+struct Program {
+    types: Arc<TypeRegistry>,
+    projections: ProjectionRegistry,
+    publications: PublicationRegistry,
+    /// One for each engine, so that actors wait for one without holding a thread.
+    turns: Semaphore,
+}
+
+/// A node's revisions.
+#[derive(Debug, Default)]
+pub struct Revisions {
+    /// Unset where nothing follows deployments.
+    program: OnceLock<Program>,
+    /// Earlier ones are kept, because released functions lend out their types.
+    installed: boxcar::Vec<Revision>,
+    number: watch::Sender<u64>,
+    /// The newest revision that is known to exist.
+    wanted: AtomicU64,
+    /// Unknown types of erased aggregates, whose records name no revision. `true` once it is sure that no
+    /// module has the type.
+    unknown_types: Mutex<BTreeMap<String, bool>>,
+    behind: Notify,
+}
+
+impl Revisions {
+    pub(crate) fn follow(
+        &self,
+        types: Arc<TypeRegistry>,
+        projections: ProjectionRegistry,
+        publications: PublicationRegistry,
+        engines: usize,
+    ) {
+        let turns = Semaphore::new(engines.max(1));
+        self.program.get_or_init(|| Program {
+            types,
+            projections,
+            publications,
+            turns,
+        });
+    }
+
+    /// Revisions for a command that runs no node.
+    #[must_use]
+    pub fn offline(types: Arc<TypeRegistry>) -> Arc<Self> {
+        let revisions = Arc::<Self>::default();
+        revisions.follow(
+            types,
+            ProjectionRegistry::default(),
+            PublicationRegistry::default(),
+            1,
+        );
+        revisions
+    }
+
+    pub(crate) fn is_followed(&self) -> bool {
+        self.program.get().is_some()
+    }
+
+    /// The newest installed one.
+    pub fn current(&self) -> Option<&Revision> {
+        self.installed.get(self.installed.count().checked_sub(1)?)
+    }
+
+    /// Its number; 0 before the first.
+    pub fn number(&self) -> u64 {
+        self.current().map_or(0, |revision| revision.number)
+    }
+
+    /// Puts modules together with the program.
+    ///
+    /// # Errors
+    /// Everything that does not fit.
+    pub fn assemble(
+        self: &Arc<Self>,
+        number: u64,
+        modules: &[Arc<Module>],
+    ) -> Result<Revision, Vec<Conflict>> {
+        let Some(program) = self.program.get() else {
+            return Err(Vec::new());
+        };
+        let types = (program.types).with_modules(modules.iter().flat_map(|module| &module.types));
+        let mut conflicts = taken_names(program, modules);
+        conflicts.extend(
+            modules
+                .iter()
+                .flat_map(|module| missing_sources(module, &types)),
+        );
+        if !conflicts.is_empty() {
+            return Err(conflicts);
+        }
+        let (mut projections, mut publications) =
+            (program.projections.clone(), program.publications.clone());
+        let mut views = BTreeMap::new();
+        for module in modules {
+            for view in &module.views {
+                projections.insert(view.definition(Arc::downgrade(self)));
+                views.insert(view.name(), Arc::clone(view));
+            }
+            for publication in &module.publications {
+                publications.insert(publication.definition(&types));
+            }
+        }
+        Ok(Revision {
+            number,
+            types,
+            projections,
+            publications,
+            views,
+        })
+    }
+
+    /// Makes a revision the current one. Calls must not overlap.
+    pub fn install(&self, revision: Revision) {
+        let number = revision.number;
+        self.installed.push(revision);
+        self.number.send_replace(number);
+    }
+
+    /// Waits until a revision after this one is installed.
+    pub async fn passed(&self, number: u64) {
+        // The sender lives as long as `self`.
+        drop(self.number.subscribe().wait_for(|it| *it > number).await);
+    }
+
+    /// Notes that a revision exists. Returns whether it is installed.
+    pub fn has(&self, number: u64) -> bool {
+        let has = number <= self.number();
+        if !has && self.wanted.fetch_max(number, Ordering::Relaxed) < number {
+            self.behind.notify_one();
+        }
+        has
+    }
+
+    /// The highest number that [`Self::has`] has lacked.
+    pub fn newest_known(&self) -> u64 {
+        self.wanted.load(Ordering::Relaxed)
+    }
+
+    /// Returns when something has met a revision or a type that is not installed.
+    pub async fn fell_behind(&self) {
+        self.behind.notified().await;
+    }
+
+    /// Fails while a revision is known to exist that is not installed.
+    ///
+    /// # Errors
+    /// [`FailureKind::NotReady`].
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.newest_known() <= self.number() {
+            Ok(())
+        } else {
+            Err(not_installed())
+        }
+    }
+
+    /// Whether this node has the code for a committed record. If not, the reader must wait.
+    pub fn can_read(&self, record: &Record) -> bool {
+        let kind = record.stream.aggregate_type();
+        let is_compiled = |program: &Program| program.types.get(kind).is_some();
+        if kind.starts_with('_') || self.program.get().is_none_or(is_compiled) {
+            return true;
+        }
+        if let Some(revision) = revision_of(record) {
+            return self.has(revision);
+        }
+        if !erasure::is_erased(record)
+            || self
+                .current()
+                .is_some_and(|it| it.types.get(kind).is_some())
+        {
+            return true;
+        }
+        *(self.unknown_types.lock().entry(kind.to_owned())).or_insert_with(|| {
+            self.behind.notify_one();
+            false
+        })
+    }
+
+    /// The types for which [`Self::can_read`] awaits a look at the newest revision.
+    pub fn types_in_doubt(&self) -> Vec<String> {
+        let unknown = self.unknown_types.lock();
+        let in_doubt = unknown.iter().filter(|(_, is_settled)| !**is_settled);
+        in_doubt.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Says that the newest revision was installed after these types were met.
+    pub fn settle(&self, types: Vec<String>) {
+        (self.unknown_types.lock()).extend(types.into_iter().map(|name| (name, true)));
+    }
+
+    /// Waits until an engine is likely to be free.
+    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        self.program.get()?.turns.acquire().await.ok()
+    }
+}
+
+pub(crate) fn not_installed() -> Failure {
+    let detail = "this node has yet to load the cluster's modules; nothing was stored";
+    Failure::new(FailureKind::NotReady, detail)
+}
+
+fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
+    let mut owners = BTreeMap::new();
+    let types = program.types.iter().map(|it| ("aggregate type", it.name));
+    let views = program.projections.iter().map(|it| ("view", it.name));
+    let publications = program
+        .publications
+        .iter()
+        .map(|it| ("publication", it.name));
+    for name in types.chain(views).chain(publications) {
+        owners.insert(
+            name,
+            "the node's program (`[modules] samples = false` frees the samples' names)".to_owned(),
+        );
+    }
+    let mut conflicts = Vec::new();
+    // The newest one is to blame.
+    let mut modules: Vec<_> = modules.iter().map(|module| &module.code).collect();
+    modules.sort_by_key(|code| code.revision);
+    for code in modules {
+        let types =
+            (code.manifest.aggregates.iter()).map(|it| ("aggregate type", it.name.as_str()));
+        let readers = code
+            .manifest
+            .readers()
+            .map(|(kind, it)| (kind, it.name.as_str()));
+        for (kind, name) in types.chain(readers) {
+            if let Some(owner) = owners.insert((kind, name), format!("the module `{}`", code.name))
+            {
+                let (module, name) = (code.name.clone(), name.to_owned());
+                conflicts.push(Conflict::NameTaken {
+                    module,
+                    kind,
+                    name,
+                    owner,
+                });
+            }
+        }
+    }
+    conflicts
+}
+
+fn missing_sources(module: &Module, types: &TypeRegistry) -> Vec<Conflict> {
+    let mut conflicts = Vec::new();
+    for (kind, reader) in module.manifest().readers() {
+        for source in &reader.sources {
+            let missing = match types.get(&source.name) {
+                None => vec![format!("the type `{}`", source.name)],
+                Some(known) => (source.events.iter())
+                    .filter(|event| !known.events.iter().any(|it| it.name == **event))
+                    .map(|event| format!("the event `{event}` of `{}`", source.name))
+                    .collect(),
+            };
+            conflicts.extend(missing.into_iter().map(|missing| Conflict::NoSource {
+                module: module.code.name.clone(),
+                reader: format!("{kind} `{}`", reader.name),
+                missing,
+            }));
+        }
+    }
+    conflicts
+}

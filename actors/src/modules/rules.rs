@@ -1,0 +1,399 @@
+//! The [`Rules`] of an aggregate type in a module.
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::manifest::{AggregateManifest, Variant};
+use super::module::{Code, InvalidModule, VariantSchemas};
+use super::names::intern;
+use super::request::{EventRef, Invalid, NewEvent, Request, ScriptError};
+use super::state::{self, Event, State};
+use crate::api::evolution::Upcast;
+use crate::api::request::{Failure, FailureKind};
+use crate::format::codec::{self, CodecError};
+use crate::format::modules::ModuleEvent;
+use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
+use crate::format::variant::{self, Mismatch};
+use crate::replay::builds::Maker;
+use crate::replay::fold::{LoadError, Replayed};
+use crate::replay::rules::{RuleError, Rules};
+
+/// Adapts one aggregate type of one version of a module.
+#[derive(Debug, Clone)]
+pub(crate) struct Scripted(pub(super) Arc<ScriptedType>);
+
+#[derive(Debug)]
+pub(super) struct ScriptedType {
+    pub(super) code: Arc<Code>,
+    index: usize,
+    name: &'static str,
+    initial: Arc<RawValue>,
+    event_names: Vec<&'static str>,
+    pub(super) commands: VariantSchemas,
+    pub(super) events: VariantSchemas,
+    pub(super) rejections: VariantSchemas,
+}
+
+/// Why a stored event cannot be given to the module.
+#[derive(Debug, thiserror::Error)]
+enum Unreadable {
+    #[error("revision {0} of the modules is not active on this node yet: a newer build wrote it")]
+    Newer(u64),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Checked {
+    pub(super) invalid: Option<Invalid>,
+    data: Option<Box<RawValue>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Upcasted {
+    events: Vec<NewEvent>,
+}
+
+impl Scripted {
+    /// Of the aggregate at this index of the manifest.
+    pub(super) fn new(code: &Arc<Code>, index: usize) -> Result<Self, InvalidModule> {
+        let manifest = &code.manifest.aggregates[index];
+        let name = intern(&manifest.name);
+        let current = manifest.events.iter().filter(|it| !it.is_retired);
+        Ok(Self(Arc::new(ScriptedType {
+            code: Arc::clone(code),
+            index,
+            name,
+            initial: RawValue::from_string(manifest.initial.clone())?.into(),
+            event_names: current.map(|it| intern(&it.name)).collect(),
+            commands: VariantSchemas::compile(name, &manifest.commands)?,
+            events: VariantSchemas::compile(name, &manifest.events)?,
+            rejections: VariantSchemas::compile(name, &manifest.rejections)?,
+        })))
+    }
+
+    pub(super) fn manifest(&self) -> &AggregateManifest {
+        &self.0.code.manifest.aggregates[self.0.index]
+    }
+
+    pub(super) fn json(&self, state: &State) -> Result<Arc<RawValue>, ScriptError> {
+        state.json(&*self.0.code.script, self.0.name)
+    }
+
+    fn static_name(&self, event: &str) -> &'static str {
+        let current = self.0.event_names.iter().find(|name| **name == event);
+        current.copied().unwrap_or_else(|| intern(event))
+    }
+
+    pub(super) fn event(&self, event: NewEvent) -> Event {
+        Event {
+            name: self.static_name(&event.r#type),
+            data: event.data.into(),
+        }
+    }
+
+    /// Passes data through a Standard Schema.
+    pub(super) fn check(
+        &self,
+        kind: &str,
+        name: &str,
+        data: &RawValue,
+    ) -> Result<Checked, ScriptError> {
+        Request::Check {
+            r#type: self.0.name,
+            kind,
+            name,
+            data,
+        }
+        .send(&*self.0.code.script)
+    }
+
+    fn read<'a>(&self, stored: &StoredEvent<'a>) -> Result<(EventRef<'a>, &Variant), Unreadable> {
+        let ModuleEvent {
+            revision,
+            name,
+            data,
+        } = ModuleEvent::read(stored.bytes)?;
+        if revision > self.0.code.revision {
+            return Err(Unreadable::Newer(revision));
+        }
+        let (module, version) = (&self.0.code.name, stored.version);
+        let declared = self
+            .manifest()
+            .event(name)
+            .filter(|it| it.version >= version);
+        let missing =
+            || format!("the module `{module}` lacks version {version} of the event `{name}`");
+        let declared = declared.ok_or_else(|| CodecError::decoding(missing()))?;
+        let data = serde_json::from_str(data).map_err(CodecError::decoding)?;
+        let version = (version != declared.version).then_some(version);
+        Ok((
+            EventRef {
+                r#type: name,
+                data,
+                version,
+            },
+            declared,
+        ))
+    }
+
+    /// Adds the events of a record up to sequence number `until`.
+    fn read_record<'a>(
+        &self,
+        record: &'a Record,
+        until: u64,
+        events: &mut Vec<EventRef<'a>>,
+    ) -> Result<(), Unreadable> {
+        let view = RecordView::open(&record.bytes)?;
+        for (_, stored) in (record.first_sequence..=until).zip(view.events()) {
+            events.push(self.read(&stored?)?.0);
+        }
+        Ok(())
+    }
+
+    fn advance(
+        &self,
+        state: &mut State,
+        events: &[EventRef<'_>],
+        reconsiders: bool,
+    ) -> Result<(), ScriptError> {
+        if !events.is_empty() {
+            let (script, before) = (&*self.0.code.script, self.json(state)?);
+            state.replace(state::fold(
+                script,
+                self.0.name,
+                &before,
+                events,
+                reconsiders,
+            )?);
+        }
+        Ok(())
+    }
+}
+
+impl Rules for Scripted {
+    type State = State;
+    type Event = Event;
+
+    fn name(&self) -> &'static str {
+        self.0.name
+    }
+
+    fn state_version(&self) -> u16 {
+        let code = &self.0.code;
+        match code.is_development {
+            // No snapshot or hash of an earlier save counts.
+            true => (code.version % u64::from(u16::MAX)) as u16,
+            false => self.manifest().state_version,
+        }
+    }
+
+    fn initial(&self) -> State {
+        State::new(self.0.code.version, Arc::clone(&self.0.initial))
+    }
+
+    fn maker_of(&self, state: &State) -> Maker {
+        self.0.code.lineage.maker(state.made_by)
+    }
+
+    fn fold(&self, state: &mut State, records: &[Record], until: u64) -> Result<(), LoadError> {
+        let mut events = Vec::with_capacity(records.len());
+        for record in records {
+            let error = match self.read_record(record, until, &mut events) {
+                Ok(()) => continue,
+                Err(newer @ Unreadable::Newer(_)) => ScriptError::Unavailable(newer.to_string()),
+                Err(Unreadable::Codec(error)) => ScriptError::failed(error),
+            };
+            return Err(error.into_load_error(|_| record.first_sequence));
+        }
+        let first = records.first().map_or(0, |record| record.first_sequence);
+        let folded = self.advance(state, &events, false);
+        folded.map_err(|error| error.into_load_error(|step| first + step as u64))
+    }
+
+    fn evolve(&self, state: &mut State, events: &[Event]) -> Result<(), RuleError> {
+        let events: Vec<_> = events.iter().map(Event::as_ref).collect();
+        self.advance(state, &events, false).map_err(RuleError::new)
+    }
+
+    fn evolve_reconsidered(&self, state: &mut State, events: &[Event]) -> Result<(), RuleError> {
+        let events: Vec<_> = events.iter().map(Event::as_ref).collect();
+        self.advance(state, &events, true).map_err(RuleError::new)
+    }
+
+    fn state_json(&self, state: &State) -> Result<Box<RawValue>, RuleError> {
+        Ok(RawValue::to_owned(
+            &*self.json(state).map_err(RuleError::new)?,
+        ))
+    }
+
+    fn state_value(&self, state: &State) -> Result<Value, RuleError> {
+        let json = self.json(state).map_err(RuleError::new)?;
+        serde_json::from_str(json.get()).map_err(RuleError::new)
+    }
+
+    /// The keys are sorted, because their order is no part of a state.
+    fn state_bytes(&self, state: &State, capacity: usize) -> Result<Vec<u8>, CodecError> {
+        let mut value = self.state_value(state).map_err(CodecError::encoding)?;
+        value.sort_all_objects();
+        let mut bytes = Vec::with_capacity(capacity);
+        serde_json::to_writer(&mut bytes, &value).map_err(CodecError::encoding)?;
+        Ok(bytes)
+    }
+
+    fn has_same_entries(&self, one: &State, other: &State) -> bool {
+        matches!((self.state_value(one), self.state_value(other)), (Ok(one), Ok(other)) if one == other)
+    }
+
+    fn append_snapshot(
+        &self,
+        out: &mut Vec<u8>,
+        snapshot: &Replayed<&State>,
+    ) -> Result<(), CodecError> {
+        let json = self.json(snapshot.state).map_err(CodecError::encoding)?;
+        let stored = Replayed {
+            sequence: snapshot.sequence,
+            position: snapshot.position,
+            last_time_us: snapshot.last_time_us,
+            state: (self.0.code.version, json.get()),
+        };
+        codec::append(out, &stored)
+    }
+
+    fn read_snapshot(&self, content: &[u8]) -> Result<Replayed<State>, CodecError> {
+        let stored: Replayed<(u64, String)> = codec::from_bytes(content)?;
+        let (made_by, json) = stored.state;
+        let json = RawValue::from_string(json).map_err(CodecError::decoding)?;
+        Ok(Replayed {
+            sequence: stored.sequence,
+            position: stored.position,
+            last_time_us: stored.last_time_us,
+            state: State::new(made_by, json.into()),
+        })
+    }
+
+    fn event_names(&self) -> &[&'static str] {
+        &self.0.event_names
+    }
+
+    fn event_version(&self, name: &str) -> u16 {
+        self.manifest().event(name).map_or(1, |event| event.version)
+    }
+
+    fn event_name(&self, event: &Event) -> Option<&'static str> {
+        Some(event.name)
+    }
+
+    fn event_data(&self, event: &Event, _: &str) -> Result<Box<RawValue>, RuleError> {
+        Ok(RawValue::to_owned(&event.data))
+    }
+
+    fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<Event, Failure> {
+        let malformed = |mismatch: Mismatch| Failure {
+            pointer: Some(format!("{pointer}{}", mismatch.pointer)),
+            ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
+        };
+        let value = read_object(data.get().as_bytes()).map_err(malformed)?;
+        self.0.events.check(name, &value).map_err(malformed)?;
+        // Also without a Standard Schema, so that the data is written as JavaScript writes it.
+        let Checked { invalid, data } = self.check("events", name, data)?;
+        match (invalid, data) {
+            (None, Some(data)) => Ok(Event {
+                name: self.static_name(name),
+                data: data.into(),
+            }),
+            (Some(invalid), _) => Err(malformed(invalid.into())),
+            (None, None) => Err(Failure::module_failed("the event's schema gives no data")),
+        }
+    }
+
+    fn encode(&self, events: &mut [Event]) -> Result<EncodedEvents, (usize, CodecError)> {
+        let revision = self.0.code.revision;
+        let append = |event: &mut Event, out: &mut Vec<u8>| {
+            ModuleEvent {
+                revision,
+                name: event.name,
+                data: event.data.get(),
+            }
+            .append(out)
+        };
+        EncodedEvents::of(events, |event| self.event_version(event.name), append)
+    }
+
+    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<Event>, CodecError> {
+        let (event, declared) = self.read(stored).map_err(CodecError::decoding)?;
+        if event.version.is_none() && !declared.is_retired {
+            let (name, data) = (self.static_name(event.r#type), event.data.to_owned().into());
+            return Ok(Upcast::One(Event { name, data }));
+        }
+        let upcasted = Request::Upcast {
+            r#type: self.0.name,
+            event,
+        }
+        .send(&*self.0.code.script);
+        let Upcasted { events } = upcasted.map_err(CodecError::decoding)?;
+        let events: Vec<_> = events.into_iter().map(|it| self.event(it)).collect();
+        Ok(match <[Event; 1]>::try_from(events) {
+            Ok([event]) => Upcast::One(event),
+            Err(none) if none.is_empty() => Upcast::Dropped("its `replace` returns no event"),
+            Err(parts) => Upcast::Parts(parts),
+        })
+    }
+
+    fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {
+        let event = ModuleEvent::read(stored.bytes).ok()?;
+        Some((self.static_name(event.name), stored.version))
+    }
+
+    fn as_stored(
+        &self,
+        stored: &StoredEvent<'_>,
+    ) -> Result<(&'static str, Box<RawValue>), RuleError> {
+        let event = ModuleEvent::read(stored.bytes).map_err(RuleError::new)?;
+        let data = RawValue::from_string(event.data.to_owned()).map_err(RuleError::new)?;
+        Ok((self.static_name(event.name), data))
+    }
+}
+
+impl From<Invalid> for Mismatch {
+    fn from(invalid: Invalid) -> Self {
+        Self {
+            pointer: variant::brief(invalid.pointer),
+            detail: variant::brief(format!("the schema is violated: {}", invalid.detail)),
+        }
+    }
+}
+
+/// Parses a JSON object that JavaScript will read without rounding an integer.
+pub(super) fn read_object(body: &[u8]) -> Result<Value, Mismatch> {
+    let value = variant::parse_object(body)?;
+    match inexact(&value) {
+        None => Ok(value),
+        Some(pointer) => Err(Mismatch {
+            pointer: variant::brief(pointer),
+            detail: "a module cannot hold numbers from ±2^53 on exactly; send it as a string"
+                .to_owned(),
+        }),
+    }
+}
+
+/// The pointer to the first number that is beyond the exact integers.
+pub(super) fn inexact(value: &Value) -> Option<String> {
+    const LIMIT: f64 = (1_u64 << 53) as f64;
+    match value {
+        Value::Number(number) => (number.as_f64()?.abs() >= LIMIT).then(String::new),
+        Value::Array(items) => (items.iter().enumerate())
+            .find_map(|(index, item)| inexact(item).map(|rest| format!("/{index}{rest}"))),
+        Value::Object(fields) => fields.iter().find_map(|(key, item)| {
+            let rest = inexact(item)?;
+            Some(format!(
+                "/{}{rest}",
+                key.replace('~', "~0").replace('/', "~1")
+            ))
+        }),
+        Value::Null | Value::Bool(_) | Value::String(_) => None,
+    }
+}

@@ -1,0 +1,159 @@
+//! The state of a module's aggregate: JSON, and the events since.
+//!
+//! A small state travels to an engine with each command. A large one stays there under a token, and its JSON is
+//! renewed only when it is needed. The engine is a mere cache: what it has lost is folded again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::request::{EventRef, Request, Script, ScriptError};
+
+/// An event in its current version.
+#[derive(Debug, Clone)]
+pub(crate) struct Event {
+    pub(super) name: &'static str,
+    pub(super) data: Arc<RawValue>,
+}
+
+impl Event {
+    pub(super) fn as_ref(&self) -> EventRef<'_> {
+        EventRef::current(self.name, &self.data)
+    }
+}
+
+/// Where an engine holds a state.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cached {
+    pub(super) engine: usize,
+    pub(super) token: u64,
+}
+
+/// A token is never used twice, so it cannot name another state.
+pub(super) fn next_token() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+#[derive(Debug, Clone)]
+struct Held {
+    json: Arc<RawValue>,
+    /// Each state hash empties it, which bounds it by the size of the state.
+    since: Vec<Event>,
+    cached: Option<Cached>,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    /// The version of the module that began to fold it, or that made its snapshot.
+    pub(super) made_by: u64,
+    held: Mutex<Held>,
+}
+
+impl Clone for State {
+    fn clone(&self) -> Self {
+        Self {
+            made_by: self.made_by,
+            held: Mutex::new(self.held.lock().clone()),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct Folded {
+    /// A state may be `null` itself.
+    #[serde(default, deserialize_with = "present")]
+    state: Option<Box<RawValue>>,
+}
+
+/// Tells a field that is `null` from one that is absent.
+pub(super) fn present<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Box<RawValue>>, D::Error> {
+    Box::deserialize(deserializer).map(Some)
+}
+
+impl State {
+    pub(super) fn new(made_by: u64, json: Arc<RawValue>) -> Self {
+        let held = Held {
+            json,
+            since: Vec::new(),
+            cached: None,
+        };
+        Self {
+            made_by,
+            held: Mutex::new(held),
+        }
+    }
+
+    pub(super) fn cached(&self) -> Option<Cached> {
+        self.held.lock().cached
+    }
+
+    /// The size of its JSON when that was last renewed.
+    pub(super) fn known_bytes(&self) -> usize {
+        self.held.lock().json.get().len()
+    }
+
+    pub(super) fn forget_engine(&self) {
+        self.held.lock().cached = None;
+    }
+
+    pub(super) fn replace(&mut self, json: Arc<RawValue>) {
+        *self = Self::new(self.made_by, json);
+    }
+
+    /// Notes events that an engine has folded, and where it keeps the result.
+    pub(super) fn advance(&mut self, events: Vec<Event>, cached: Cached) {
+        let held = self.held.get_mut();
+        held.since.extend(events);
+        held.cached = Some(cached);
+    }
+
+    pub(super) fn json(
+        &self,
+        script: &dyn Script,
+        aggregate_type: &str,
+    ) -> Result<Arc<RawValue>, ScriptError> {
+        let mut held = self.held.lock();
+        if held.since.is_empty() {
+            return Ok(Arc::clone(&held.json));
+        }
+        let mut json = None;
+        if let Some(Cached { engine, token }) = held.cached {
+            let (folded, _): (Folded, _) =
+                Request::Cached { token }.send_to(script, Some(engine))?;
+            json = folded.state.map(Arc::from);
+        }
+        held.json = match json {
+            Some(json) => json,
+            None => {
+                let events: Vec<_> = held.since.iter().map(Event::as_ref).collect();
+                fold(script, aggregate_type, &held.json, &events, false)?
+            }
+        };
+        held.since.clear();
+        Ok(Arc::clone(&held.json))
+    }
+}
+
+pub(super) fn fold(
+    script: &dyn Script,
+    aggregate_type: &str,
+    state: &RawValue,
+    events: &[EventRef<'_>],
+    reconsiders: bool,
+) -> Result<Arc<RawValue>, ScriptError> {
+    let folded: Folded = Request::Fold {
+        r#type: aggregate_type,
+        state,
+        events,
+        reconsiders,
+    }
+    .send(script)?;
+    let state = folded.state.map(Arc::from);
+    state.ok_or_else(|| ScriptError::failed("the fold has returned no state"))
+}

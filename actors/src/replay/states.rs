@@ -1,0 +1,59 @@
+//! The states around a committed record, for publications that map with the state.
+
+use serde_json::value::RawValue;
+
+use super::fold::{self, Bound, LoadError, Replayed, guarded};
+use super::ports::Journal;
+use super::rules::Rules;
+use crate::api::names::ShardId;
+use crate::format::record::{Record, RecordView};
+
+/// The state before a record, from the journal.
+pub(crate) async fn before<R: Rules>(
+    rules: &R,
+    journal: &dyn Journal,
+    shard: ShardId,
+    record: &Record,
+) -> Result<Replayed<R::State>, LoadError> {
+    let sequence = record.first_sequence.saturating_sub(1);
+    let bound = Bound {
+        sequence,
+        ..Bound::NEWEST
+    };
+    let (mut folded, _) = fold::replay(rules, journal, shard, &record.stream, bound).await?;
+    if folded.sequence < sequence {
+        // The index lags behind the feed. Waiting forces an index write, so it comes second.
+        journal.wait_indexed(shard, record.first_position).await?;
+        (folded, _) = fold::replay(rules, journal, shard, &record.stream, bound).await?;
+    }
+    if folded.sequence != sequence {
+        return Err(LoadError::Fold {
+            sequence: record.first_sequence,
+            reason: format!("event {} is missing", folded.sequence + 1),
+        });
+    }
+    Ok(folded)
+}
+
+/// Folds the next record, and returns the state after each of its events as they are today.
+pub(crate) fn after_each<R: Rules>(
+    rules: &R,
+    folded: &mut Replayed<R::State>,
+    record: &Record,
+) -> Result<Vec<Box<RawValue>>, LoadError> {
+    let states = guarded(|| {
+        let view = RecordView::open(&record.bytes).map_err(|error| error.to_string())?;
+        let events = rules.decode_all(&view).map_err(|error| error.to_string())?;
+        let mut states = Vec::new();
+        for event in events.iter().flat_map(|upcast| upcast.events()) {
+            rules.evolve(&mut folded.state, std::slice::from_ref(event))?;
+            states.push(rules.state_json(&folded.state)?);
+        }
+        Ok(states)
+    });
+    folded.sequence += u64::from(record.event_count);
+    states.map_err(|reason| LoadError::Fold {
+        sequence: record.first_sequence,
+        reason,
+    })
+}
