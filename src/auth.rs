@@ -254,19 +254,19 @@ impl Authenticator {
     }
 
     /// Keeps the policy and the issuers' keys current, until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>, catalog: Catalog, data_dir: PathBuf) {
+    pub(crate) async fn run(self: Arc<Self>, catalog: impl Fn() -> Catalog, data_dir: PathBuf) {
         let issuers = self.issuers.iter();
         let issuers = issuers.map(|issuer| issuer.run(&data_dir, &self.changes));
-        join(self.reload_policy(&catalog), join_all(issuers)).await;
+        join(self.reload_policy(catalog), join_all(issuers)).await;
     }
 
-    async fn reload_policy(&self, catalog: &Catalog) {
+    async fn reload_policy(&self, catalog: impl Fn() -> Catalog) {
         describe_counter!(POLICY_LOADS, "Changed policy files, loaded or refused");
         describe_gauge!(POLICY_DIGEST, "The first 32 bits of the policy's SHA-256");
         let [loaded, refused] =
             ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));
         let mut watch = self.watch.clone();
-        self.announce(catalog);
+        self.announce(&catalog());
         loop {
             watch.changed().await;
             match Policy::load(&self.settings.policy_file) {
@@ -275,7 +275,7 @@ impl Authenticator {
                     *self.current.write() = snapshot;
                     self.changes.send_replace(());
                     loaded.increment(1);
-                    self.announce(catalog);
+                    self.announce(&catalog());
                 }
                 Err(error) => {
                     refused.increment(1);

@@ -18,6 +18,7 @@ mod completions;
 mod effects;
 mod entity;
 mod erasure;
+mod modules;
 mod new;
 mod output;
 mod progress;
@@ -32,9 +33,11 @@ mod token;
 mod verify;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use phalanx_engine::Host;
 
 use self::client::ClientOptions;
 use crate::node::NodeBuilder;
@@ -76,6 +79,12 @@ enum Command {
     New(new::Arguments),
     /// Run a node until SIGTERM or Ctrl-C
     Serve(serve::Arguments),
+    /// Run a module on a local node, and deploy it again on each save
+    Dev(modules::dev::Arguments),
+    /// Check a JavaScript or TypeScript module, and activate it in a running cluster
+    Deploy(modules::Deploy),
+    /// List a cluster's modules, and activate an earlier version
+    Modules(modules::Arguments),
     /// Try the console on a temporary cluster with sample traffic, until Ctrl-C
     Demo(cluster::demo::Arguments),
     /// Validate the settings, and print each key with its value and source
@@ -112,6 +121,9 @@ enum Command {
     Bench(Box<bench::Arguments>),
     /// Print a completion script for a shell
     Completions(completions::Arguments),
+    /// Run modules for the node that has started this process
+    #[command(hide = true)]
+    Engine,
 }
 
 /// Runs the command that the arguments name. The first argument is the name of the program.
@@ -141,14 +153,22 @@ where
         Err(answer) => return output::answer(&answer),
     };
     cli.client.install();
+    let node = || {
+        let mut node = node();
+        node.engines.host = this_program_as_engine();
+        node
+    };
     match cli.command {
         Command::New(arguments) => arguments.run(),
         Command::Serve(arguments) => arguments.run(|file| {
             let settings = file.loaded.settings.clone();
             serve(node().settings_file(file), settings)
         }),
+        Command::Dev(arguments) => arguments.run(node()),
+        Command::Deploy(arguments) => arguments.run(),
+        Command::Modules(arguments) => arguments.run(),
         Command::Demo(arguments) => arguments.run(node()),
-        Command::CheckConfig(arguments) => arguments.run(&node()),
+        Command::CheckConfig(arguments) => arguments.run(node()),
         Command::Verify(arguments) => arguments.run(node()),
         Command::Recover(arguments) => arguments.run(),
         Command::Cluster(arguments) => arguments.run(),
@@ -165,7 +185,25 @@ where
         Command::Export(arguments) => arguments.run(node()),
         Command::Import(arguments) => arguments.run(node()),
         Command::Completions(arguments) => arguments.run::<Cli>(),
+        Command::Engine => match phalanx_engine::serve_parent() {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => output::unusable(&format_args!("only a node starts an engine: {error}")),
+        },
     }
+}
+
+fn this_program_as_engine() -> Host {
+    // It still names the running program after a package upgrade has replaced the file.
+    let running = Path::new("/proc/self/exe");
+    let program = match running.exists() {
+        true => Ok(running.to_owned()),
+        false => std::env::current_exe(),
+    };
+    let arguments = vec!["engine".into()];
+    program.map_or(Host::Threads, |program| Host::Processes {
+        program,
+        arguments,
+    })
 }
 
 #[cfg(test)]

@@ -77,6 +77,7 @@ pub mod erasure;
 pub mod http;
 #[doc(hidden)]
 pub mod journal;
+mod modules;
 #[doc(hidden)]
 pub mod net;
 pub mod node;

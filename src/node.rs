@@ -44,6 +44,7 @@ pub use self::builder::task::Stop;
 pub use self::error::NodeError;
 pub(crate) use self::error::NodeFailure;
 pub(crate) use self::process::reload::SettingsFile;
+use self::read_side::runner::ReadSide;
 use self::shapes::{Held, ShapeCheck};
 use crate::backup::Backup;
 use crate::client::Client;
@@ -52,7 +53,7 @@ use crate::cluster::routing::Router;
 use crate::journal::Journal;
 use crate::net::rpc::peers::Peers;
 use crate::outbox::Outbox;
-use crate::projection::{Projections, Views};
+use crate::projection::Views;
 use crate::replication::group::service::RaftCalls;
 
 /// What is kept of the grace period for its end: for the last answers, and to close and flush. Of a short
@@ -77,7 +78,7 @@ pub struct Node {
     tasks: Tasks,
     shards: Vec<ShardHandle>,
     groups: Arc<RaftCalls>,
-    projections: Option<Projections>,
+    read_side: Arc<ReadSide>,
     outbox: Arc<Outbox>,
     backup: Arc<Backup>,
     journal: Journal,
@@ -120,10 +121,11 @@ impl Node {
         &self.manager
     }
 
-    /// The views of this node; `None` when it has none.
+    /// The views of this node; `None` when it has none. A deployment that changes a module's views replaces
+    /// them, so ask for them each time.
     #[must_use]
     pub fn views(&self) -> Option<&Views> {
-        self.projections.as_ref().map(Projections::views)
+        self.read_side.lend()
     }
 
     /// The committed events of the shards with a replica on this node.
@@ -214,15 +216,14 @@ impl Node {
         if !http.is_finished() {
             let _cut = tokio::time::timeout(Duration::from_millis(500), http).await;
         }
+        self.read_side.close().await;
         for task in &self.background {
             task.abort();
         }
         // It gets some time even if the steps before it took all of theirs.
         let until = deadline.max(Instant::now() + CLOSE_TIMEOUT);
         self.backup.complete(until).await;
-        if let Some(projections) = self.projections {
-            projections.stop().await;
-        }
+        self.read_side.stop().await;
         for shard in &self.shards {
             shard.step_down();
         }

@@ -42,6 +42,7 @@ pub(crate) use self::control::bulk_retry::RetryCursor;
 pub use self::control::operate::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 pub use self::pipeline::retry::Retried;
+pub(crate) use self::query::handle::ViewsHandle;
 pub(crate) use self::query::links::LinkGrants;
 pub(crate) use self::query::page::{Access, MAX_TOTAL};
 pub(crate) use self::query::row_filter::{ColumnFilter, RowFilter};
@@ -55,6 +56,7 @@ pub(crate) use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
 pub use self::state::lag::Lag;
 pub use self::state::store_status::{StoreRole, StoreStatus};
+pub(crate) use self::store::postgres::check_tables as check_for_any_store;
 pub(crate) use self::store::sqlite::ahead::discard_if_ahead;
 #[doc(hidden)]
 pub use crate::compat::projection::{Follower, Part, ProjectionGround, Stand, Told};

@@ -47,6 +47,7 @@ pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings}
 pub use self::sections::inboxes::InboxSettings;
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};
+pub use self::sections::modules::ModuleSettings;
 pub use self::sections::node::NodeSettings;
 pub use self::sections::projections::{ProjectionSettings, StoreText};
 pub use self::sections::raft::RaftSettings;

@@ -180,6 +180,12 @@ impl Caller {
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Erase(_)))
     }
 
+    /// Whether it may deploy some module.
+    pub(crate) fn may_deploy_any(&self) -> bool {
+        let mut grants = self.binding.grants.iter();
+        grants.any(|grant| matches!(grant, Grant::Everything | Grant::Deploy(_)))
+    }
+
     /// The fields of a command or a transaction on which its roles have conditions.
     pub(crate) fn restricted_fields(&self, need: Need<'_>) -> Vec<&str> {
         let grants = self.binding.grants.iter();

@@ -139,7 +139,11 @@ impl Catalog {
                 return unknown
                     .map(|prefix| format!("protected routes with the prefix `{prefix}`"));
             }
-            Grant::Everything | Grant::Subscription(_) | Grant::Metrics | Grant::Operate => {
+            Grant::Everything
+            | Grant::Subscription(_)
+            | Grant::Deploy(_)
+            | Grant::Metrics
+            | Grant::Operate => {
                 return None;
             }
         };

@@ -51,6 +51,8 @@ pub(crate) enum Need<'a> {
     Subscription(&'a str),
     /// To send events to an inbox.
     Inbox(&'a str),
+    /// To deploy a module, and to read its source.
+    Deploy(&'a str),
     /// To call an application's own routes under a prefix.
     Route(&'a str),
     Metrics,
@@ -75,6 +77,7 @@ impl fmt::Display for Need<'_> {
             Self::Events(kind) => write!(f, "events:{}", kind.unwrap_or("*")),
             Self::Subscription(name) => write!(f, "subscription:{name}"),
             Self::Inbox(name) => write!(f, "inbox:{name}"),
+            Self::Deploy(name) => write!(f, "deploy:{name}"),
             Self::Route(prefix) => write!(f, "route:{prefix}"),
             Self::Metrics => f.write_str("metrics"),
             Self::Operate => f.write_str("operate"),
@@ -106,6 +109,7 @@ pub(super) enum Grant<P = Pattern> {
     Rows(P, Condition<P>),
     Subscription(P),
     Inbox(P),
+    Deploy(P),
     /// The own routes under one prefix, or with `None` all.
     Route(Option<String>),
     Metrics,
@@ -134,6 +138,7 @@ impl fmt::Display for Grant {
             Self::Rows(view, Condition { name, value }) => write!(f, "view:{view}?{name}={value}"),
             Self::Subscription(name) => write!(f, "subscription:{name}"),
             Self::Inbox(name) => write!(f, "inbox:{name}"),
+            Self::Deploy(name) => write!(f, "deploy:{name}"),
             Self::Route(prefix) => write!(f, "route:{}", prefix.as_deref().unwrap_or("*")),
             Self::Metrics => f.write_str("metrics"),
             Self::Operate => f.write_str("operate"),
@@ -154,7 +159,7 @@ fn write_conditions(f: &mut fmt::Formatter<'_>, conditions: &[Condition]) -> fmt
 pub(super) enum GrantError {
     #[error(
         "expected *, metrics, operate, or one of command:, transaction:, read:, history:, view:, \
-         events:, erase:, subscription:, inbox: and route:"
+         events:, erase:, subscription:, inbox:, deploy: and route:"
     )]
     Kind,
     #[error("expected {0}")]
@@ -272,6 +277,7 @@ impl Grant {
             "erase" => Self::Erase(parts(path, [Name, Id], "erase:TYPE/ID")?),
             "subscription" => Self::Subscription(part(path, Id, "subscription:NAME")?),
             "inbox" => Self::Inbox(part(path, Name, "inbox:NAME")?),
+            "deploy" => Self::Deploy(part(path, Name, "deploy:NAME")?),
             "route" if path.trim() == "*" => Self::Route(None),
             "route" => {
                 let prefix = route_prefix(path.trim());
@@ -300,7 +306,10 @@ impl Grant {
             Self::Read(parts) | Self::History(parts) | Self::Events(parts) | Self::Erase(parts) => {
                 parts.iter().collect()
             }
-            Self::View(name) | Self::Subscription(name) | Self::Inbox(name) => vec![name],
+            Self::View(name)
+            | Self::Subscription(name)
+            | Self::Inbox(name)
+            | Self::Deploy(name) => vec![name],
             Self::Rows(view, filter) => vec![view, &filter.value],
         }
     }
@@ -331,6 +340,7 @@ impl Grant {
             Self::Rows(view, filter) => Grant::Rows(bind(view)?, bind_condition(filter)?),
             Self::Subscription(name) => Grant::Subscription(bind(name)?),
             Self::Inbox(name) => Grant::Inbox(bind(name)?),
+            Self::Deploy(name) => Grant::Deploy(bind(name)?),
             Self::Route(prefix) => Grant::Route(prefix.clone()),
             Self::Metrics => Grant::Metrics,
             Self::Operate => Grant::Operate,
@@ -357,6 +367,7 @@ impl Grant<Scope> {
             (Self::Events([a, b]), Need::Events(kind)) => a.covers(kind) && b.is_all(),
             (Self::View(names), Need::View(name))
             | (Self::Inbox(names), Need::Inbox(name))
+            | (Self::Deploy(names), Need::Deploy(name))
             | (Self::Subscription(names), Need::Subscription(name)) => names.contains(name),
             (Self::Route(own), Need::Route(prefix)) => own.as_ref().is_none_or(|own| own == prefix),
             _ => false,

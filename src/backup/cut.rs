@@ -2,7 +2,7 @@
 //!
 //! Shards are copied at different moments and their clocks differ, so a backup may hold a deposit
 //! without its withdrawal. A record is left out if it is after the target, or if its cause or an earlier
-//! record of its aggregate is left out or not in the backup. The rest of its shard is still read.
+//! record of its aggregate, or the code of its module, is left out or not in the backup. The rest of its shard is still read.
 //! The records of a transaction, a group, are kept or left out as one.
 //!
 //! A shard advances once the causes of its next record are decided. Causes have no cycles, so one pass
@@ -21,7 +21,7 @@ use std::fmt::Write as _;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::{effects, erasure};
+use phalanx_actors::format::{effects, erasure, modules};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 
 pub(crate) use self::left_out::LeftOut;
@@ -65,6 +65,10 @@ pub(crate) struct Cut {
     heads: BinaryHeap<Reverse<(i64, ShardId)>>,
     /// The shards whose next record has yet to be looked at.
     unseen: Vec<ShardId>,
+    /// The newest revision of the modules that is kept.
+    revision: u64,
+    /// Where the first record of a later one lies, once it is left out.
+    lacking_code: Option<Position>,
     records: u64,
     events: u64,
 }
@@ -152,6 +156,8 @@ impl Cut {
             allows_loss: false,
             undone: HashSet::new(),
             heads: BinaryHeap::new(),
+            revision: 0,
+            lacking_code: None,
             records: 0,
             events: 0,
         })
@@ -201,6 +207,7 @@ impl Cut {
                 progress(Progress { percent, events });
             }
             for record in &records {
+                self.note_code(shard, record, decision);
                 match decision {
                     Decision::Keep => {
                         self.ledger.keep(shard, record);
@@ -229,24 +236,25 @@ impl Cut {
         lost.chain(self.ledger.report()).collect()
     }
 
-    /// The newest record of a stream in the whole timeline, also behind the cut. It reads the stream's shard
-    /// once more, up to the first damage, which the cut reports if it gets there.
-    pub(crate) async fn newest_record(
+    /// Some records of the shard of `stream`, from the whole timeline, also behind the cut. It reads the shard once
+    /// more, up to the first damage, which the cut reports if it gets there.
+    pub(crate) async fn records_beside(
         &self,
         store: &Store,
         stream: &StreamName,
-    ) -> Result<Option<Record>, BackupError> {
+        is_wanted: impl Fn(&Record) -> bool,
+    ) -> Result<Vec<Record>, BackupError> {
         let folder = ShardFolder {
             store: store.clone(),
             timeline: self.manifest.timeline,
             shard: stream.shard(self.manifest.shards),
         };
         let mut reader = ShardReader::open(folder, ReadAhead::shared_by(1)).await?;
-        let mut newest = None;
+        let mut records = Vec::new();
         while let Ok(Some(_)) = reader.peek(0).await {
-            newest = reader.take().filter(|it| it.stream == *stream).or(newest);
+            records.extend(reader.take().filter(&is_wanted));
         }
-        Ok(newest)
+        Ok(records)
     }
 
     /// The highest position that any shard is known to have had, within the cut or beyond.
@@ -385,6 +393,12 @@ impl Cut {
             let root = self.ledger.root_of_streams(records)?;
             root.map_or(Decision::Keep, Decision::Follows)
         };
+        let code = records
+            .iter()
+            .find_map(|record| self.missing_code(shard, record));
+        if let (Decision::Keep, Some(code)) = (decision, code) {
+            decision = self.decide_by_cause(code);
+        }
         for cause in causes {
             if let Some(source) = self.sources.get_mut(cause.shard as usize) {
                 source.expect(cause.number);
@@ -394,6 +408,33 @@ impl Cut {
             }
         }
         Ok(decision)
+    }
+
+    fn note_code(&mut self, shard: ShardId, record: &Record, decision: Decision) {
+        if !modules::is_code(record) {
+            return;
+        }
+        if matches!(decision, Decision::Keep) {
+            let stored = modules::content_of(record).map_or(0, |it| it.revision);
+            self.revision = self.revision.max(stored);
+        } else {
+            let number = record.first_position;
+            self.lacking_code.get_or_insert(Position { shard, number });
+        }
+    }
+
+    /// If a record needs a revision that is not kept so far: a position that decides about that.
+    fn missing_code(&self, shard: ShardId, record: &Record) -> Option<Position> {
+        let needed =
+            modules::revision_of(record).or_else(|| Some(modules::content_of(record)?.revision));
+        needed.filter(|needed| *needed > self.revision)?;
+        let home = modules::head_stream().shard(self.manifest.shards);
+        let number = self.sources.get(home as usize)?.position() + 1;
+        // In the code's own shard, it stands before whatever needs it.
+        (self.lacking_code).or((shard != home).then_some(Position {
+            shard: home,
+            number,
+        }))
     }
 
     /// Positions from before a change of the shard count lie in a leading gap, or in no shard at all.

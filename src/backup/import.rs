@@ -13,6 +13,7 @@ use std::io;
 
 use jiff::{SignedDuration, Timestamp};
 use phalanx_actors::format::codec::CodecError;
+use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::format::record::{CommandMetadata, Record};
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::replay::import::{ForeignEvent, StreamImport};
@@ -33,6 +34,8 @@ const PROGRESS_FROM_EVENTS: u64 = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
+    #[error("a module cannot be stored: {0}")]
+    Code(#[from] phalanx_actors::format::codec::CodecError),
     #[error("{location}: {source}")]
     Event {
         location: Location,
@@ -161,11 +164,12 @@ struct Importer<'a> {
 }
 
 /// Imports into `node.data_dir`. If it fails or is dropped, the directory is left as it was. `progress`
-/// gets the bytes and the events that were read.
+/// gets the bytes and the events that were read. `code` is that of the modules among `types`.
 pub(crate) async fn import(
     reader: impl AsyncRead + Unpin,
     settings: &Settings,
     types: &TypeRegistry,
+    code: Vec<(StreamName, Content)>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Imported, ImportError> {
     let shards = settings.cluster.shards;
@@ -178,6 +182,15 @@ pub(crate) async fn import(
         now: Timestamp::now(),
         summary: Imported::default(),
     };
+    for (stream, content) in code {
+        // It is older than every event, so that a restore to any time has it.
+        let (shard, draft) = (
+            stream.shard(shards),
+            modules::first_record(&stream, content, 0),
+        );
+        let record = Record::from_stored(draft?.finish(directory.last_position(shard) + 1))?;
+        directory.push(shard, record).await?;
+    }
     let mut input = Input::new(reader, max_bytes);
     loop {
         let (location, next) = input.next::<CloudEvent<'_>>();

@@ -1,6 +1,7 @@
 //! `phalanx backup status|point|verify`, and the commands that move data in and out: `restore`, `export`
 //! and `import`.
 
+pub(super) mod code;
 pub(super) mod export;
 pub(super) mod import;
 mod offline;

@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(self, node: &NodeBuilder) -> ExitCode {
+    pub(super) fn run(self, node: NodeBuilder) -> ExitCode {
         match load(self.file.as_deref(), node) {
             Ok(_) if self.quiet => ExitCode::SUCCESS,
             Ok(loaded) if self.json => {
@@ -56,8 +56,9 @@ impl Arguments {
 }
 
 /// What `serve` would take, and besides what the other members would refuse of it.
-fn load(file: Option<&Path>, node: &NodeBuilder) -> Result<LoadedSettings, SettingsError> {
+fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, SettingsError> {
     let loaded = settings::load(file)?;
+    let node = node.extra_settings(loaded.extra.clone()).with_samples();
     for warning in loaded.warnings() {
         settings::warn(warning);
     }

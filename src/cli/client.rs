@@ -154,7 +154,18 @@ pub(crate) fn put(
     json: &str,
     patience: Duration,
 ) -> Result<Vec<u8>, AskError> {
-    Ok(ask(url, &format!("PUT {path}"), &[], Some(json), patience)?.body)
+    put_with(url, path, &[], json, patience)
+}
+
+/// The same with header fields, which may name another content type.
+pub(crate) fn put_with(
+    url: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+    patience: Duration,
+) -> Result<Vec<u8>, AskError> {
+    Ok(ask(url, &format!("PUT {path}"), headers, Some(body), patience)?.body)
 }
 
 /// The body of the answer to `DELETE path`, each step within `patience`.
@@ -188,9 +199,10 @@ fn ask(
         request = request.header(AUTHORIZATION, value);
     }
     if let Some(json) = json {
-        request = request
-            .header(CONTENT_TYPE, "application/json")
-            .header(CONTENT_LENGTH, json.len());
+        if !headers.iter().any(|(name, _)| CONTENT_TYPE == *name) {
+            request = request.header(CONTENT_TYPE, "application/json");
+        }
+        request = request.header(CONTENT_LENGTH, json.len());
     }
     let request = request.body(Full::from(json.unwrap_or_default().to_owned()));
     let request = request.map_err(|error| failed(url, ErrorKind::InvalidInput, error))?;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use super::backup::code;
 use super::output;
 use super::progress::{ProgressLine, WithoutTerminal};
 use crate::node::NodeBuilder;
@@ -33,6 +34,9 @@ pub(crate) struct Arguments {
     /// Data directory of a stopped node, or a copy of one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    /// Try this module in place of the stored one of its name; repeatable
+    #[arg(long = "module", value_name = "FILE")]
+    modules: Vec<PathBuf>,
     /// Check only N aggregates, the same ones on every run
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     sample: Option<u64>,
@@ -46,9 +50,9 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(super) fn run(self, node: NodeBuilder) -> ExitCode {
-        let types = match node.types_for_reading() {
-            Ok(types) => types,
-            Err(error) => return output::unusable(&error),
+        let types = match code::load(node, code::stored_in(&self.data_dir), &self.modules) {
+            Ok((types, _)) => types,
+            Err(code) => return code,
         };
         let options = VerifyOptions {
             sample: self
@@ -62,7 +66,7 @@ impl Arguments {
             if line.is_terminal() {
                 scope.spawn(|| draw(line, &progress));
             }
-            let found = verify(&self.data_dir, &types, options, &progress);
+            let found = verify(&self.data_dir, types.get(), options, &progress);
             progress.ended.store(true, Ordering::Release);
             found
         });

@@ -30,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
+use phalanx_actors::modules::Revision;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Answer, Failure, FailureKind, StateView};
@@ -144,6 +145,11 @@ impl Router {
     #[must_use]
     pub fn types(&self) -> &TypeRegistry {
         self.0.model.types()
+    }
+
+    /// The newest set of modules that this node has installed.
+    pub(crate) fn revision(&self) -> Option<&Revision> {
+        self.0.model.revisions().current()
     }
 
     /// This node.

@@ -131,13 +131,19 @@ pub(super) async fn own_state(
 }
 
 async fn are_views_purged(service: &Service, shard: ShardId, position: u64) -> bool {
+    // A deployment may give this node its first views, whose file must not be deleted under them.
+    let Some(_no_restart) = service.views.hold() else {
+        return false;
+    };
+    let views = service.views.get();
     if let Some(unused) = service.unused_views.clone()
+        && views.as_ref().is_none_or(Views::is_shared)
         && let Err(error) = blocking::run(move || unused.remove()).await
     {
         tracing::warn!(%error, "failed to delete the read models that this node no longer uses");
         return false;
     }
-    match &service.views {
+    match &views {
         Some(views) => purged_through(views, shard).await >= position,
         None => true,
     }

@@ -26,7 +26,7 @@ use crate::cluster::effects::client::{internal, unreadable};
 use crate::cluster::manager::ClusterManager;
 use crate::cluster::routing::{LeaderService, Router};
 use crate::journal::{ErasedStream, Journal};
-use crate::projection::Views;
+use crate::projection::ViewsHandle;
 use crate::settings::ErasureSettings;
 use crate::timeline::record_at;
 use crate::util::aligned_interval::AlignedInterval;
@@ -44,7 +44,7 @@ pub(crate) struct ErasureDeps {
     pub(crate) journal: Journal,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) backup: Option<Arc<Backup>>,
-    pub(crate) views: Option<Views>,
+    pub(crate) views: ViewsHandle,
     pub(crate) unused_views: Option<UnusedViews>,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Service {
     pub(super) journal: Journal,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) backup: Option<Arc<Backup>>,
-    pub(super) views: Option<Views>,
+    pub(super) views: ViewsHandle,
     pub(super) unused_views: Option<UnusedViews>,
     pub(super) interval_us: i64,
     /// Each purger has a clone, so that they wake together.

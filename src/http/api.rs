@@ -33,6 +33,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         admin::backup::endpoints(),
         admin::cluster::endpoints(),
         admin::health::endpoints(),
+        admin::modules::endpoints(),
         admin::projections::endpoints(),
         aggregates::command::endpoints(),
         aggregates::compare::endpoints(),

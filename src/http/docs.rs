@@ -66,7 +66,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 }
 
 async fn openapi_json(State(app): AppState) -> Reply {
-    app.documents.openapi()
+    app.documents().openapi()
 }
 
 async fn asyncapi_json(State(app): AppState) -> Answered {

@@ -98,6 +98,12 @@ impl<S> Endpoint<S> {
         self.problems(&[400, 408, 413, 415])
     }
 
+    /// The request body is text of this media type.
+    pub(crate) fn body_text(mut self, media_type: &'static str) -> Self {
+        self.operation.body_type = media_type;
+        self.body_schema(operation::string())
+    }
+
     /// Adds a response that is a `T` in JSON.
     pub(crate) fn reply<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
         self.reply_schema(status, description, Schema::of::<T>())

@@ -16,13 +16,12 @@ use crate::settings::Settings;
 pub(super) struct Access {
     certificate: Option<Arc<HttpsCertificate>>,
     authenticator: Option<Arc<Authenticator>>,
-    catalog: Catalog,
     data_dir: PathBuf,
 }
 
 impl Access {
     /// Reads the files, before anything is opened or bound.
-    pub(super) fn load(settings: &Settings, catalog: Catalog) -> Result<Self, NodeFailure> {
+    pub(super) fn load(settings: &Settings) -> Result<Self, NodeFailure> {
         let authenticator = Authenticator::load(&settings.auth).map_err(|source| {
             let address = settings.http.listen;
             NodeFailure::Auth { address, source }
@@ -32,13 +31,16 @@ impl Access {
         Ok(Self {
             certificate: certificate.map(Arc::new),
             authenticator: authenticator.map(Arc::new),
-            catalog,
             data_dir: settings.node.data_dir.clone(),
         })
     }
 
     /// Puts them to use, and returns the tasks that reload them.
-    pub(super) fn start(self, callers: &mut Callers) -> Vec<JoinHandle<()>> {
+    pub(super) fn start(
+        self,
+        callers: &mut Callers,
+        catalog: impl Fn() -> Catalog + Send + 'static,
+    ) -> Vec<JoinHandle<()>> {
         let mut tasks = Vec::new();
         if let Some(certificate) = self.certificate {
             callers.certificate = Some(Arc::clone(&certificate));
@@ -46,7 +48,7 @@ impl Access {
         }
         if let Some(authenticator) = self.authenticator {
             callers.authenticate_with(Arc::clone(&authenticator));
-            let reloading = authenticator.run(self.catalog, self.data_dir);
+            let reloading = authenticator.run(catalog, self.data_dir);
             tasks.push(Tasks::current().spawn("auth", reloading));
         }
         tasks

@@ -31,6 +31,7 @@ use crate::domain::views::{
     Transfers,
 };
 use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay};
+use crate::modules::EngineOptions;
 use crate::settings::ExtraSettings;
 use crate::telemetry::metrics;
 
@@ -48,7 +49,10 @@ pub struct NodeBuilder {
     pub(crate) inboxes: InboxRegistry,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
+    /// They are added last, because the settings may turn them off.
+    wants_samples: bool,
     has_samples: bool,
+    pub(crate) engines: EngineOptions,
     pub(crate) application: Application,
     pub(crate) extra: ExtraSettings,
     settings_file: Option<Box<SettingsFile>>,
@@ -165,9 +169,36 @@ impl NodeBuilder {
     }
 
     /// Adds the sample aggregates of the stock node, with their transaction, views, publications and inbox.
-    /// A publication of your own that is named `erasures` replaces the sample of that name.
+    /// A publication of your own that is named `erasures` replaces the sample of that name. The setting
+    /// `modules.samples = false` leaves them out.
     #[must_use]
     pub fn samples(mut self) -> Self {
+        self.wants_samples = true;
+        self
+    }
+
+    /// Makes the node that `phalanx dev` runs.
+    pub(crate) fn for_development(mut self) -> Self {
+        self.extra.modules.samples = false;
+        self.engines.is_development = true;
+        self
+    }
+
+    /// Leaves the samples out if modules have taken one of their types' names.
+    pub(crate) fn yielding_samples_to<'a>(
+        mut self,
+        mut types: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        let samples = Self::default().samples().with_samples();
+        self.extra.modules.samples &= !types.any(|name| samples.types.get(name).is_some());
+        self
+    }
+
+    /// Adds the samples, if they were asked for and the settings allow them.
+    pub(crate) fn with_samples(mut self) -> Self {
+        if !self.wants_samples || !self.extra.modules.samples || self.has_samples {
+            return self;
+        }
         self.has_samples = true;
         self.aggregate::<Account>()
             .aggregate::<Order>()
@@ -195,10 +226,12 @@ impl NodeBuilder {
     /// # Errors
     /// When a registration was invalid.
     pub fn types_for_reading(self) -> Result<TypeRegistry, NodeError> {
-        if let Some(error) = self.refused {
+        let Self {
+            refused, mut types, ..
+        } = self.with_samples();
+        if let Some(error) = refused {
             return Err(error.into());
         }
-        let mut types = self.types;
         hidden_types::register(&mut types)?;
         Ok(types)
     }
@@ -211,6 +244,7 @@ impl NodeBuilder {
 
     /// Says what does not fit together.
     fn checked(mut self) -> Result<Self, NodeFailure> {
+        self = self.with_samples();
         // Earlier releases left this name to applications.
         if self.has_samples && self.publications.get(Erasures::NAME).is_none() {
             self = self.publication::<Erasures>();
@@ -239,7 +273,8 @@ impl NodeBuilder {
         if self.validates_commands {
             self.types.validate_commands()?;
         }
-        if self.types.iter().next().is_none() {
+        // Without the samples, a node may be meant for modules alone.
+        if self.types.iter().next().is_none() && self.extra.modules.samples {
             return Err(NodeError::NoTypes.into());
         }
         Ok(self)

@@ -43,6 +43,7 @@ use crate::journal::Journal;
 use crate::net::NodeId;
 use crate::net::rpc::peers::Peers;
 use crate::net::rpc::transport;
+use crate::projection::ViewsHandle;
 use crate::replication::group::handle::GroupHandle;
 use crate::replication::group::heartbeat;
 use crate::replication::group::service::RaftCalls;
@@ -105,7 +106,7 @@ impl Core {
             journal,
             clock,
             backup: None,
-            views: None,
+            views: ViewsHandle::default(),
             unused_views: None,
         };
         core.background.extend(erasure::start(&extra.erasure, deps));

@@ -156,6 +156,8 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Shapes(#[from] ShapeFailure),
     #[error(transparent)]
+    Modules(#[from] crate::modules::LoadError),
+    #[error(transparent)]
     OtherCluster(#[from] OtherCluster),
     #[error(transparent)]
     Panic(#[from] TaskPanic),
@@ -182,6 +184,7 @@ impl From<NodeFailure> for NodeError {
             NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Backup(error) => io::Error::other(error),
             NodeFailure::Shapes(error) => io::Error::new(InvalidInput, error),
+            NodeFailure::Modules(error) => io::Error::new(InvalidInput, error),
             NodeFailure::OtherCluster(error) => io::Error::new(InvalidInput, error),
             NodeFailure::Panic(panic) => io::Error::other(panic),
         })

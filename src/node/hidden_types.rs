@@ -1,6 +1,7 @@
 //! The aggregate types that a node has for its own use.
 
 use phalanx_actors::effects::claims::Claim;
+use phalanx_actors::format::modules::ModuleLog;
 use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 
@@ -22,5 +23,6 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<OutboxLog>()?;
     types.register_hidden::<ShapeLog>()?;
     types.register_hidden::<PurgeRequest>()?;
+    types.register_hidden::<ModuleLog>()?;
     Ok(())
 }

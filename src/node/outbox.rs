@@ -24,7 +24,7 @@ pub(super) fn start(
         journal: Arc::new(journal.clone()),
         feed: Arc::new(journal.clone()),
         erasures: Erasures(journal.clone()),
-        publications,
+        own_publications: publications,
         sinks,
         base_url: public_url.as_str().to_owned(),
     });

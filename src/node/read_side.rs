@@ -1,12 +1,13 @@
 //! Builds a node's read side, if it has one.
 
-pub(super) mod catch_up;
+mod catch_up;
+pub(super) mod runner;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Feed, Streams};
 
 use super::NodeError;
@@ -15,8 +16,7 @@ use super::shapes::Held;
 use crate::erasure::UnusedViews;
 use crate::journal::Journal;
 use crate::projection::{
-    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, Views,
-    discard_if_ahead,
+    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, discard_if_ahead,
 };
 use crate::settings::Settings;
 use crate::settings::values::roles::Role;
@@ -36,12 +36,12 @@ pub(super) fn remove_files(data_dir: &std::path::Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The files that a purge must delete, unless `views` keep their rows there.
-pub(super) fn unused_files(settings: &Settings, views: Option<&Views>) -> Option<UnusedViews> {
-    views.is_none_or(Views::is_shared).then(|| UnusedViews {
+/// The files that a purge must delete, unless the views keep their rows there.
+pub(super) fn unused_files(settings: &Settings) -> UnusedViews {
+    UnusedViews {
         data_dir: settings.node.data_dir.clone(),
         remove: remove_files,
-    })
+    }
 }
 
 /// The committed events of all shards: of the journal alone where there are no other members.
@@ -61,7 +61,7 @@ pub(crate) fn streams(core: &Core) -> Arc<dyn Streams> {
 }
 
 /// Counts the shards whose events can be had from nowhere, until it is dropped: members come and go.
-pub(crate) async fn watch_copies(feed: Arc<dyn Feed>, missing_shards: Arc<AtomicUsize>) {
+async fn watch_copies(feed: Arc<dyn Feed>, missing_shards: Arc<AtomicUsize>) {
     let mut rounds = tokio::time::interval(REPLICA_POLL_INTERVAL);
     let mut told = 0;
     loop {
@@ -77,15 +77,9 @@ pub(crate) async fn watch_copies(feed: Arc<dyn Feed>, missing_shards: Arc<Atomic
     }
 }
 
-/// The read models that this node answers queries of, by itself or by asking a member that has them.
-pub(crate) fn described(
-    settings: &Settings,
-    registry: &ProjectionRegistry,
-) -> Vec<Arc<ProjectionDefinition>> {
-    if settings.node.has(Role::Query) && !settings.projections.enabled {
-        return Vec::new();
-    }
-    registry.iter().cloned().collect()
+/// Whether this node answers queries of read models, by itself or by asking a member that has them.
+pub(crate) fn describes_views(settings: &Settings) -> bool {
+    settings.projections.enabled || !settings.node.has(Role::Query)
 }
 
 /// Discards read models that are newer than the copied directory in which they lie. Call it before any shard runs.
@@ -102,14 +96,14 @@ pub(crate) async fn check_copy(settings: &Settings, journal: &Journal) -> Result
 }
 
 /// Starts to fill what is registered; `None` when there is nothing or it is turned off.
-pub(crate) async fn start(
+async fn start(
     settings: &Settings,
     registry: &ProjectionRegistry,
     journal: &Journal,
     timeline: &Timeline,
     missing_shards: Arc<AtomicUsize>,
     deps: ProjectionDeps,
-) -> Result<Option<Projections>, NodeError> {
+) -> Result<Option<Projections>, StartError> {
     let wanted = settings.projections.enabled && settings.node.has(Role::Query);
     if registry.is_empty() || !wanted {
         return Ok(None);

@@ -28,13 +28,20 @@ pub(crate) struct Context {
     pub(crate) journal: Arc<dyn Journal>,
     pub(crate) feed: Arc<dyn Feed>,
     pub(crate) erasures: Erasures,
-    pub(crate) publications: PublicationRegistry,
+    /// The program's own.
+    pub(crate) own_publications: PublicationRegistry,
     pub(crate) sinks: Sinks,
     /// What the path of a `dataschema` is appended to.
     pub(crate) base_url: String,
 }
 
 impl Context {
+    /// With those of the active modules.
+    pub(super) fn publications(&self) -> &PublicationRegistry {
+        let deployed = self.model.revisions().current();
+        deployed.map_or(&self.own_publications, |revision| &revision.publications)
+    }
+
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         shard: ShardId,

@@ -27,6 +27,8 @@ pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// Aggregate states that one subscription caches, over all shards.
 const MAX_CACHED_STATES: usize = 131_072;
+/// How often a worker looks whether a revision of the modules has been installed.
+const REVISION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// A public event on its way to a sink, or a record that could not be mapped.
 #[derive(Debug, Clone)]
@@ -107,6 +109,15 @@ pub(super) struct Mapper {
     erased: u64,
 }
 
+fn publisher(
+    publication: &Arc<PublicationDefinition>,
+    model: &CommandModel,
+    shard: ShardId,
+) -> Publisher {
+    let max_states = MAX_CACHED_STATES / model.shards().max(1) as usize;
+    Publisher::new(Arc::clone(publication), shard, max_states)
+}
+
 impl Mapper {
     pub(super) fn new(
         publication: Arc<PublicationDefinition>,
@@ -114,9 +125,8 @@ impl Mapper {
         shard: ShardId,
         base_url: String,
     ) -> Self {
-        let max_states = MAX_CACHED_STATES / model.shards().max(1) as usize;
         Self {
-            publisher: Publisher::new(Arc::clone(&publication), shard, max_states),
+            publisher: publisher(&publication, &model, shard),
             publication,
             model,
             shard,
@@ -134,6 +144,21 @@ impl Mapper {
         self.publisher.clear();
     }
 
+    /// Waits for the code that can read a record, and takes up a publication that a deployment has changed.
+    async fn follow_deployments(&mut self, record: &Record) {
+        let revisions = self.model.revisions();
+        while !revisions.can_read(record) {
+            tokio::time::sleep(REVISION_POLL_INTERVAL).await;
+        }
+        let current = revisions.current();
+        if let Some(current) = current.and_then(|it| it.publications.get(self.publication.name))
+            && !Arc::ptr_eq(current, &self.publication)
+        {
+            self.publisher = publisher(current, &self.model, self.shard);
+            self.publication = Arc::clone(current);
+        }
+    }
+
     /// The messages of a record, from the place `from` on.
     pub(super) async fn messages(
         &mut self,
@@ -141,6 +166,7 @@ impl Mapper {
         record: &Record,
         from: Place,
     ) -> Result<Vec<Message>, JournalError> {
+        self.follow_deployments(record).await;
         if erasure::is_stub(record) && !erasure::is_tombstone(record) {
             self.count_erased(record, from);
         }

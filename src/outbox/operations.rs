@@ -42,8 +42,8 @@ pub(crate) enum StartAt {
 /// A subscription as the API shows it.
 #[derive(Debug, Serialize)]
 pub(crate) struct Subscription {
-    name: String,
-    publication: String,
+    pub(crate) name: String,
+    pub(crate) publication: String,
     sink: Option<String>,
     state: &'static str,
     paused_reason: Option<String>,
@@ -134,7 +134,7 @@ impl Operations {
     }
 
     pub(crate) fn publications(&self) -> &PublicationRegistry {
-        &self.context.publications
+        self.context.publications()
     }
 
     fn shards(&self) -> u32 {

@@ -1,6 +1,7 @@
 //! The path from rows to clients: queries and change subscriptions.
 
 mod coverage;
+pub(super) mod handle;
 mod json;
 pub(super) mod links;
 pub(super) mod lookup_batcher;

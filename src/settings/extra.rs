@@ -8,7 +8,8 @@ use figment::value::{Dict, Value};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, InboxSettings, Settings,
+    AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, InboxSettings, ModuleSettings,
+    Settings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -33,6 +34,8 @@ pub struct ExtraSettings {
     pub calls: BTreeMap<String, CallSettings>,
     /// `[erasure]`: the purge of erased aggregates.
     pub erasure: ErasureSettings,
+    /// `[modules]`: JavaScript modules.
+    pub modules: ModuleSettings,
     #[cfg(test)]
     pub(crate) actors: tests::Section,
     #[cfg(test)]

@@ -11,6 +11,7 @@ pub(super) mod http;
 pub(super) mod inboxes;
 pub(super) mod journal;
 pub(super) mod log;
+pub(super) mod modules;
 pub(super) mod node;
 pub(super) mod projections;
 pub(super) mod raft;

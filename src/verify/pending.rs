@@ -1,15 +1,13 @@
 //! Checks that the commands which an aggregate has yet to send still parse: they are stored data too.
 
 use phalanx_actors::Aggregate as _;
-use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
-use phalanx_actors::format::record::RecordView;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::types::TypeRegistry;
 
-use crate::cluster::effects::schedule::{Schedule, ScheduleEvent};
+use crate::cluster::effects::schedule::{self, Schedule};
 use crate::journal::{EffectRange, Journal};
 
 /// Commands of one aggregate that are named; others are counted.
@@ -50,7 +48,7 @@ pub(super) fn check(
     // Until its time, a scheduled command is in its schedule's first event, not in an effect.
     if has_timer
         && stream.aggregate_type() == Schedule::TYPE
-        && let Some((target, command)) = scheduled(journal, shard, stream)?
+        && let Some((target, command)) = schedule::command_of(journal, shard, stream)?
     {
         parse("the scheduled command", &target, &command);
     }
@@ -58,22 +56,4 @@ pub(super) fn check(
         named.push(format!("and {unnamed} more"));
     }
     Ok((!named.is_empty()).then(|| named.join("; ")))
-}
-
-/// The target and command of a schedule whose events are known to be readable.
-fn scheduled(
-    journal: &Journal,
-    shard: ShardId,
-    stream: &StreamName,
-) -> Result<Option<(StreamName, JsonCommand)>, JournalError> {
-    let records = journal.read_stream(shard, stream, 1, 1)?;
-    Ok(records.first().and_then(|record| {
-        let view = RecordView::open(&record.bytes).ok()?;
-        let events = schema_of::<Schedule>().decode_all(&view).ok()?;
-        let ScheduleEvent::Scheduled { command, .. } = events.first()?.events().first()? else {
-            return None;
-        };
-        let (name, body) = (command.command.clone(), command.body.clone());
-        Some((command.target.clone(), JsonCommand { name, body }))
-    }))
 }

@@ -110,6 +110,7 @@ fn allowed_in_0_2(kind: &str, parts: &[String], subject: &str, need: Need<'_>) -
         | Need::SomeTransaction(_)
         | Need::Erase(..)
         | Need::Inbox(_)
+        | Need::Deploy(_)
         | Need::Route(_)
         | Need::Metrics
         | Need::Operate => return false,

@@ -10,10 +10,11 @@ use bytes::BytesMut;
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_actors::format::codec::CodecError;
-use phalanx_actors::format::erasure;
+use phalanx_actors::format::{erasure, modules};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::shapes::Shapes;
 
+use super::code;
 use super::offline::{self, Stopped, TargetArguments};
 use crate::backup::{BackupError, Cut, LeftOut, Store};
 use crate::cli::client::{self, AskError, NodeUrl, Page};
@@ -21,6 +22,8 @@ use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::cli::{output, refusal, settings};
 use crate::http::{ExportError, Exporter, Omitted, OmittedCounter};
 use crate::journal::{Journal, LogPayload, OpenError};
+use crate::modules::LoadError;
+use crate::modules::offline::Stored;
 use crate::node::NodeBuilder;
 use crate::node::shapes::{self, ShapeFailure};
 use crate::settings::PublicUrl;
@@ -71,6 +74,8 @@ enum Failed {
     Shapes(#[from] ShapeFailure),
     #[error(transparent)]
     Codec(#[from] CodecError),
+    #[error(transparent)]
+    Modules(#[from] LoadError),
     #[error(
         "this directory has no replica of shard {0}; export from the running cluster or a backup"
     )]
@@ -147,25 +152,44 @@ impl Arguments {
         wanted: &str,
         out: &mut Output,
     ) -> Result<Result<Missing, Stopped<Failed>>, ExitCode> {
-        let types = node.types_for_reading().map_err(|e| output::unusable(&e))?;
-        let url = PublicUrl::default();
-        let exporter = Exporter::new(&types, wanted, url.as_str());
+        let stored = match &self.data_dir {
+            Some(data_dir) => code::stored_in(data_dir),
+            None => match offline::run(modules_in(&self.open_store()?, &self.target)) {
+                Ok(stored) => stored,
+                Err(stopped) => return Ok(Err(stopped)),
+            },
+        };
+        let (types, _) = code::load(node, stored, &[])?;
+        let (url, shapes) = (PublicUrl::default(), types.get().shapes());
+        let exporter = Exporter::new(types.get(), wanted, url.as_str());
         let exporter = exporter.map_err(|error| output::unusable(&error))?;
         if let Some(data_dir) = &self.data_dir {
-            return Ok(
-                from_directory(data_dir, types.shapes(), &exporter, out).map_err(Stopped::Failed)
-            );
+            return Ok(from_directory(data_dir, shapes, &exporter, out).map_err(Stopped::Failed));
         }
-        let settings = offline::load_settings(self.config.as_deref())?;
-        let store = offline::open_store(&settings, self.from.as_deref())?;
+        let store = self.open_store()?;
         Ok(offline::run(from_backup(
             &store,
             &self.target,
-            types.shapes(),
+            shapes,
             &exporter,
             out,
         )))
     }
+
+    /// A store's client belongs to one runtime, so each run opens its own.
+    fn open_store(&self) -> Result<Store, ExitCode> {
+        let settings = offline::load_settings(self.config.as_deref())?;
+        offline::open_store(&settings, self.from.as_deref())
+    }
+}
+
+/// The newest modules of the timeline, which can read all of its events.
+async fn modules_in(store: &Store, target: &TargetArguments) -> Result<Option<Stored>, Failed> {
+    let cut = Cut::open(store, &target.target(), target.timeline).await?;
+    let records = cut
+        .records_beside(store, &modules::head_stream(), modules::is_code)
+        .await?;
+    Ok(Stored::of_records(&records)?)
 }
 
 fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<Missing, Failed> {
@@ -212,8 +236,11 @@ async fn from_backup(
 ) -> Result<Missing, Failed> {
     let mut cut = Cut::open(store, &target.target(), target.timeline).await?;
     let erasures = cut.erasures(store).await?;
-    let recorded = cut.newest_record(store, &shapes::stream()).await?;
-    let catalog = recorded.as_ref().map(shapes::catalog_of).transpose();
+    let stream = shapes::stream();
+    let recorded = cut
+        .records_beside(store, &stream, |it| it.stream == stream)
+        .await?;
+    let catalog = recorded.last().map(shapes::catalog_of).transpose();
     let catalog = catalog.map_err(ShapeFailure::from)?.unwrap_or_default();
     let _installed = shapes::install(shapes, &catalog)?;
     let (mut lines, mut omitted) = (BytesMut::new(), OmittedCounter::default());

@@ -26,6 +26,9 @@ pub(crate) struct Arguments {
     /// Empty directory to import into; defaults to node.data_dir
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// A module whose types the events have; it is deployed in the new cluster; repeatable
+    #[arg(long = "module", value_name = "FILE")]
+    modules: Vec<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -37,7 +40,7 @@ impl Arguments {
     }
 
     fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
-        let types = node.types_for_reading().map_err(|e| output::unusable(&e))?;
+        let (types, modules) = super::code::load(node, None, &self.modules)?;
         let mut settings = offline::load_settings(self.config.as_deref())?;
         if let Some(data_dir) = self.data_dir {
             settings.node.data_dir = data_dir;
@@ -59,7 +62,13 @@ impl Arguments {
             }
             None => line.show(&format!("{events} events")),
         };
-        let imported = offline::run(backup::import(input, &settings, &types, &mut show));
+        let imported = offline::run(backup::import(
+            input,
+            &settings,
+            types.get(),
+            modules.streams(),
+            &mut show,
+        ));
         line.erase();
         let imported = imported.map_err(|error| {
             let reason = output::printable(&error.to_string());

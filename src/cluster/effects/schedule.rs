@@ -12,9 +12,13 @@ pub(crate) mod listing;
 
 use jiff::Timestamp;
 use phalanx_actors::effects::Effects;
+use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{Delivery, JsonCommand};
+use phalanx_actors::format::record::RecordView;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
+use phalanx_actors::names::ShardId;
 use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::ports::{Journal, JournalError};
 use phalanx_actors::request::Precondition;
 use phalanx_actors::{Aggregate, Context};
 use schemars::JsonSchema;
@@ -194,4 +198,22 @@ impl Aggregate for Schedule {
     fn erase(_: &ScheduleState, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
         Ok(())
     }
+}
+
+/// The target and command of a schedule whose events are known to be readable.
+pub(crate) fn command_of(
+    journal: &dyn Journal,
+    shard: ShardId,
+    stream: &StreamName,
+) -> Result<Option<(StreamName, JsonCommand)>, JournalError> {
+    let records = journal.read_stream(shard, stream, 1, 1)?;
+    Ok(records.first().and_then(|record| {
+        let view = RecordView::open(&record.bytes).ok()?;
+        let events = schema_of::<Schedule>().decode_all(&view).ok()?;
+        let ScheduleEvent::Scheduled { command, .. } = events.first()?.events().first()? else {
+            return None;
+        };
+        let (name, body) = (command.command.clone(), command.body.clone());
+        Some((command.target.clone(), JsonCommand { name, body }))
+    }))
 }

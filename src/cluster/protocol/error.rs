@@ -17,6 +17,9 @@ pub(crate) enum RequestError {
     /// The state does not fit into a message between nodes.
     #[error("{detail}")]
     StateTooLarge { detail: String },
+    /// A module's code has failed the command.
+    #[error("{detail}")]
+    ModuleFailed { detail: String },
     /// Its kind says it all.
     #[error(transparent)]
     Plain(Failure),
@@ -31,7 +34,7 @@ impl RequestError {
     pub(crate) fn kind(&self) -> FailureKind {
         match self {
             Self::FormatGate => FailureKind::NotReady,
-            Self::StateTooLarge { .. } => FailureKind::Internal,
+            Self::StateTooLarge { .. } | Self::ModuleFailed { .. } => FailureKind::Internal,
             Self::Plain(failure) => failure.kind,
         }
     }
@@ -56,6 +59,9 @@ impl From<Failure> for RequestError {
             (FailureKind::Internal, Some(STATE_POINTER)) => Self::StateTooLarge {
                 detail: failure.detail,
             },
+            _ if failure.is_of_module() => Self::ModuleFailed {
+                detail: failure.detail,
+            },
             _ if failure.is_format_gate() => Self::FormatGate,
             _ => Self::Plain(failure),
         }
@@ -70,6 +76,7 @@ impl From<RequestError> for Failure {
                 pointer: Some(STATE_POINTER.to_owned()),
                 ..Self::new(FailureKind::Internal, detail)
             },
+            RequestError::ModuleFailed { detail } => Self::module_failed(detail),
             RequestError::Plain(failure) => failure,
         }
     }

@@ -61,7 +61,7 @@ impl Router {
             Ok(())
         };
         let mut checks = vec![("admission".to_owned(), admitting)];
-        checks.extend(model.failed_shape_check());
+        checks.extend(model.failed_code_checks());
         let shards = cluster.readiness.look(model, cluster);
         let named = shards
             .into_iter()

@@ -1,7 +1,8 @@
-//! Handlers for operators: health, the cluster and projections.
+//! Handlers for operators: health, the cluster, modules and projections.
 
 pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod health;
+pub(crate) mod modules;
 pub(crate) mod projections;

@@ -5,8 +5,10 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::Mutex;
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::{Semaphore, watch};
 
 use std::sync::Arc;
@@ -30,8 +32,9 @@ use crate::http::request::callers::Callers;
 use crate::http::request::limits::HttpLimits;
 use crate::http::request::reasons::Reasons;
 use crate::http::response::{Reply, json};
+use crate::modules::Modules;
 use crate::outbox::Outbox;
-use crate::projection::Views;
+use crate::projection::{Views, ViewsHandle};
 use crate::settings::Settings;
 use crate::settings::values::public_url::PublicUrl;
 use crate::settings::values::roles::{self, Role};
@@ -91,7 +94,9 @@ impl HttpApp {
 pub(crate) struct App {
     pub(crate) router: Router,
     pub(crate) manager: Arc<ClusterManager>,
-    pub(crate) views: Option<Views>,
+    pub(crate) views: ViewsHandle,
+    /// `None` in a server that no node has started.
+    pub(crate) modules: Option<Arc<Modules>>,
     pub(crate) queries: Option<Queries>,
     /// `None` in a server that no node has started.
     pub(crate) outbox: Option<Arc<Outbox>>,
@@ -102,8 +107,14 @@ pub(crate) struct App {
     pub(crate) limits: HttpLimits,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) metrics: HttpMetrics,
-    pub(crate) reasons: Reasons,
-    pub(crate) documents: Documents,
+    /// The program's own views.
+    definitions: Vec<Arc<ProjectionDefinition>>,
+    /// Whether it answers for the views of modules, too.
+    pub(crate) describes_views: bool,
+    /// Of each revision that a request has met.
+    served: boxcar::Vec<Served>,
+    /// Of the newest one, and held while it is added to `served`.
+    documents: Mutex<Option<(u64, Documents)>>,
     pub(crate) feed: Option<Arc<dyn Feed>>,
     /// Tells watchers of their aggregates.
     pub(crate) hub: Option<Hub>,
@@ -114,10 +125,6 @@ pub(crate) struct App {
     pub(crate) pools: Pools,
     pub(crate) tickets: Tickets,
     pub(crate) after_write: Arc<AfterWrite>,
-    /// The key column of each view.
-    pub(crate) view_keys: BTreeMap<&'static str, String>,
-    /// The links of each view: name and target.
-    pub(crate) view_links: BTreeMap<&'static str, Vec<(String, String)>>,
     /// Apart, so that strangers cannot crowd the denials of known callers out of the log.
     pub(crate) unauthenticated_log: LogThrottle,
     pub(crate) denial_log: LogThrottle,
@@ -138,34 +145,17 @@ pub(crate) struct App {
 impl App {
     /// Prepares what does not change while the node runs.
     pub(crate) fn new(app: HttpApp, limits: HttpLimits) -> Self {
-        let registry = app.router.types();
-        let reasons = Reasons::new(registry);
         let streams = limits.max_event_streams.min(Semaphore::MAX_PERMITS);
         let streams = Arc::new(Semaphore::new(streams));
         let farewell = watch::Sender::new(false);
         let hub = app.feed.clone();
         let hub = hub.map(|feed| Hub::new(feed, farewell.subscribe()));
-        let view_keys = app.definitions.iter().filter_map(|definition| {
-            Some((definition.name, definition.tables.first()?.key.to_string()))
-        });
-        let view_keys = view_keys.collect();
-        let view_links = app.definitions.iter().filter_map(|definition| {
-            let links = definition.tables.first()?.links();
-            let links = links.map(|link| (link.name.to_owned(), link.view.to_owned()));
-            Some((definition.name, links.collect::<Vec<_>>()))
-        });
-        let view_links = view_links.collect();
-        let documents = Documents {
-            types: types::render_all(registry, app.router.shards()).into(),
-            openapi: openapi::document(registry, &app.definitions, &app.callers, &app.public_url)
-                .to_string()
-                .into(),
-        };
         Self {
             node_id: app.router.node_id(),
             router: app.router,
             manager: app.steward,
-            views: app.views,
+            views: ViewsHandle::new(app.views),
+            modules: None,
             queries: app.queries,
             outbox: None,
             inboxes: Inboxes::default(),
@@ -174,8 +164,10 @@ impl App {
             buffers: Buffers::new(limits.max_buffered_bytes),
             limits,
             metrics: HttpMetrics::new(),
-            reasons,
-            documents,
+            definitions: app.definitions,
+            describes_views: false,
+            served: boxcar::Vec::new(),
+            documents: Mutex::default(),
             feed: app.feed,
             hub,
             roles: app.roles,
@@ -183,8 +175,6 @@ impl App {
             pools: Pools::new(&Settings::default()),
             tickets: Tickets::default(),
             after_write: AfterWrite::new(app.callers.after_write_window),
-            view_keys,
-            view_links,
             unauthenticated_log: LogThrottle::default(),
             denial_log: LogThrottle::default(),
             callers: app.callers,
@@ -198,6 +188,50 @@ impl App {
         }
     }
 
+    /// The number of the current revision of the modules, with all types and views.
+    fn current(&self) -> (u64, &TypeRegistry, Vec<Arc<ProjectionDefinition>>) {
+        let Some(revision) = self.router.revision() else {
+            return (0, self.router.types(), self.definitions.clone());
+        };
+        let views = revision.projections.iter().filter(|_| self.describes_views);
+        (revision.number, &revision.types, views.cloned().collect())
+    }
+
+    /// What follows from the types and views that this node has now.
+    pub(crate) fn served(&self) -> &Served {
+        let newest = || self.served.get(self.served.count().checked_sub(1)?);
+        let number = self.router.revision().map_or(0, |revision| revision.number);
+        let is_current = |served: &&Served| served.revision >= number;
+        if let Some(served) = newest().filter(is_current) {
+            return served;
+        }
+        let _alone = self.documents.lock();
+        newest().filter(is_current).unwrap_or_else(|| {
+            let (revision, types, views) = self.current();
+            &self.served[self.served.push(Served::new(revision, types, &views))]
+        })
+    }
+
+    /// The documents that describe them.
+    pub(crate) fn documents(&self) -> Documents {
+        let (revision, types, views) = self.current();
+        if let Some((_, documents)) = self
+            .documents
+            .lock()
+            .as_ref()
+            .filter(|(of, _)| *of == revision)
+        {
+            return documents.clone();
+        }
+        let openapi = openapi::document(types, &views, &self.callers, &self.public_url);
+        let documents = Documents {
+            types: types::render_all(types, self.router.shards()).into(),
+            openapi: openapi.to_string().into(),
+        };
+        *self.documents.lock() = Some((revision, documents.clone()));
+        documents
+    }
+
     /// The same with the node's backup and timeline.
     pub(crate) fn with_backup(self, backup: Arc<Backup>) -> Self {
         Self {
@@ -208,8 +242,38 @@ impl App {
     }
 }
 
-/// Documents that are the same until the node restarts.
+/// What requests look up about the types and views of one revision of the modules.
 #[derive(Debug)]
+pub(crate) struct Served {
+    revision: u64,
+    pub(crate) reasons: Reasons,
+    /// The key column of each view.
+    pub(crate) view_keys: BTreeMap<&'static str, String>,
+    /// The links of each view: name and target.
+    pub(crate) view_links: BTreeMap<&'static str, Vec<(String, String)>>,
+}
+
+impl Served {
+    fn new(revision: u64, types: &TypeRegistry, views: &[Arc<ProjectionDefinition>]) -> Self {
+        let view_keys = views.iter().filter_map(|definition| {
+            Some((definition.name, definition.tables.first()?.key.to_string()))
+        });
+        let view_links = views.iter().filter_map(|definition| {
+            let links = definition.tables.first()?.links();
+            let links = links.map(|link| (link.name.to_owned(), link.view.to_owned()));
+            Some((definition.name, links.collect::<Vec<_>>()))
+        });
+        Self {
+            revision,
+            reasons: Reasons::new(types),
+            view_keys: view_keys.collect(),
+            view_links: view_links.collect(),
+        }
+    }
+}
+
+/// Documents that are the same until the next deployment.
+#[derive(Debug, Clone)]
 pub(crate) struct Documents {
     types: Bytes,
     openapi: Bytes,

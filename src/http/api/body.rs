@@ -33,7 +33,17 @@ pub(crate) async fn read(
     body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
     timer: &mut LazyTimer,
 ) -> Result<Bytes, Problem> {
-    let max_bytes = app.limits.max_body_bytes;
+    read_up_to(app.limits.max_body_bytes, app, headers, body, timer).await
+}
+
+/// [`read`] with another largest size.
+pub(crate) async fn read_up_to(
+    max_bytes: usize,
+    app: &App,
+    headers: &HeaderMap,
+    body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
+    timer: &mut LazyTimer,
+) -> Result<Bytes, Problem> {
     let announced = headers
         .get(CONTENT_LENGTH)
         .and_then(|value| value.to_str().ok()?.parse::<u64>().ok())

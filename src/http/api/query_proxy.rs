@@ -124,7 +124,7 @@ pub(crate) fn addressee(
 
 /// Any other member, if this node keeps no read models.
 pub(crate) fn any_other(app: &App) -> Option<QueryTarget> {
-    let lacks = app.views.is_none() && !app.roles.contains(&Role::Query);
+    let lacks = !app.roles.contains(&Role::Query) && app.views.get().is_none();
     lacks.then_some(QueryTarget::Any)
 }
 

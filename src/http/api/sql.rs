@@ -19,7 +19,7 @@ use crate::cluster::remote::queries::Query;
 use crate::http::response::answers::timed_out;
 use crate::http::response::code::Code;
 use crate::http::response::problem::Problem;
-use crate::projection::{Freshness, SqlQuery, SqlRows, ViewError};
+use crate::projection::{Freshness, SqlQuery, SqlRows, Views};
 
 /// The target of a forwarded statement.
 pub(crate) const TARGET: &str = "<sql>";
@@ -47,7 +47,7 @@ pub(crate) async fn run(
 ) -> Result<SqlRows, Box<Problem>> {
     let since = Instant::now();
     let deadline = since + app.limits.answer_within();
-    let mut views: Vec<&str> = app.view_keys.keys().copied().collect();
+    let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
     views.retain(|view| query.mentions(view));
     let fallback = query_proxy::any_other(app);
     if fallback.is_none() && !views.iter().any(|view| source::needs_member(app, view)) {
@@ -100,7 +100,6 @@ async fn run_here(
     fresh: &Freshness,
     deadline: Instant,
 ) -> Result<SqlRows, Box<Problem>> {
-    let views = app.views.as_ref().ok_or(ViewError::Unknown)?;
     for position in &fresh.after {
         require_kept(app, *position, deadline).await?;
     }
@@ -109,7 +108,9 @@ async fn run_here(
         after: fresh.after.clone(),
         wait: HandedOn::until(deadline).left_of(fresh.wait),
     };
-    let found = timeout_at(deadline, Box::pin(views.sql(query, &fresh))).await;
+    let fresh = &fresh;
+    let run = |views: Views| async move { views.sql(query, fresh).await };
+    let found = timeout_at(deadline, Box::pin(app.views.query(run))).await;
     Ok(found.map_err(|_| timed_out(false, app.limits.answer_within()))??)
 }
 
@@ -117,10 +118,11 @@ async fn run_here(
 pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<QueryResponse> {
     let header = |wanted: &str| request.headers.iter().find(|(name, _)| name == wanted);
     let question: Question = serde_json::from_slice(&header(QUESTION)?.1).ok()?;
-    let views = app.views.as_ref()?;
+    let views = app.views.get()?;
     let wants_whole = header(WHOLE).is_some();
     let can_read = |view: &String| {
-        app.view_keys.contains_key(view.as_str()) && (!wants_whole || views.is_current(view))
+        app.served().view_keys.contains_key(view.as_str())
+            && (!wants_whole || views.is_current(view))
     };
     if !question.views.iter().all(can_read) {
         return None;

@@ -119,15 +119,18 @@ async fn list(
     Segments([view]): Segments<1>,
     parts: request::Parts,
 ) -> Answered {
-    let (views, view) = find(&app, &view)?;
+    let view = name(&app, &view)?;
     let (fresh, rest, applied) = freshness(&app, &parts)?;
     check_positions(&app, &fresh).await?;
     let limit = app.limits.request_timeout();
-    let access = Access {
-        rows: row_filter(&parts).map(|filter| &**filter),
-        links: link_grants(&parts),
-    };
-    let page = Box::pin(views.page(&view, &rest, &fresh, access));
+    let (view, rest, fresh, parts) = (&view, &rest, &fresh, &parts);
+    let page = Box::pin(app.views.query(|views| async move {
+        let access = Access {
+            rows: row_filter(parts).map(|filter| &**filter),
+            links: link_grants(parts),
+        };
+        views.page(view, rest, fresh, access).await
+    }));
     let listed = tokio::time::timeout(limit, page).await;
     let page = listed.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
     Ok(rendered(page.to_json(), applied))
@@ -139,7 +142,7 @@ async fn row(
     Segments([view, key]): Segments<2>,
     parts: request::Parts,
 ) -> Answered {
-    let (views, view) = find(&app, &view)?;
+    let view = name(&app, &view)?;
     let (fresh, rest, applied) = freshness(&app, &parts)?;
     check_positions(&app, &fresh).await?;
     if let Some((name, _)) = rest.first() {
@@ -149,7 +152,11 @@ async fn row(
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
     let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
-    let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
+    let (view, key, fresh) = (&view, &key, &fresh);
+    let found = app
+        .views
+        .query(|views| async move { views.look_up(view, key, fresh).await });
+    let found = tokio::time::timeout(limit, found).await;
     let found = found.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
     let mut body = Vec::with_capacity(found.members.len() + 64);
     body.push(b'{');
@@ -160,14 +167,17 @@ async fn row(
     Ok(rendered(body, applied))
 }
 
-/// The read side, if there is one, and the name of the view.
-pub(crate) fn find<'a, 'v>(
-    app: &'a App,
-    view: &'v str,
-) -> Result<(&'a Views, Cow<'v, str>), Problem> {
-    let unknown = || Problem::from(ViewError::Unknown);
-    let views = app.views.as_ref().ok_or_else(unknown)?;
-    Ok((views, decode(view).ok_or_else(unknown)?))
+/// The name of a view, on a node that has views.
+fn name<'v>(app: &App, view: &'v str) -> Result<Cow<'v, str>, Problem> {
+    let has_views = app.views.get().is_some() || app.views.hold().is_none();
+    (decode(view).filter(|_| has_views)).ok_or_else(|| ViewError::Unknown.into())
+}
+
+/// The node's views, once a deployment is no longer restarting them.
+pub(crate) async fn running(app: &App) -> Result<Option<Views>, Problem> {
+    let limit = app.limits.answer_within();
+    let views = tokio::time::timeout(limit, app.views.running()).await;
+    views.map_err(|_| crate::http::response::answers::timed_out(false, limit))
 }
 
 /// What must be in the rows, what else the query says, and how long a preference let it wait.

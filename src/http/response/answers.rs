@@ -41,6 +41,7 @@ impl From<RequestError> for Problem {
             RequestError::StateTooLarge { detail } => {
                 return Self::new(Code::StateTooLarge, detail);
             }
+            RequestError::ModuleFailed { detail } => return Self::new(Code::ModuleFailed, detail),
             RequestError::FormatGate | RequestError::Plain(_) => Failure::from(error),
         };
         if failure.is_erased() {

@@ -190,6 +190,10 @@ codes! {
         "There is no such subscription"
         "No subscription has the name in the path: it was never created, or it was deleted."
         "GET /v1/subscriptions lists them, and PUT creates one. Names are case-sensitive.";
+    UnknownModule "unknown-module" NOT_FOUND false NotApplied
+        "There is no such module"
+        "No module of this name has been deployed, or it has no version of this number."
+        "GET /v1/modules lists the modules and their versions.";
     SequenceNotReached "sequence-not-reached" NOT_FOUND true NotApplied
         "The aggregate has not reached this sequence number"
         "The sequence number that was asked for is beyond the aggregate's last event, whose number is `current_sequence_number`."
@@ -273,6 +277,11 @@ codes! {
          the type's reason."
         "Bring the aggregate into a state that allows it, for instance by closing it, and erase again. A \
          type allows erasures by implementing `Aggregate::erase`.";
+    ModuleIncompatible "module-incompatible" CONFLICT false NotApplied
+        "The module does not fit the cluster"
+        "It would misread stored events, strand a timer, take a name that other code has, or remove what is \
+         in use. The active version stays."
+        "Each entry of `reasons` has a `code`, and a `detail` that says what to change.";
     AggregateErased "aggregate-erased" GONE false NotApplied
         "The aggregate is erased"
         "The aggregate was erased, so it has no state or history and takes no command. A retry of an \
@@ -288,7 +297,7 @@ codes! {
          quotes and without `W/`.";
     ContentTooLarge "content-too-large" PAYLOAD_TOO_LARGE false NotApplied
         "The body is too large"
-        "The body exceeds http.max_body_bytes, 1 MiB by default."
+        "The body exceeds http.max_body_bytes, 1 MiB by default, or a module modules.max_source_bytes."
         "Split the command, or store large content elsewhere and send a reference.";
     TransactionTooLarge "transaction-too-large" PAYLOAD_TOO_LARGE false NotApplied
         "The transaction's events are too large"
@@ -327,6 +336,10 @@ codes! {
          recorded events after them. `pointer` names the inserted event that caused it, if one did. The \
          stored aggregate is not affected."
         "Insert events that could have happened at that point. If these could have, fix the type's code.";
+    ModuleInvalid "module-invalid" UNPROCESSABLE_ENTITY false NotApplied
+        "The module is invalid"
+        "It does not load, or its default export has the wrong form. The active version stays."
+        "Correct what `detail` names, and deploy it again.";
     Skipped "skipped" FAILED_DEPENDENCY true NotApplied
         "An earlier command of the batch has failed"
         "The commands of one aggregate run in order, and stop at the first that fails."
@@ -362,6 +375,11 @@ codes! {
         "As JSON, the state does not fit into a message between the members of this cluster. Every node \
          refuses it, the leader included. Commands and the events of the aggregate are not affected."
         "Read a view or the events instead, or raise transport.max_message_bytes on every node.";
+    ModuleFailed "module-failed" INTERNAL_SERVER_ERROR false NotApplied
+        "The module's code has failed"
+        "It has thrown, exceeded a limit of [modules] or returned something invalid. The aggregate's state is \
+         intact, and other commands are not affected."
+        "`detail` names the file and line. Deploy a corrected version.";
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
         "The node is overloaded"
         "The node, the shard or the aggregate has reached its limit of requests in flight, or the request \

@@ -20,6 +20,7 @@ pub(crate) struct Operation {
     pub(crate) details: Option<&'static str>,
     pub(crate) parameters: Vec<Value>,
     pub(crate) body: Option<Schema>,
+    pub(crate) body_type: &'static str,
     pub(crate) responses: Vec<Response>,
     pub(crate) problems: BTreeSet<u16>,
     pub(crate) specialized_as: Option<&'static str>,
@@ -34,6 +35,7 @@ impl Operation {
             details: None,
             parameters: Vec::new(),
             body: None,
+            body_type: JSON,
             responses: Vec::new(),
             problems: BTreeSet::new(),
             specialized_as: None,
@@ -60,16 +62,21 @@ impl Tag {
     );
     pub(crate) const INBOXES: Self =
         Self("inboxes", "Events of other systems, turned into commands.");
+    pub(crate) const MODULES: Self = Self(
+        "modules",
+        "Aggregates, views and publications in JavaScript.",
+    );
     pub(crate) const DESCRIPTION: Self = Self("description", "Types, schemas and problem codes.");
     pub(crate) const OPERATION: Self = Self("operation", "Health, metrics and administration.");
     /// In the order of `/docs`.
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::AGGREGATES,
         Self::TRANSACTIONS,
         Self::EVENTS,
         Self::VIEWS,
         Self::SUBSCRIPTIONS,
         Self::INBOXES,
+        Self::MODULES,
         Self::DESCRIPTION,
         Self::OPERATION,
     ];

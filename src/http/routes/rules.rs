@@ -80,6 +80,10 @@ pub(crate) enum Permission {
     Subscription,
     /// `inbox:` for the first parameter of the path, or a signature, which the handler must check.
     Inbox,
+    /// `deploy:` for the module in the path. Requests that change something are audited.
+    Deploy,
+    /// Some `deploy:` permission. The handler must show only those modules.
+    SomeDeploy,
     /// `route:` for this prefix of an application's own routes.
     Route(&'static str),
     /// `metrics`.
@@ -98,9 +102,13 @@ impl Permission {
     /// Whether `http.require_principal` applies: the endpoint shows or changes what aggregates hold.
     pub(crate) fn needs_principal(self) -> bool {
         match self {
-            Self::Probe | Self::Public | Self::Authenticated | Self::Metrics | Self::Operate => {
-                false
-            }
+            Self::Probe
+            | Self::Public
+            | Self::Authenticated
+            | Self::Metrics
+            | Self::Operate
+            | Self::Deploy
+            | Self::SomeDeploy => false,
             Self::Command
             | Self::PerCommand
             | Self::Transaction

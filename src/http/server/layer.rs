@@ -55,6 +55,23 @@ pub(super) enum Handled {
     Stream(Response),
 }
 
+/// A name that this node does not know may be that of a module which it has yet to load.
+async fn unless_behind(app: &App, problem: Box<Problem>) -> Box<Problem> {
+    let is_unknown = [
+        Code::UnknownAggregateType,
+        Code::UnknownCommand,
+        Code::UnknownView,
+    ]
+    .contains(&problem.code());
+    match &app.modules {
+        Some(modules) if is_unknown && modules.is_behind().await => Box::new(Problem::new(
+            Code::NotReady,
+            "this node has yet to load the cluster's modules",
+        )),
+        _ => problem,
+    }
+}
+
 /// Whether the request stands for a head that the guard refused. A client may send this method too; no endpoint has it.
 pub(super) fn is_refused(parts: &Parts) -> bool {
     parts.method.as_str() == REFUSED
@@ -90,7 +107,12 @@ pub(super) async fn serve(
             .is_some_and(|method| !method.is_safe())
         {
             // Also where the handler ignores it: nothing is done for a request that is over a limit or breaks off.
-            content = body::read(
+            let modules = app
+                .modules
+                .as_ref()
+                .filter(|_| rules.permission == Permission::Deploy);
+            content = body::read_up_to(
+                modules.map_or(app.limits.max_body_bytes, |it| it.max_source_bytes),
                 app,
                 &parts.headers,
                 &mut body,
@@ -214,7 +236,10 @@ impl Route {
         if let Ok(reply) = &answer {
             access::limits::refund_replay(parts, reply);
         }
-        let answer = answer.and_then(|reply| Ok(self.buffer(reply)?));
+        let answer = match answer {
+            Ok(reply) => self.buffer(reply).map_err(Box::new),
+            Err(problem) => Err(Box::pin(unless_behind(app, problem)).await),
+        };
         let mut reply = answer.unwrap_or_else(|problem| {
             let problem = conditions::explain_weak_tags(*problem, &parts.headers);
             problem_reply_under(app.public_url.path(), problem, parts.uri.path(), parts)

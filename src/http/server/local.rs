@@ -168,7 +168,7 @@ impl LocalApi {
         justification: Option<&str>,
     ) -> Result<StateView, Box<Problem>> {
         let app = &*self.app;
-        if let Some(reasons) = app.reasons.of(stream.aggregate_type()) {
+        if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
             if after.is_empty() {
                 reasons.admit(justification, None)?;
             } else {

@@ -44,7 +44,7 @@ impl QueryHandler for SiteQueryHandler {
                 let lacks = || "this node lacks a view, or has not caught up".to_owned();
                 return answer.ok_or_else(lacks);
             }
-            let Some(views) = &site.app.views else {
+            let Some(views) = site.app.views.get() else {
                 return Err("this node keeps no read models".to_owned());
             };
             let view = source::view_of(&question.target);

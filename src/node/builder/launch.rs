@@ -3,9 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use phalanx_actors::CommandModel;
+use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Clock, SystemClock};
 use phalanx_actors::runtime::tasks::Tasks;
 use tokio::net::{TcpListener, TcpSocket};
@@ -20,6 +21,7 @@ use crate::client::Client;
 use crate::erasure::{self, ErasureDeps};
 use crate::http::{self, Callers, HttpApp, HttpLimits, Inboxes};
 use crate::journal::{Identity, Journal, JournalOptions, OpenError, Storage};
+use crate::modules::{Modules, ModulesDeps, ViewRunner};
 use crate::net::handshake::PROTOCOL_MAX;
 use crate::net::otlp;
 use crate::node::access::Access;
@@ -28,6 +30,7 @@ use crate::node::care::{ballast, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
 use crate::node::members::founding;
 use crate::node::members::other_clusters::{self, Outsiders};
+use crate::node::read_side::runner::{ReadSide, ReadSideDeps};
 use crate::node::shapes::ShapeCheck;
 use crate::node::{Node, NodeError, NodeFailure, members, open_files, outbox, read_side};
 use crate::outbox::Sinks;
@@ -57,6 +60,7 @@ impl NodeBuilder {
             inboxes,
             application,
             extra,
+            engines,
             ..
         } = self.checked()?;
         extra.validate()?;
@@ -68,9 +72,9 @@ impl NodeBuilder {
         crate::cluster::metrics::describe_replica_repairs();
         let tracer = otlp::tracer(&settings)?;
         let routes = application.protected_prefixes();
-        let catalog = Catalog::new(&types, &projections, &inboxes, routes);
-        let access = Access::load(&settings, catalog)?;
-        let inboxes = Inboxes::new(&inboxes, &extra.inboxes)?;
+        let access = Access::load(&settings)?;
+        let (declared_inboxes, inboxes) =
+            (inboxes.clone(), Inboxes::new(&inboxes, &extra.inboxes)?);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
@@ -99,19 +103,34 @@ impl NodeBuilder {
             sinks.trace_with(&tracer);
             core.router.trace_with(tracer);
         }
+        let deps = ModulesDeps {
+            router: core.router.clone(),
+            model: core.model.clone(),
+            journal: journal.clone(),
+            peers: Arc::clone(&peers),
+            engines,
+            projections: projections.clone(),
+            publications: publications.clone(),
+        };
+        let modules = Modules::open(&settings, &extra.modules, deps).await?;
         let feed = read_side::feed(&core, &journal);
-        let missing_shards = Arc::new(AtomicUsize::new(feed.unreadable_shards().len()));
-        let definitions = read_side::described(&settings, &projections);
-        let running = {
-            let missing = Arc::clone(&missing_shards);
-            let deps = ProjectionDeps {
+        let read_side = ReadSide::new(ReadSideDeps {
+            settings: settings.clone(),
+            journal: journal.clone(),
+            timeline: timeline.clone(),
+            router: core.router.clone(),
+            cluster_feed: core.feed.clone(),
+            projections: ProjectionDeps {
                 feed: Arc::clone(&feed),
                 journal: Arc::new(journal.clone()),
                 streams: read_side::streams(&core),
                 clock: Arc::clone(&clock),
-            };
-            read_side::start(&settings, &projections, &journal, &timeline, missing, deps).await?
-        };
+            },
+        });
+        let started = read_side
+            .start(current_views(&core.model, &projections))
+            .await;
+        started.map_err(NodeError::from)?;
         let outbox = outbox::start(&settings, &mut core, &journal, publications, sinks);
         let services = core.services();
         let mut background = core.background;
@@ -127,15 +146,15 @@ impl NodeBuilder {
             extra.erasure.bytes_per_second,
         );
         background.extend(shippers);
-        let views = running.as_ref().map(|running| running.views().clone());
+        background.extend(modules.start(Arc::clone(&read_side) as Arc<dyn ViewRunner>));
         let deps = ErasureDeps {
             router: core.router.clone(),
             manager: Arc::clone(&core.steward),
             journal: journal.clone(),
             clock,
             backup: Some(Arc::clone(&backup)),
-            unused_views: read_side::unused_files(&settings, views.as_ref()),
-            views,
+            unused_views: Some(read_side::unused_files(&settings)),
+            views: read_side.handle().clone(),
         };
         background.extend(erasure::start(&extra.erasure, deps));
         background.extend(members.listen(services));
@@ -169,27 +188,24 @@ impl NodeBuilder {
                 settings.journal.reserve_free_bytes,
             ),
         ));
-        if let Some(running) = &running {
-            let (views, router) = (running.views().clone(), core.router.clone());
-            let catch_up = read_side::catch_up::begin(views, router, Arc::clone(&feed));
-            background.push(tasks.spawn("view-catch-up", catch_up));
-            let watch = read_side::watch_copies(Arc::clone(&feed), missing_shards);
-            background.push(tasks.spawn("view-replicas", watch));
-        }
         let streams = settings.node.has(Role::Query) || settings.node.has(Role::Gateway);
-        if core.router.has_peers() && streams {
-            // A view's lag needs current positions, also while the view is paused or another node writes it.
-            let follow = core.feed.clone().follow_shards(running.is_some());
-            background.push(tasks.spawn("feed", follow));
-        }
         let (stop_http, stopping) = watch::channel(false);
         let mut app = HttpApp::new(core.router.clone(), Arc::clone(&core.steward), prometheus);
-        app.views = running.as_ref().map(|running| running.views().clone());
-        app.definitions = definitions;
+        let describes_views = read_side::describes_views(&settings);
+        app.definitions = projections
+            .iter()
+            .filter(|_| describes_views)
+            .cloned()
+            .collect();
         app.queries = Some(core.queries.clone());
         app.feed = streams.then_some(feed);
         tell(&mut app, &settings);
-        background.extend(access.start(&mut app.callers));
+        let model = core.model.clone();
+        let catalog = move || {
+            let views = current_views(&model, &projections);
+            Catalog::new(model.types(), views, &declared_inboxes, routes.clone())
+        };
+        background.extend(access.start(&mut app.callers, catalog));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
         let scheme = if settings.http.tls.is_on() {
@@ -199,8 +215,13 @@ impl NodeBuilder {
         };
         let mut app = http::App::new(app, limits).with_backup(Arc::clone(&backup));
         app.outbox = Some(Arc::clone(&outbox));
+        app.views = read_side.handle().clone();
+        app.describes_views = describes_views;
+        app.modules = Some(modules);
         app.inboxes = inboxes;
         app.pools = Pools::new(&settings);
+        // It registers the counters of fresh reads.
+        app.served();
         let app = Arc::new(app);
         let client = Client::new(Arc::clone(&app), extra.app.clone());
         let route_timeout = Duration::from_millis(extra.http.route_timeout_ms);
@@ -231,7 +252,7 @@ impl NodeBuilder {
             tasks,
             shards: core.shards,
             groups: core.groups,
-            projections: running,
+            read_side,
             outbox,
             backup,
             journal,
@@ -247,6 +268,14 @@ impl NodeBuilder {
         let _secondary = Box::pin(node.stop()).await;
         Err(failure.into())
     }
+}
+
+/// The program's views, with those of the active modules.
+fn current_views<'a>(
+    model: &'a CommandModel,
+    own: &'a ProjectionRegistry,
+) -> &'a ProjectionRegistry {
+    (model.revisions().current()).map_or(own, |revision| &revision.projections)
 }
 
 /// What the interface needs to know of the settings.

@@ -1,4 +1,5 @@
-//! Withholds records from projections and event streams while a node's types are held back.
+//! Withholds records from projections and event streams while a node lacks the code for them: its types are held
+//! back, or a record is of a revision of the modules that it has not installed.
 //!
 //! Readers already wait for records that are on their way from another member, and wait for these in the
 //! same way.
@@ -11,9 +12,12 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError, Streams};
 use phalanx_actors::runtime::shapes::Shapes;
+use tokio::time::timeout;
 
 /// How long a read waits for the end of the hold. Its caller may have a deadline of its own.
 const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The same for a revision.
+const REVISION_WAIT: Duration = Duration::from_millis(100);
 
 /// A source of records behind the hold.
 #[derive(Debug)]
@@ -35,6 +39,44 @@ impl<T: ?Sized> Held<T> {
     }
 }
 
+impl Held<dyn Feed> {
+    /// Takes back the records from the first one that cannot be read yet. Returns whether there was one.
+    fn withhold(&self, records: &mut Vec<Record>, cursor: &mut FeedCursor, before: u64) -> bool {
+        let revisions = self.model.revisions();
+        let Some(first) = records
+            .iter()
+            .position(|record| !revisions.can_read(record))
+        else {
+            return false;
+        };
+        records.truncate(first);
+        *cursor = FeedCursor::after(
+            cursor.shard(),
+            records.last().map_or(before, Record::last_position),
+        );
+        true
+    }
+
+    async fn fetch(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        if self.shapes().check().is_err()
+            && timeout(MAX_WAIT, self.shapes().released()).await.is_err()
+        {
+            return Ok(Vec::new());
+        }
+        let (before, revision) = (cursor.position(), self.model.revisions().number());
+        let mut records = self.source.fetch_committed(cursor, max_bytes).await?;
+        if self.withhold(&mut records, cursor, before) && records.is_empty() {
+            // The feed has records, so the caller's own wait would end at once.
+            let _late = timeout(REVISION_WAIT, self.model.revisions().passed(revision)).await;
+        }
+        Ok(records)
+    }
+}
+
 impl Feed for Held<dyn Feed> {
     fn committed_position(&self, shard: ShardId) -> u64 {
         self.source.committed_position(shard)
@@ -49,10 +91,13 @@ impl Feed for Held<dyn Feed> {
         cursor: &mut FeedCursor,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
-        match self.shapes().check() {
-            Ok(()) => self.source.read_committed(cursor, max_bytes),
-            Err(_) => Ok(Vec::new()),
+        if self.shapes().check().is_err() {
+            return Ok(Vec::new());
         }
+        let before = cursor.position();
+        let mut records = self.source.read_committed(cursor, max_bytes)?;
+        self.withhold(&mut records, cursor, before);
+        Ok(records)
     }
 
     fn fetch_committed<'a>(
@@ -60,15 +105,7 @@ impl Feed for Held<dyn Feed> {
         cursor: &'a mut FeedCursor,
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
-        if self.shapes().check().is_ok() {
-            return self.source.fetch_committed(cursor, max_bytes);
-        }
-        Box::pin(async move {
-            match tokio::time::timeout(MAX_WAIT, self.shapes().released()).await {
-                Ok(()) => self.source.fetch_committed(cursor, max_bytes).await,
-                Err(_) => Ok(Vec::new()),
-            }
-        })
+        Box::pin(self.fetch(cursor, max_bytes))
     }
 
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
@@ -110,9 +147,19 @@ impl Streams for Held<dyn Streams> {
         from_sequence: u64,
         until: u64,
     ) -> BoxFuture<'_, Result<Vec<Record>, String>> {
-        match self.shapes().check() {
-            Ok(()) => self.source.read(shard, stream, from_sequence, until),
-            Err(failure) => Box::pin(std::future::ready(Err(failure.detail))),
+        if let Err(failure) = self.shapes().check() {
+            return Box::pin(std::future::ready(Err(failure.detail)));
         }
+        let records = self.source.read(shard, stream, from_sequence, until);
+        Box::pin(async move {
+            let records = records.await?;
+            match records
+                .iter()
+                .all(|record| self.model.revisions().can_read(record))
+            {
+                true => Ok(records),
+                false => Err("this node has yet to load the cluster's modules".to_owned()),
+            }
+        })
     }
 }

@@ -92,7 +92,7 @@ impl<'a> Worker<'a> {
         });
         let (context, assignment) = (&deps.context, &deps.assignment);
         let node = context.model.node_id();
-        let Some(publication) = context.publications.get(&assignment.publication) else {
+        let Some(publication) = context.publications().get(&assignment.publication) else {
             return Err(WorkerError::NoPublication(
                 node,
                 assignment.publication.clone(),

@@ -227,6 +227,26 @@ impl ChangeSubscription {
         format!("{version}.{build}.{}", place.render())
     }
 
+    /// The views that it follows.
+    pub(crate) fn views(&self) -> &Views {
+        &self.views
+    }
+
+    /// Goes on at the views that have replaced these, with a reset.
+    pub(crate) async fn move_to(
+        &mut self,
+        views: &Views,
+        until: tokio::time::Instant,
+    ) -> Result<(), ViewError> {
+        let view = self.entry.definition.name;
+        views.await_coverage(view, until).await;
+        let mut moved = views.follow_within(view, &[], None, self.filter.clone())?;
+        moved.only = std::mem::take(&mut self.only);
+        moved.reset = self.reset.or(Some(Reset::Rebuilt));
+        *self = moved;
+        Ok(())
+    }
+
     /// What it is told next, of about `limit` rows.
     pub fn told(&mut self, limit: usize) -> ChangeNotification {
         if self.views.fills().is_err() || self.views.followed(&self.entry).is_err() {

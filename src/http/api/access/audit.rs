@@ -125,10 +125,16 @@ pub(crate) fn begin(
         Permission::Operate | Permission::OperateOnData | Permission::OperateOrOwn
     );
     let erases = permission == Permission::Erase;
-    let caller = caller(parts).filter(|it| erases || (takes_operate && it.may(Need::Operate)))?;
+    let deploys = permission == Permission::Deploy;
+    let caller =
+        caller(parts).filter(|it| erases || deploys || (takes_operate && it.may(Need::Operate)))?;
     let (time, method) = (Timestamp::now().to_string(), parts.method.as_str());
-    // The trail is never purged, and the body of an erasure could name the person.
-    let text = std::str::from_utf8(body).ok().filter(|_| !erases);
+    // The trail is never purged, and the body of an erasure could name the person. A module's source is
+    // stored anyway.
+    let is_source = deploys && parts.method == http::Method::PUT;
+    let text = std::str::from_utf8(body)
+        .ok()
+        .filter(|_| !erases && !is_source);
     let text = text.filter(|text| (1..=MAX_BODY_BYTES).contains(&text.len()));
     let (principal, path) = (caller.principal(), parts.uri.path());
     tracing::info!(principal, method, path, "operator action");

@@ -62,7 +62,11 @@ pub(super) fn restrict(
         return Ok(());
     };
     // The query of a change stream filters only by key, and may lose what has the name of a polyfill's parameter.
-    let is_key = app.view_keys.get(view).is_some_and(|key| key == column);
+    let is_key = app
+        .served()
+        .view_keys
+        .get(view)
+        .is_some_and(|key| key == column);
     let fits_query =
         permission == Permission::ViewPage || (is_key && !is_polyfill_parameter(column));
     let rewritten = match (fits_query, is_named) {
@@ -97,7 +101,7 @@ pub(super) fn restrict_links(
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
     let mut grants = BTreeMap::new();
-    for (link, target) in app.view_links.get(view).into_iter().flatten() {
+    for (link, target) in app.served().view_links.get(view).into_iter().flatten() {
         let pairs = query::pairs(parts.uri.query())?;
         let mut lists = pairs.iter().filter(|(name, _)| name == "page[with]");
         if !lists.any(|(_, list)| list.split(',').any(|name| name == link)) {

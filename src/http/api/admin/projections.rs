@@ -173,14 +173,15 @@ enum Action {
 
 /// Answers with all projections.
 async fn all(State(app): AppState, _: NoQuery) -> Answered {
-    let statuses = app.views.as_ref().map(|views| {
+    let views = app.views.get();
+    let statuses = views.as_ref().map(|views| {
         views.look();
         let statuses = views.statuses().into_iter();
         statuses
             .map(|it| Status::new(views, it))
             .collect::<Vec<_>>()
     });
-    let store = app.views.as_ref().map(|views| {
+    let store = views.as_ref().map(|views| {
         let kind = if views.is_shared() {
             "postgres"
         } else {
@@ -195,7 +196,7 @@ async fn all(State(app): AppState, _: NoQuery) -> Answered {
 
 /// Answers with one projection.
 async fn one(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
-    let views = find(&app)?;
+    let views = &find(&app).await?;
     views.look();
     show(&app, views, &decoded(&name)?)
 }
@@ -207,7 +208,7 @@ async fn act(
     _: NoQuery,
     action: Action,
 ) -> Answered {
-    let views = find(&app)?;
+    let views = &find(&app).await?;
     let name = decoded(&name)?;
     match action {
         Action::Pause => views.set_paused(&name, true).await?,
@@ -225,7 +226,7 @@ async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, uri: 
     let most = i64::MAX.unsigned_abs();
     let after = after.map(|after| query::number("after", &after, 0..=most));
     let after = i64::try_from(after.transpose()?.unwrap_or(0)).unwrap_or(i64::MAX);
-    let views = find(&app)?;
+    let views = &find(&app).await?;
     let letters = views.dead_letters(&decoded(&name)?, after, limit).await?;
     rendered(&json!({ "node": app.node_id, "dead_letters": letters }))
 }
@@ -237,7 +238,7 @@ async fn retry(
     _: NoQuery,
     skip: bool,
 ) -> Answered {
-    let views = find(&app)?;
+    let views = &find(&app).await?;
     let letter = decode(&letter).and_then(|letter| letter.parse().ok());
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
     let retried = views.retry(&decoded(&name)?, letter, skip).await?;
@@ -257,7 +258,7 @@ async fn retry_all(
     let invalid = || Problem::query("cursor", "`cursor` is the `next_cursor` of a response");
     let cursor = cursor.map(|text| RetryCursor::parse(&text).ok_or_else(invalid));
     let cursor = cursor.transpose()?;
-    let (views, name) = (find(&app)?, decoded(&name)?);
+    let (views, name) = (find(&app).await?, decoded(&name)?);
     let all = Box::pin(views.retry_all(&name, skip, cursor, limit)).await?;
     rendered(&json!({
         "node": app.node_id,
@@ -269,10 +270,9 @@ async fn retry_all(
     }))
 }
 
-fn find(app: &App) -> Result<&Views, Box<Problem>> {
-    app.views
-        .as_ref()
-        .ok_or_else(|| OperationError::Unknown.into())
+async fn find(app: &App) -> Result<Views, Box<Problem>> {
+    let views = crate::http::api::views::running(app).await?;
+    views.ok_or_else(|| OperationError::Unknown.into())
 }
 
 fn decoded(name: &str) -> Result<std::borrow::Cow<'_, str>, Box<Problem>> {

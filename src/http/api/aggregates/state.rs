@@ -173,7 +173,7 @@ fn justify(
     justification: Option<&str>,
     caller: Option<&Caller>,
 ) -> Result<Option<Position>, Problem> {
-    let Some(reasons) = app.reasons.of(stream.aggregate_type()) else {
+    let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) else {
         let detail = "this node has no such aggregate type";
         return Err(Problem::new(Code::UnknownAggregateType, detail));
     };
@@ -207,7 +207,7 @@ async fn justify_by_write(
 ) -> Result<(), Problem> {
     let within = app.limits.answer_within();
     let is_timely = app.after_write.admits(&app.router, view, within).await?;
-    let reasons = app.reasons.of(view.stream.aggregate_type());
+    let reasons = app.served().reasons.of(view.stream.aggregate_type());
     let (Some(window), Some(reasons)) = (app.after_write.window(), reasons) else {
         return Ok(());
     };
@@ -270,7 +270,7 @@ pub(super) async fn as_left_by(
     if number == 0 {
         return Ok(None);
     }
-    if let Some(reasons) = app.reasons.of(stream.aggregate_type()) {
+    if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
         reasons.admit_after_write();
     }
     let (view, _) = fresh(app, stream, None).await?;

@@ -50,7 +50,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 /// Answers with all types.
 async fn all(State(app): AppState, _: NoQuery) -> Answered {
-    Ok(app.documents.types())
+    Ok(app.documents().types())
 }
 
 /// Answers with one type.

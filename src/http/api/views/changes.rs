@@ -173,7 +173,8 @@ fn follow(
     view: &str,
     from: Option<&LastEventId>,
 ) -> Result<Result<ChangeSubscription, ViewError>, Box<Problem>> {
-    let (known, view) = super::find(app, view)?;
+    let view = super::name(app, view)?;
+    let known = app.views.get().ok_or(ViewError::Unknown)?;
     let parameters = options.other_parameters();
     let mut pairs = query::pairs(Some(&parameters))?;
     let from = from.map(|id| parse_id(app, id)).transpose()?;
@@ -209,7 +210,8 @@ impl Source {
         options: &Options<'_>,
         view: &str,
     ) -> Result<Result<Self, ViewError>, Box<Problem>> {
-        let (views, name) = super::find(app, view)?;
+        let views = super::running(app).await?.ok_or(ViewError::Unknown)?;
+        let name = super::name(app, view)?;
         let until = Instant::now() + super::DEFAULT_WAIT;
         views.await_coverage(&name, until).await;
         let sent = options.last_event_id.as_ref();
@@ -291,6 +293,13 @@ impl sse::Reader for Reader {
             if self.ticket.beats() {
                 return Some(self.heartbeat().await);
             }
+            let views = self.source.follower.views().clone();
+            if !self.app.views.serves(&views) {
+                let next = super::running(&self.app).await.ok()??;
+                let until = Instant::now() + super::DEFAULT_WAIT;
+                self.source.follower.move_to(&next, until).await.ok()?;
+                continue;
+            }
             match self.source.follower.told(PIECE_ROWS) {
                 // All of it was about other rows.
                 ChangeNotification::Changed(told) if told.is_empty() => {
@@ -300,7 +309,12 @@ impl sse::Reader for Reader {
                     return Some(self.source.piece(&self.app, told).await);
                 }
                 ChangeNotification::Nothing => {
-                    let news = self.source.follower.wait();
+                    let news = async {
+                        tokio::select! {
+                            () = self.source.follower.wait() => {}
+                            () = self.app.views.replaced(&views) => {}
+                        }
+                    };
                     if self.ticket.wait(news).await == Woken::Beat {
                         return Some(self.heartbeat().await);
                     }

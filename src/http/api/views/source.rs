@@ -55,13 +55,13 @@ pub(crate) fn view_of(target: &str) -> Option<Cow<'_, str>> {
 
 /// Whether this node's own rows of a view are stale.
 pub(crate) fn is_stale(app: &App, view: &str) -> bool {
-    let views = app.views.as_ref();
+    let views = app.views.get();
     views.is_some_and(|views| views.coverage(view) == Some(Coverage::Stale))
 }
 
 /// Whether a member with whole rows is to be looked for. Nodes that share a database have the same rows.
 pub(crate) fn needs_member(app: &App, view: &str) -> bool {
-    match &app.views {
+    match app.views.get() {
         Some(views) if views.is_shared() => false,
         Some(views) => views.coverage(view).is_some_and(|it| it != Coverage::Whole),
         None => query_proxy::any_other(app).is_some(),
@@ -101,7 +101,8 @@ pub(crate) async fn choose(
         return Ok(Source::Local);
     };
     // During a deployment, only some members have a new view.
-    let is_usable = |answer: &QueryResponse| has_view(answer) || !app.view_keys.contains_key(view);
+    let is_usable =
+        |answer: &QueryResponse| has_view(answer) || !app.served().view_keys.contains_key(view);
     let (_, answer) = ask_until(app, &query, whom, &is_usable).await?;
     let is_stale = !is_whole(&answer);
     let reply = reply_of(answer);

@@ -13,7 +13,7 @@ use crate::http::docs::schema::simplify::simplified;
 use crate::http::request::callers::{Callers, MAX_BYTES};
 use crate::http::response::code::Code;
 use crate::http::routes::Permission;
-use crate::http::routes::operation::{JSON, Response, Schema, header, query, reference, string};
+use crate::http::routes::operation::{Response, Schema, header, query, reference, string};
 
 /// Renders operations, and collects the named schemas that it derives on the way.
 pub(super) struct Renderer<'a> {
@@ -50,7 +50,7 @@ impl<'a> Renderer<'a> {
         if let Some(body) = &declared.body {
             let schema = schema(&mut self.requests, body);
             operation["requestBody"] =
-                json!({"required": true, "content": {JSON: {"schema": schema}}});
+                json!({"required": true, "content": {declared.body_type: {"schema": schema}}});
         }
         if permission != Permission::Probe {
             problems.insert(421);

@@ -1,0 +1,42 @@
+//! The aggregate types with which `verify`, `export` and `import` read events: the program's and its modules'.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use crate::cli::modules::bundle::source_of;
+use crate::cli::output;
+use crate::journal::Journal;
+use crate::modules::offline::{OfflineModules, OfflineTypes, Stored};
+use crate::modules::{LoadError, check_name};
+use crate::node::NodeBuilder;
+
+/// The modules of a stopped node.
+pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
+    // The command opens it again, and reports why it cannot.
+    let (journal, identity) = Journal::open_read_only(data_dir).ok()?;
+    Stored::in_directory(data_dir, &journal, identity.shards)
+}
+
+/// Loads stored modules, and files that replace those of their names.
+pub(in crate::cli) fn load(
+    node: NodeBuilder,
+    stored: Option<Stored>,
+    files: &[PathBuf],
+) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
+    let unusable = |error: LoadError| output::unusable(&output::printable(&error.to_string()));
+    let modules = OfflineModules::new(&node.extra.modules, node.engines.clone(), stored);
+    let mut modules = modules.map_err(unusable)?;
+    for file in files {
+        let source = source_of(file, None).map_err(|error| output::unusable(&error))?;
+        check_name(&source.name).map_err(|error| output::unusable(&error))?;
+        modules
+            .add(&source.name, source.text.into())
+            .map_err(unusable)?;
+    }
+    let names = modules.manifests().flat_map(|it| &it.aggregates);
+    let node = node.yielding_samples_to(names.map(|it| it.name.as_str()));
+    let program = node
+        .types_for_reading()
+        .map_err(|error| output::unusable(&error))?;
+    Ok((modules.types(program).map_err(unusable)?, modules))
+}

@@ -1,0 +1,133 @@
+//! The requests to `/v1/modules`. All of them are safe to repeat.
+
+use std::time::{Duration, Instant};
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::json;
+
+use super::bundle::ModuleSource;
+use crate::cli::client::{self, AskError};
+
+/// What is percent-encoded in a path segment.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
+/// A deployment replays a sample of the history and waits for every shard.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a request is repeated while the answer is 503 or 504.
+const RETRY_PERIOD: Duration = Duration::from_secs(30);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A request that did not succeed.
+#[derive(Debug, thiserror::Error)]
+#[error("{last}")]
+pub(super) struct Failure {
+    pub(super) last: AskError,
+    /// Whether one of the attempts may have activated a version.
+    pub(super) may_have_applied: bool,
+}
+
+/// The modules of the node at this URL.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Api<'a>(pub(super) &'a str);
+
+impl Api<'_> {
+    pub(super) fn list(self) -> Result<Vec<u8>, Failure> {
+        read(|| client::get(self.0, "/v1/modules", REQUEST_TIMEOUT))
+    }
+
+    pub(super) fn show(self, name: &str) -> Result<Vec<u8>, Failure> {
+        read(|| client::get(self.0, &path(name), REQUEST_TIMEOUT))
+    }
+
+    pub(super) fn deploy(self, module: &ModuleSource, dry_run: bool) -> Result<Vec<u8>, Failure> {
+        let path = path(&module.name) + if dry_run { "?dry_run=true" } else { "" };
+        let headers = [("content-type", "text/javascript")];
+        let put = || client::put_with(self.0, &path, &headers, &module.text, REQUEST_TIMEOUT);
+        repeat(RETRY_PERIOD, !dry_run, put)
+    }
+
+    pub(super) fn activate(self, name: &str, version: u32) -> Result<Vec<u8>, Failure> {
+        let path = path(name) + "/activate";
+        let body = json!({"version": version}).to_string();
+        let post = || client::post(self.0, &path, &body, REQUEST_TIMEOUT);
+        repeat(RETRY_PERIOD, true, post)
+    }
+}
+
+fn path(name: &str) -> String {
+    format!("/v1/modules/{}", utf8_percent_encode(name, ENCODED))
+}
+
+fn read(ask: impl FnMut() -> Result<Vec<u8>, AskError>) -> Result<Vec<u8>, Failure> {
+    repeat(RETRY_PERIOD, false, ask)
+}
+
+fn repeat(
+    period: Duration,
+    is_change: bool,
+    mut ask: impl FnMut() -> Result<Vec<u8>, AskError>,
+) -> Result<Vec<u8>, Failure> {
+    let deadline = Instant::now() + period;
+    let mut delay = FIRST_RETRY_DELAY;
+    let mut may_have_applied = false;
+    loop {
+        let last = match ask() {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let status = match &last {
+            AskError::Status { status, .. } => status.split(' ').nth(1),
+            _ => None,
+        };
+        let is_unanswered = matches!(last, AskError::Io { .. } | AskError::NoHttp { .. });
+        may_have_applied |= is_change && (is_unanswered || matches!(status, Some("502" | "504")));
+        if !matches!(status, Some("503" | "504")) || Instant::now() >= deadline {
+            return Err(Failure {
+                last,
+                may_have_applied,
+            });
+        }
+        std::thread::sleep(delay);
+        delay = MAX_RETRY_DELAY.min(delay * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Gets these statuses in turn, and then the last one for ever.
+    fn answered(period: Duration, statuses: &[u16]) -> (Result<Vec<u8>, Failure>, usize) {
+        let mut attempts = 0;
+        let outcome = repeat(period, true, || {
+            let status = statuses[attempts.min(statuses.len() - 1)];
+            attempts += 1;
+            match http::StatusCode::from_u16(status).unwrap() {
+                http::StatusCode::OK => Ok(Vec::new()),
+                status => Err(AskError::Status {
+                    url: String::new(),
+                    status: format!("HTTP/1.1 {status}"),
+                    text: String::new(),
+                }),
+            }
+        });
+        (outcome, attempts)
+    }
+
+    #[test]
+    fn only_503_and_504_are_repeated_and_not_for_ever() {
+        assert!(matches!(
+            answered(RETRY_PERIOD, &[503, 504, 200]),
+            (Ok(_), 3)
+        ));
+        assert!(matches!(answered(RETRY_PERIOD, &[409, 200]), (Err(_), 1)));
+        let (outcome, _) = answered(FIRST_RETRY_DELAY, &[503]);
+        assert!(!outcome.unwrap_err().may_have_applied);
+    }
+
+    #[test]
+    fn a_later_refusal_does_not_hide_an_unknown_outcome() {
+        let (outcome, _) = answered(RETRY_PERIOD, &[504, 503, 403]);
+        assert!(outcome.unwrap_err().may_have_applied);
+    }
+}

@@ -1,0 +1,242 @@
+//! Turns a JavaScript or TypeScript file into the name and the single source text that a node takes.
+//!
+//! Invariant: the text depends on the sources and the version of esbuild, but not on the working
+//! directory, nor on the file's byte order mark, Unicode encoding or line endings.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::tool::ToolError;
+use super::{esbuild, imports};
+
+const MAX_NAME_BYTES: usize = 64;
+const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
+
+/// A module as it is deployed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ModuleSource {
+    pub(crate) name: String,
+    pub(crate) text: String,
+}
+
+/// The text of a module, and where it comes from.
+#[derive(Debug)]
+pub(super) struct Bundle {
+    pub(super) text: String,
+    /// The imported files, except those in `node_modules`.
+    pub(super) inputs: Vec<PathBuf>,
+    /// What esbuild has warned of; usually empty.
+    pub(super) warnings: String,
+}
+
+/// Why a file gives no module.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BundleError {
+    #[error(
+        "`{}` is not a module's name: use up to {MAX_NAME_BYTES} lower-case letters, digits and \
+         underscores, and no underscore first",
+        name.escape_debug()
+    )]
+    Name { name: String },
+    #[error(
+        "the name of {} gives no name for the module: rename it, using only ASCII letters, digits, \
+         hyphens and underscores, or give --name",
+        file.display()
+    )]
+    FileName { file: PathBuf },
+    #[error("failed to read {}: {source}", file.display())]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{} is empty", file.display())]
+    Empty { file: PathBuf },
+    #[error("{}:{line} is not valid UTF-8: save the file in that encoding", file.display())]
+    Encoding { file: PathBuf, line: usize },
+    #[error(transparent)]
+    Tool(#[from] ToolError),
+    #[error("failed to bundle {}:\n{messages}", file.display())]
+    Refused { file: PathBuf, messages: String },
+    #[error("failed to use a temporary directory for esbuild, which TMPDIR changes: {0}")]
+    Temporary(#[source] io::Error),
+}
+
+/// Reads a module, and bundles it if it is TypeScript or has imports. `name` defaults to the file's
+/// stem in `snake_case`. The warnings of esbuild go to standard error.
+pub(crate) fn source_of(file: &Path, name: Option<&str>) -> Result<ModuleSource, BundleError> {
+    let name = name_of(file, name)?;
+    let bundle = build(file)?;
+    bundle.warn();
+    let text = bundle.text;
+    Ok(ModuleSource { name, text })
+}
+
+impl Bundle {
+    pub(super) fn warn(&self) {
+        if !self.warnings.is_empty() {
+            crate::cli::settings::warn(&format!("from esbuild:\n{}", self.warnings));
+        }
+    }
+}
+
+pub(super) fn name_of(file: &Path, name: Option<&str>) -> Result<String, BundleError> {
+    match name {
+        Some(name) if is_name(name) => Ok(name.to_owned()),
+        Some(name) => Err(BundleError::Name { name: name.into() }),
+        None => (file.file_stem())
+            .map(|stem| snake_case(&stem.to_string_lossy()))
+            .filter(|name| is_name(name))
+            .ok_or_else(|| BundleError::FileName { file: file.into() }),
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    (1..=MAX_NAME_BYTES).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !name.starts_with('_')
+}
+
+fn snake_case(stem: &str) -> String {
+    let mut name = String::new();
+    let mut follows_lower_case = false;
+    for character in stem.chars() {
+        if follows_lower_case && character.is_ascii_uppercase() {
+            name.push('_');
+        }
+        follows_lower_case = character.is_ascii_lowercase();
+        name.push(match character {
+            '-' | '.' | ' ' => '_',
+            other => other.to_ascii_lowercase(),
+        });
+    }
+    name
+}
+
+pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
+    let bytes = read(file)?;
+    let decoded = decode(file, &bytes)?;
+    if decoded.trim().is_empty() {
+        return Err(BundleError::Empty { file: file.into() });
+    }
+    if !is_typescript(file) && !imports::has_any(&decoded) {
+        return Ok(Bundle {
+            // JavaScript reads all three line endings alike, even in template literals.
+            text: decoded.replace("\r\n", "\n").replace('\r', "\n"),
+            inputs: Vec::new(),
+            warnings: String::new(),
+        });
+    }
+    let replacement = (decoded.as_bytes() != bytes).then_some(decoded.as_str());
+    let bundle = esbuild::bundle(file, replacement)?;
+    // esbuild would silently replace the bytes of another encoding in a string.
+    for input in &bundle.inputs {
+        decode(input, &read(input)?)?;
+    }
+    Ok(bundle)
+}
+
+pub(super) fn is_typescript(file: &Path) -> bool {
+    let extension = file.extension().unwrap_or_default();
+    (TYPESCRIPT_EXTENSIONS.iter()).any(|known| extension.eq_ignore_ascii_case(known))
+}
+
+fn read(file: &Path) -> Result<Vec<u8>, BundleError> {
+    fs::read(file).map_err(|source| BundleError::Unreadable {
+        file: file.into(),
+        source,
+    })
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and drops the mark.
+fn decode(file: &Path, bytes: &[u8]) -> Result<String, BundleError> {
+    let invalid_after = |valid: &str| BundleError::Encoding {
+        file: file.into(),
+        line: valid.matches('\n').count() + 1,
+    };
+    let unit_of = match bytes {
+        [0xFF, 0xFE, ..] => u16::from_le_bytes,
+        [0xFE, 0xFF, ..] => u16::from_be_bytes,
+        // UTF-16 without a mark is valid UTF-8 as far as it is ASCII.
+        [0, ..] | [_, 0, ..] => return Err(invalid_after("")),
+        _ => {
+            return match bytes.utf8_chunks().next() {
+                Some(chunk) if !chunk.invalid().is_empty() => Err(invalid_after(chunk.valid())),
+                Some(chunk) => Ok(chunk.valid().trim_start_matches('\u{feff}').to_owned()),
+                None => Ok(String::new()),
+            };
+        }
+    };
+    let (pairs, rest) = bytes[2..].as_chunks::<2>();
+    let mut text = String::new();
+    for character in char::decode_utf16(pairs.iter().copied().map(unit_of)) {
+        let character = character.map_err(|_| invalid_after(&text))?;
+        text.push(character);
+    }
+    match rest {
+        [] => Ok(text),
+        _ => Err(invalid_after(&text)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn built(bytes: &[u8]) -> Result<String, BundleError> {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("seats.js");
+        fs::write(&file, bytes).unwrap();
+        Ok(source_of(&file, None)?.text)
+    }
+
+    #[test]
+    fn a_name_is_the_stem_in_snake_case() {
+        for (file, name) in [
+            ("src/guest-list.ts", "guest_list"),
+            ("GuestList.js", "guest_list"),
+            ("SEATS.JS", "seats"),
+            ("seats.module.ts", "seats_module"),
+            ("shop/index.ts", "index"),
+        ] {
+            assert_eq!(name_of(Path::new(file), None).unwrap(), name);
+        }
+        for file in ["seats (1).js", "plätze.js", "_seats.js", ".."] {
+            let refused = name_of(Path::new(file), None).unwrap_err();
+            assert!(matches!(refused, BundleError::FileName { .. }), "{file}");
+        }
+        let file = Path::new("plätze.js");
+        assert_eq!(name_of(file, Some("seats")).unwrap(), "seats");
+        for name in ["", "guest-list", "../x", &"a".repeat(65)] {
+            let refused = name_of(file, Some(name)).unwrap_err();
+            assert!(matches!(refused, BundleError::Name { .. }), "{name}");
+        }
+    }
+
+    #[test]
+    fn encodings_and_line_endings_give_the_same_text() {
+        let text = "// Zoë 🎟\nexport default {};\n";
+        let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        for bytes in [
+            text.replace('\n', "\r").into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.clone().into_bytes(),
+        ] {
+            assert_eq!(built(&bytes).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn another_encoding_is_refused_with_its_line() {
+        for (bytes, place) in [
+            (&b"// a\n// Zo\xEB\n"[..], "seats.js:2 "),
+            (b"e\0x\0", "seats.js:1 "),
+            (b"\xFF\xFE\n\0\n\0\x3C\xD8", "seats.js:3 "),
+            (b"\xFF\xFEe\0x", "seats.js:1 "),
+        ] {
+            let message = built(bytes).unwrap_err().to_string();
+            assert!(message.contains(place), "{message}");
+        }
+        let refused = built(b"\xEF\xBB\xBF\r\n").unwrap_err();
+        assert!(matches!(refused, BundleError::Empty { .. }));
+    }
+}

@@ -1,0 +1,244 @@
+//! `phalanx dev`: runs a development node in this process, and deploys a module to it on every save.
+//!
+//! Invariant: nothing is deployed before this node listens, so never to another one on the same port.
+
+mod client_types;
+mod data;
+mod reload;
+mod watch;
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, ValueHint};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::client_types::{ClientTypes, ClientTypesError};
+use self::data::{DATA_DIR, DataError};
+use self::reload::Reloader;
+use super::ModuleFile;
+use super::bundle::{self, BundleError};
+use crate::cli::client::ClientOptions;
+use crate::cli::output;
+use crate::node::{NodeBuilder, NodeError};
+use crate::settings::{LoadedSettings, Settings, SettingsError, VARIABLE_PREFIX};
+use crate::{journal, telemetry};
+
+/// Settings that the environment may change. Others could lead to a real database or backup store.
+const OVERRIDABLE: [&str; 5] = [
+    "MODULES__",
+    "LOG__",
+    "APP__",
+    "HTTP__ALLOWED_ORIGINS",
+    "HTTP__PRINCIPAL_HEADER",
+];
+/// The usual ports of front-end development servers. `http.allowed_origins` takes no wildcard.
+const FRONT_END_PORTS: [u16; 11] = [
+    3000, 3001, 4173, 4200, 4321, 5173, 5174, 5500, 8000, 8080, 8081,
+];
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The data is kept in .phalanx/dev below the working directory.\n\
+    Pages on localhost may call the node from the usual ports of development servers, such as 3000 \
+    and 5173;\nPHALANX__HTTP__ALLOWED_ORIGINS replaces that list. PHALANX__MODULES__* and \
+    PHALANX__LOG__* apply as well."
+)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    module: ModuleFile,
+    /// Loopback address or port of the HTTP API and the console; port 0 picks a free one
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080")]
+    #[arg(value_parser = loopback_address)]
+    listen: SocketAddr,
+    /// Delete the data of earlier runs first
+    #[arg(long)]
+    reset: bool,
+    /// After each deployment, write client types to this file with the project's openapi-typescript
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    types: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AddressError {
+    #[error("give a port, or an address such as 127.0.0.1:8081")]
+    Malformed(#[from] AddrParseError),
+    #[error("a development node runs any code without a token, so it listens only on loopback")]
+    NotLoopback,
+}
+
+/// Why the arguments cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error(transparent)]
+    Module(#[from] BundleError),
+    #[error(transparent)]
+    Types(#[from] ClientTypesError),
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+}
+
+/// Why the node does not run.
+#[derive(Debug, thiserror::Error)]
+enum DevError {
+    #[error(transparent)]
+    Data(#[from] DataError),
+    #[error("cannot listen at {address}: {source}; choose another port with --listen")]
+    Listen {
+        address: SocketAddr,
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error("failed to start the runtime: {0}")]
+    Runtime(#[from] io::Error),
+}
+
+impl Arguments {
+    pub(in crate::cli) fn run(self, node: NodeBuilder) -> ExitCode {
+        let (reloader, loaded) = match self.set_up() {
+            Ok(parts) => parts,
+            Err(error) => return output::unusable(&error),
+        };
+        if let Err(error) = telemetry::init(&loaded.settings.log) {
+            return output::failed(&error);
+        }
+        // A token file or a CA in the environment is meant for another cluster.
+        ClientOptions::default().install();
+        let node = node.extra_settings(loaded.extra).for_development();
+        match self.serve(node, loaded.settings, reloader) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => output::failed(&error),
+        }
+    }
+
+    fn set_up(&self) -> Result<(Reloader, LoadedSettings), SetupError> {
+        let file = self.module.file.clone();
+        let name = bundle::name_of(&file, self.module.name.as_deref())?;
+        // A mistyped name must be reported before `--reset` deletes anything.
+        if let Err(source) = std::fs::read(&file) {
+            return Err(BundleError::Unreadable { file, source }.into());
+        }
+        let types = self.types.as_deref();
+        let types = types.map(|target| ClientTypes::new(target, &file));
+        let reloader = Reloader::new(file, name, types.transpose()?);
+        let loaded = LoadedSettings::load_with(None, variables(self.listen))?;
+        Ok((reloader, loaded))
+    }
+
+    fn serve(
+        &self,
+        node: NodeBuilder,
+        settings: Settings,
+        reloader: Reloader,
+    ) -> Result<(), DevError> {
+        let address = self.listen;
+        std::net::TcpListener::bind(address)
+            .map_err(|source| DevError::Listen { address, source })?;
+        data::prepare(self.reset)?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .on_thread_start(journal::mark_runtime_thread)
+            .build()?;
+        let outcome = runtime.block_on(until_stopped(node, settings, reloader));
+        runtime.shutdown_background();
+        outcome
+    }
+}
+
+async fn until_stopped(
+    node: NodeBuilder,
+    settings: Settings,
+    reloader: Reloader,
+) -> Result<(), DevError> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let node = Box::pin(node.start(settings)).await?;
+    let url = format!("http://{}", node.http_address());
+    say(&format!(
+        "The API and the console are at {url}/ and the data is in {DATA_DIR}. Ctrl-C stops."
+    ));
+    let reloading = tokio::task::spawn_blocking(move || reloader.run(&url));
+    let ended = tokio::select! {
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+        _ = hangup.recv() => Ok(()),
+        // The shutdown reports it.
+        _ = node.panicked() => Ok(()),
+        panicked = reloading => panicked.map_err(io::Error::from),
+    };
+    Box::pin(node.shutdown()).await?;
+    Ok(ended?)
+}
+
+fn loopback_address(text: &str) -> Result<SocketAddr, AddressError> {
+    let port = text.trim_start_matches("localhost").trim_start_matches(':');
+    let address: SocketAddr = match port.parse::<u16>() {
+        Ok(port) => (Ipv4Addr::LOCALHOST, port).into(),
+        Err(_) => text.parse()?,
+    };
+    match address.ip().is_loopback() {
+        true => Ok(address),
+        false => Err(AddressError::NotLoopback),
+    }
+}
+
+/// The node's settings, as environment variables.
+fn variables(listen: SocketAddr) -> Vec<(OsString, OsString)> {
+    let origins =
+        FRONT_END_PORTS.map(|port| format!("http://localhost:{port},http://127.0.0.1:{port}"));
+    let (listen, origins) = (listen.to_string(), origins.join(","));
+    let own = [
+        ("NODE__DATA_DIR", DATA_DIR),
+        ("NODE__SHUTDOWN_GRACE_MS", "2000"),
+        ("HTTP__LISTEN", &listen),
+        ("HTTP__SHUTDOWN_LINGER_MS", "0"),
+        ("HTTP__ALLOWED_HOSTS", "localhost"),
+        ("HTTP__ALLOWED_ORIGINS", &origins),
+        ("CLUSTER__NAME", "dev"),
+        ("CLUSTER__LISTEN", "127.0.0.1:0"),
+        ("CLUSTER__SHARDS", "1"),
+        // The journal reserves disk space by these sizes, here inside a project.
+        ("JOURNAL__RESERVE_FREE_BYTES", "16777216"),
+        ("JOURNAL__WRITE_BUFFER_BYTES", "4194304"),
+        ("JOURNAL__INDEX_WRITE_BUFFER_BYTES", "4194304"),
+        ("LOG__LEVEL", "warn"),
+        ("LOG__FORMAT", "human"),
+    ];
+    let own = own.map(|(key, value)| (format!("{VARIABLE_PREFIX}{key}").into(), value.into()));
+    let overrides = std::env::vars_os().filter(|(name, _)| {
+        let key = name
+            .to_str()
+            .and_then(|it| it.strip_prefix(VARIABLE_PREFIX));
+        key.is_some_and(|key| OVERRIDABLE.iter().any(|start| key.starts_with(start)))
+    });
+    let merged: std::collections::BTreeMap<_, _> = own.into_iter().chain(overrides).collect();
+    merged.into_iter().collect()
+}
+
+/// Writes a line of progress. A closed pipe is no reason to stop the node.
+fn say(line: &str) {
+    writeln!(io::stdout().lock(), "{line}").ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_a_port_or_on_loopback() {
+        for text in ["8081", ":8081", "localhost:8081", "127.0.0.1:8081"] {
+            let address = loopback_address(text).unwrap();
+            assert_eq!(address.to_string(), "127.0.0.1:8081");
+        }
+        assert!(loopback_address("[::1]:0").is_ok());
+        let refused = loopback_address("0.0.0.0:8081").unwrap_err();
+        assert!(matches!(refused, AddressError::NotLoopback));
+        let refused = loopback_address("localhost").unwrap_err();
+        assert!(matches!(refused, AddressError::Malformed(_)));
+    }
+}

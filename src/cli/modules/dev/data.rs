@@ -1,0 +1,71 @@
+//! Creates and resets the data directory of a development node.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use crate::journal;
+
+pub(super) const DATA_DIR: &str = ".phalanx/dev";
+/// Keeps the data out of the project's repository.
+const IGNORE_FILE: &str = ".phalanx/.gitignore";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DataError {
+    #[error("{DATA_DIR} is not a data directory that `phalanx dev` has made; nothing was deleted")]
+    Foreign,
+    #[error("failed to prepare {DATA_DIR}: {0}")]
+    Io(#[from] io::Error),
+}
+
+pub(super) fn prepare(is_reset: bool) -> Result<(), DataError> {
+    let directory = Path::new(DATA_DIR);
+    if is_reset {
+        delete(directory)?;
+    }
+    fs::create_dir_all(directory)?;
+    if !fs::exists(IGNORE_FILE)? {
+        fs::write(IGNORE_FILE, "*\n")?;
+    }
+    Ok(())
+}
+
+/// Deletes a node's data, unless it is in use or behind a symbolic link.
+fn delete(directory: &Path) -> Result<(), DataError> {
+    let metadata = match fs::symlink_metadata(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        metadata => metadata?,
+    };
+    if metadata.is_dir() && fs::read_dir(directory)?.next().is_none() {
+        return Ok(());
+    }
+    if !metadata.is_dir() || !journal::is_data_dir(directory) {
+        return Err(DataError::Foreign);
+    }
+    journal::check_unused(directory)?;
+    Ok(fs::remove_dir_all(directory)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_files_and_linked_data_are_not_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let [notes, data, link] = ["notes", "data", "link"].map(|name| root.path().join(name));
+        for file in [notes.join("todo"), data.join("format")] {
+            fs::create_dir(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        std::os::unix::fs::symlink(&data, &link).unwrap();
+
+        for directory in [&notes, &link] {
+            assert!(matches!(delete(directory), Err(DataError::Foreign)));
+        }
+        assert!(notes.join("todo").exists() && link.join("format").exists());
+
+        delete(&data).unwrap();
+        assert!(!data.exists());
+    }
+}

@@ -1,0 +1,138 @@
+//! Bundles and deploys the module after each save, and says what came of it.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::client_types::ClientTypes;
+use super::say;
+use super::watch::Watch;
+use crate::cli::modules::api::{Api, Failure};
+use crate::cli::modules::bundle::{self, ModuleSource};
+use crate::cli::modules::report::{self, Deployment};
+use crate::cli::{output, refusal};
+
+/// How often a failed build is tried again. Its cure may be in a file that is not watched: a new
+/// import, or a package that is being installed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the last build gave. The same again is neither deployed nor reported.
+#[derive(Debug, PartialEq, Eq)]
+enum Built {
+    Nothing,
+    Text(String),
+    Error(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Reloader {
+    file: PathBuf,
+    name: String,
+    types: Option<ClientTypes>,
+    watch: Watch,
+    last: Built,
+    /// The name and version that this run has last deployed.
+    active: Option<String>,
+}
+
+impl Reloader {
+    pub(super) fn new(file: PathBuf, name: String, types: Option<ClientTypes>) -> Self {
+        let mut watch = Watch::default();
+        watch.set([file.clone()]);
+        Self {
+            file,
+            name,
+            types,
+            watch,
+            last: Built::Nothing,
+            active: None,
+        }
+    }
+
+    /// Runs until the process ends.
+    pub(super) fn run(mut self, url: &str) {
+        let deployments = self.types.take().map(|types| types.follow(url));
+        let mut timeout = Some(Duration::ZERO);
+        loop {
+            let saved_at = self.watch.wait(timeout);
+            if let Some(module) = self.build()
+                && self.deploy(url, &module, saved_at)
+                && let Some(deployments) = &deployments
+            {
+                // If the channel is full, the types are about to be written anyway.
+                deployments.try_send(()).ok();
+            }
+            timeout = (!matches!(self.last, Built::Text(_))).then_some(RETRY_INTERVAL);
+        }
+    }
+
+    /// The module, if it builds and differs from the last build.
+    fn build(&mut self) -> Option<ModuleSource> {
+        match bundle::build(&self.file) {
+            Ok(bundle) => {
+                let inputs = bundle.inputs.iter().chain([&self.file]);
+                self.watch.set(inputs.cloned());
+                self.record(Built::Text(bundle.text.clone())).then(|| {
+                    bundle.warn();
+                    let (name, text) = (self.name.clone(), bundle.text);
+                    ModuleSource { name, text }
+                })
+            }
+            Err(error) => {
+                if self.record(Built::Error(error.to_string())) {
+                    self.refuse(&error.to_string());
+                }
+                None
+            }
+        }
+    }
+
+    /// Whether it is news.
+    fn record(&mut self, built: Built) -> bool {
+        std::mem::replace(&mut self.last, built) != self.last
+    }
+
+    /// Whether the node has taken it.
+    fn deploy(&mut self, url: &str, module: &ModuleSource, saved_at: Instant) -> bool {
+        let answer = match Api(url).deploy(module, false) {
+            Ok(answer) => answer,
+            Err(failure) => {
+                self.explain(&failure);
+                return false;
+            }
+        };
+        match serde_json::from_slice::<Deployment>(&answer) {
+            Ok(deployment) => {
+                let (title, elapsed_ms) = (deployment.title(), saved_at.elapsed().as_millis());
+                deployment.warn();
+                say(&format!("{title} is active after {elapsed_ms} ms"));
+                self.active = Some(title);
+            }
+            Err(error) => {
+                output::failed(&format_args!("failed to read the node's answer: {error}"));
+            }
+        }
+        true
+    }
+
+    fn explain(&mut self, failure: &Failure) {
+        let problem = refusal::problem(&failure.last);
+        let mut text = (problem.as_ref()).map_or_else(|| failure.to_string(), report::problem);
+        if problem.is_some_and(|problem| problem["code"] == "module-incompatible") {
+            text += "\nTo delete the stored data and start afresh, run `phalanx dev` again with --reset.";
+        }
+        if failure.may_have_applied || refusal::may_pass(&failure.last) {
+            output::failed(&format_args!("{text}\nTrying again."));
+            self.last = Built::Nothing;
+        } else {
+            self.refuse(&text);
+        }
+    }
+
+    fn refuse(&self, text: &str) {
+        let kept = match &self.active {
+            Some(title) => format!("{title} stays active"),
+            None => "Nothing was deployed".to_owned(),
+        };
+        output::failed(&format_args!("{text}\n{kept}; waiting for the next save."));
+    }
+}

@@ -1,0 +1,180 @@
+//! `phalanx deploy`, `phalanx modules` and `phalanx dev`: the commands for JavaScript and TypeScript
+//! modules.
+
+mod api;
+pub(super) mod bundle;
+pub(super) mod dev;
+mod esbuild;
+mod imports;
+mod report;
+mod tool;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand, ValueHint};
+use serde::de::DeserializeOwned;
+
+use self::api::{Api, Failure};
+use self::bundle::BundleError;
+use self::report::{Deployment, Module, Modules};
+use super::client::NodeUrl;
+use super::{output, refusal, settings};
+
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.";
+
+/// The module's file and name.
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+struct ModuleFile {
+    /// The module in JavaScript or TypeScript; TypeScript and imports need the project's esbuild
+    #[arg(value_hint = ValueHint::FilePath)]
+    file: PathBuf,
+    /// Name of the module; defaults to the file's stem in snake_case
+    #[arg(long)]
+    name: Option<String>,
+}
+
+/// The node to ask, and the form of the output.
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+struct Connection {
+    /// Print the node's response as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeUrl,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct Deploy {
+    #[command(flatten)]
+    module: ModuleFile,
+    /// Only check that the cluster would accept it
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Deploy {
+    pub(super) fn run(self) -> ExitCode {
+        let module = match bundle::source_of(&self.module.file, self.module.name.as_deref()) {
+            Ok(module) => module,
+            Err(
+                error @ (BundleError::Name { .. }
+                | BundleError::FileName { .. }
+                | BundleError::Unreadable { .. }),
+            ) => return output::unusable(&error),
+            Err(error) => return output::failed(&error),
+        };
+        let answer = Api(&self.connection.node.url).deploy(&module, self.dry_run);
+        self.connection.show_deployment(answer, self.dry_run)
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the modules with their active versions and what those define
+    List,
+    /// Show one module with its versions
+    Show {
+        /// Name of the module
+        name: String,
+    },
+    /// Activate a stored version, as for a rollback; it is checked like a deployment
+    Activate {
+        /// Name of the module
+        name: String,
+        /// Number of the version
+        version: u32,
+    },
+}
+
+impl Arguments {
+    pub(super) fn run(self) -> ExitCode {
+        let connection = &self.connection;
+        let api = Api(&connection.node.url);
+        match &self.command {
+            Command::List => connection.show(api.list(), Modules::text),
+            Command::Show { name } => connection.show(api.show(name), Module::text),
+            Command::Activate { name, version } => {
+                connection.show_deployment(api.activate(name, *version), false)
+            }
+        }
+    }
+}
+
+impl Connection {
+    fn show_deployment(&self, answer: Result<Vec<u8>, Failure>, is_dry_run: bool) -> ExitCode {
+        self.show(answer, |deployment: &Deployment| {
+            deployment.warn();
+            deployment.text(is_dry_run)
+        })
+    }
+
+    fn show<T: DeserializeOwned>(
+        &self,
+        answer: Result<Vec<u8>, Failure>,
+        text: impl FnOnce(&T) -> String,
+    ) -> ExitCode {
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(failure) => return self.show_failure(&failure),
+        };
+        match serde_json::from_slice::<T>(&answer) {
+            Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
+            Ok(answer) => output::result(text(&answer).as_bytes()),
+            Err(error) => output::failed(&format_args!(
+                "{} sent an answer that this program cannot read: {error}",
+                self.node.url
+            )),
+        }
+    }
+
+    fn show_failure(&self, failure: &Failure) -> ExitCode {
+        let url = &self.node.url;
+        let problem = refusal::problem(&failure.last).filter(|_| !self.json);
+        let explained = problem.and_then(|problem| {
+            let next = advice(problem["code"].as_str()?, url)?;
+            Some(format!("{}\nNext: {next}", report::problem(&problem)))
+        });
+        let code = match explained {
+            Some(text) => output::failed(&text),
+            None => refusal::show(&failure.last, refusal::Asked::Node(url), self.json),
+        };
+        if failure.may_have_applied {
+            settings::warn("the version may be active all the same; repeating the command is safe");
+        }
+        code
+    }
+}
+
+/// The next step after a problem that is specific to modules.
+fn advice(code: &str, url: &str) -> Option<String> {
+    let list = format!("`phalanx modules list --url {url}`");
+    Some(match code {
+        "module-invalid" => "correct the module and deploy it again.".to_owned(),
+        "module-incompatible" => format!("{url}/problems/{code} explains the reasons."),
+        "unknown-module" => format!("{list} shows the modules and their latest versions."),
+        "outcome-unknown" => format!("{list} shows the active versions."),
+        "not-found" => "upgrade the node: its release does not run modules.".to_owned(),
+        _ => return None,
+    })
+}
+
+/// [`output::printable`] for text of several lines.
+fn printable_lines(text: &str) -> String {
+    let lines: Vec<String> = text.lines().map(output::printable).collect();
+    lines.join("\n")
+}

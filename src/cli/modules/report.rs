@@ -1,0 +1,178 @@
+//! Renders the responses of `/v1/modules` as text.
+
+use std::fmt::Write as _;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::printable_lines;
+use crate::cli::output::printable;
+use crate::cli::table::table;
+
+/// The answer to a deployment or an activation.
+#[derive(Debug, Deserialize)]
+pub(super) struct Deployment {
+    name: String,
+    version: u32,
+    load_ms: f64,
+    heap_bytes: f64,
+    sampled: u64,
+    warnings: Vec<String>,
+}
+
+impl Deployment {
+    pub(super) fn title(&self) -> String {
+        format!("{} version {}", printable(&self.name), self.version)
+    }
+
+    pub(super) fn text(&self, is_dry_run: bool) -> String {
+        let outcome = match is_dry_run {
+            true => "would be accepted; nothing was stored",
+            false => "is active",
+        };
+        format!(
+            "{} {outcome}\n  loads in {:.0} ms, with {:.1} MiB of heap; aggregates replayed by the check: {}\n",
+            self.title(),
+            self.load_ms,
+            self.heap_bytes / f64::from(1 << 20),
+            self.sampled,
+        )
+    }
+
+    pub(super) fn warn(&self) {
+        for warning in &self.warnings {
+            crate::cli::settings::warn(&printable(warning));
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Modules {
+    modules: Vec<Module>,
+}
+
+impl Modules {
+    pub(super) fn text(&self) -> String {
+        if self.modules.is_empty() {
+            return "no modules\n".to_owned();
+        }
+        let header = [
+            "NAME",
+            "ACTIVE",
+            "LATEST",
+            "DEPLOYED",
+            "AGGREGATES",
+            "VIEWS",
+            "PUBLICATIONS",
+        ];
+        let mut text = String::new();
+        let rows = self.modules.iter().map(Module::row);
+        table(&mut text, &header, rows.collect());
+        text
+    }
+}
+
+/// A module's active version.
+#[derive(Debug, Deserialize)]
+pub(super) struct Module {
+    name: String,
+    version: u32,
+    sha256: String,
+    description: Option<String>,
+    deployed_at: String,
+    deployed_by: Option<String>,
+    aggregates: Vec<String>,
+    views: Vec<String>,
+    publications: Vec<String>,
+    versions: Vec<u32>,
+}
+
+impl Module {
+    fn row(&self) -> Vec<String> {
+        let latest = self.versions.iter().max().unwrap_or(&self.version);
+        vec![
+            self.name.clone(),
+            self.version.to_string(),
+            latest.to_string(),
+            self.deployed_at.clone(),
+            joined(&self.aggregates),
+            joined(&self.views),
+            joined(&self.publications),
+        ]
+    }
+
+    pub(super) fn text(&self) -> String {
+        let marked = |version: &u32| match *version == self.version {
+            true => format!("{version} (active)"),
+            false => version.to_string(),
+        };
+        let versions: Vec<String> = self.versions.iter().map(marked).collect();
+        let deployed = match &self.deployed_by {
+            Some(principal) => format!("{} by {principal}", self.deployed_at),
+            None => self.deployed_at.clone(),
+        };
+        let fields = [
+            ("name", self.name.clone()),
+            ("description", self.description.clone().unwrap_or_default()),
+            ("versions", joined(&versions)),
+            ("deployed", deployed),
+            ("sha256", self.sha256.clone()),
+            ("aggregates", joined(&self.aggregates)),
+            ("views", joined(&self.views)),
+            ("publications", joined(&self.publications)),
+        ];
+        let mut text = String::new();
+        for (label, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
+            // Writing to a string cannot fail.
+            writeln!(text, "{label:14}{}", printable(value)).ok();
+        }
+        text
+    }
+}
+
+fn joined(names: &[String]) -> String {
+    match names {
+        [] => "-".to_owned(),
+        _ => names.join(", "),
+    }
+}
+
+/// A problem's title, its detail, and a line for each of its reasons.
+pub(super) fn problem(problem: &Value) -> String {
+    let text = |value: &Value| printable_lines(value.as_str().unwrap_or_default());
+    let mut lines = vec![format!(
+        "{} ({})",
+        text(&problem["title"]),
+        text(&problem["code"])
+    )];
+    let reasons = problem["reasons"].as_array().into_iter().flatten();
+    lines.extend(reasons.map(|it| format!("{}: {}", text(&it["code"]), text(&it["detail"]))));
+    // With reasons, the detail only sums them up.
+    if lines.len() == 1 {
+        lines.push(text(&problem["detail"]));
+    }
+    lines.join("\n").replace('\n', "\n  ")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_reason_has_a_line_and_cannot_steer_the_terminal() {
+        let refusal = json!({
+            "title": "It does not fit", "code": "module-incompatible", "detail": "2 reasons",
+            "reasons": [
+                {"code": "name-taken", "detail": "seat"},
+                {"code": "replay-diverged", "detail": "Error: \u{1b}[2J"},
+            ],
+        });
+        assert_eq!(
+            problem(&refusal),
+            "It does not fit (module-incompatible)\n  name-taken: seat\n  \
+             replay-diverged: Error: \\u{1b}[2J"
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! A node's copy of the active modules, in `data_dir/modules`: the file `head`, and texts named by their hashes.
+//!
+//! With it a node serves modules from its start, also without a replica of their shard.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use phalanx_actors::format::modules::{self, Content};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::ports::{Journal as _, JournalError};
+
+use super::index::{Index, Texts, sha256};
+use super::loader::Installed;
+use crate::journal::Journal;
+use crate::util::files::{remove_if_present, replace_synced};
+
+const HEAD_FILE: &str = "head";
+
+/// A revision with all of its texts.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(super) head: Content,
+    pub(super) texts: Texts,
+}
+
+impl Stored {
+    /// `None` if a text is missing or damaged.
+    pub(super) fn gather(
+        head: Content,
+        mut text: impl FnMut(&str) -> Option<String>,
+    ) -> Option<Self> {
+        let mut intact = |hash: &String| {
+            Some((
+                hash.clone(),
+                text(hash).filter(|it| sha256(it) == *hash)?.into(),
+            ))
+        };
+        let mut texts = Texts::from([intact(&head.text)?]);
+        let index: Index = serde_json::from_str(texts.get(&head.text)?).ok()?;
+        texts.extend(
+            index
+                .active_texts()
+                .map(intact)
+                .collect::<Option<Texts>>()?,
+        );
+        Some(Self { head, texts })
+    }
+
+    /// The newest revision that a data directory has, in its copy or in its journal. It blocks.
+    pub(crate) fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
+        let copied = Directory::new(data_dir).read();
+        // A damaged replica is reported elsewhere, and the node then asks the other members.
+        let content = |stream| newest_content(journal, shards, &stream).ok().flatten();
+        let logged = content(modules::head_stream())
+            .filter(|head| {
+                copied
+                    .as_ref()
+                    .is_none_or(|it| it.head.revision < head.revision)
+            })
+            .and_then(|head| {
+                Self::gather(head, |hash| {
+                    Some(content(modules::text_stream(hash).ok()?)?.text)
+                })
+            });
+        logged.or(copied)
+    }
+}
+
+fn newest_content(
+    journal: &Journal,
+    shards: u32,
+    stream: &StreamName,
+) -> Result<Option<Content>, JournalError> {
+    let (mut newest, mut next) = (None, 1);
+    while let Some(last) = journal
+        .peek_stream(stream.shard(shards), stream, next, 256)?
+        .pop()
+    {
+        next = last.first_sequence + u64::from(last.event_count);
+        newest = Some(last);
+    }
+    Ok(newest.as_ref().and_then(modules::content_of))
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Directory(PathBuf);
+
+impl Directory {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        Self(data_dir.join("modules"))
+    }
+
+    fn read(&self) -> Option<Stored> {
+        let head = fs::read(self.0.join(HEAD_FILE)).ok()?;
+        let text = |hash: &str| fs::read_to_string(self.0.join(hash)).ok();
+        let stored =
+            (serde_json::from_slice(&head).ok()).and_then(|head| Stored::gather(head, text));
+        if stored.is_none() {
+            tracing::warn!("the copy of the modules is damaged; taking them from the log");
+        }
+        stored
+    }
+
+    /// The head is written after its texts, and before earlier ones are removed.
+    pub(super) fn write(&self, installed: &Installed) -> io::Result<()> {
+        fs::create_dir_all(&self.0)?;
+        for (hash, text) in &installed.texts {
+            let path = self.0.join(hash);
+            if !fs::read(&path).is_ok_and(|stored| stored == text.as_bytes()) {
+                replace_synced(&path, text.as_bytes())?;
+            }
+        }
+        let head = Content {
+            revision: installed.index.revision,
+            text: installed.sha256.clone(),
+        };
+        replace_synced(&self.0.join(HEAD_FILE), &serde_json::to_vec(&head)?)?;
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.len() == installed.sha256.len() && !installed.texts.contains_key(&name) {
+                remove_if_present(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
+}

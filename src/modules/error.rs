@@ -1,0 +1,73 @@
+//! Why modules cannot be loaded or deployed.
+
+use phalanx_actors::modules::{Conflict, InvalidModule};
+use phalanx_actors::replay::ports::JournalError;
+use phalanx_actors::request::Failure;
+use phalanx_engine::EngineError;
+
+use super::compatibility::Reason;
+use crate::projection::StartError;
+
+/// Why stored modules cannot be put to use.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error("failed to read the modules: {0}")]
+    Request(#[from] Failure),
+    #[error("failed to read the modules: {0}")]
+    Journal(#[from] JournalError),
+    #[error("the stored text {0} of a module is missing or damaged")]
+    Missing(String),
+    #[error("the stored description of the modules cannot be read: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Invalid(#[from] InvalidModule),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error("the modules do not fit this program: {}", listed(.0))]
+    Conflicts(Vec<Conflict>),
+    #[error("failed to start the views of the modules: {0}")]
+    Views(#[from] StartError),
+}
+
+/// Why a deployment has not succeeded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeployError {
+    #[error("{0}")]
+    Unknown(String),
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the module does not fit the cluster: {}", listed(.0))]
+    Incompatible(Vec<Reason>),
+    /// Nothing was activated.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+    #[error("{0}; the version may or may not be active everywhere, so repeat the request")]
+    Unfinished(Failure),
+}
+
+impl From<LoadError> for Failure {
+    fn from(error: LoadError) -> Self {
+        use phalanx_actors::request::FailureKind::{Internal, NotReady};
+        match error {
+            LoadError::Request(failure) => failure,
+            LoadError::Engine(_) | LoadError::Views(_) => Self::new(NotReady, error.to_string()),
+            _ => Self::new(Internal, error.to_string()),
+        }
+    }
+}
+
+impl From<LoadError> for DeployError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Invalid(_) | LoadError::Engine(EngineError::Script(_)) => {
+                Self::Invalid(error.to_string())
+            }
+            _ => Self::Failed(error.into()),
+        }
+    }
+}
+
+fn listed(items: &[impl ToString]) -> String {
+    let items: Vec<_> = items.iter().map(ToString::to_string).collect();
+    items.join("; ")
+}

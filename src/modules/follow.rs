@@ -1,0 +1,333 @@
+//! Keeps a node at the newest revision, and tells each of its terms of its shard's marker.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{FutureExt as _, join_all};
+use phalanx_actors::CommandModel;
+use phalanx_actors::format::modules::{self, ModuleLog};
+use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::replay::fold::{self, Bound};
+use phalanx_actors::replay::ports::Journal as _;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_actors::runtime::publications::PublicationRegistry;
+use phalanx_actors::runtime::tasks::Tasks;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::directory::{Directory, Stored};
+use super::error::LoadError;
+use super::index::{Index, Texts};
+use super::loader::{EngineOptions, Installed, Loader};
+use super::log::{self, REQUEST_TIMEOUT, internal};
+use super::service::SERVICE;
+use super::{Modules, ViewRunner};
+use crate::cluster::routing::Router;
+use crate::journal::Journal;
+use crate::net::rpc::peers::Peers;
+use crate::settings::{ModuleSettings, Settings};
+use crate::util::aligned_interval::AlignedInterval;
+use crate::util::log_throttle::LogThrottle;
+use crate::util::{Backoff, blocking};
+
+/// How often a member reads the head. A deployment tells the connected ones at once.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// How long a request for an unknown name waits to learn whether this node is behind.
+const DOUBT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the source of a replaced version is kept for the calls that are under way.
+const RELEASE_DELAY: Duration = Duration::from_secs(60);
+
+/// What modules stand on.
+#[derive(Debug)]
+pub(crate) struct ModulesDeps {
+    pub(crate) router: Router,
+    pub(crate) model: CommandModel,
+    pub(crate) journal: Journal,
+    pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) engines: EngineOptions,
+    /// The program's own.
+    pub(crate) projections: ProjectionRegistry,
+    pub(crate) publications: PublicationRegistry,
+}
+
+impl Modules {
+    /// Installs what the data directory has. Call it before anything reads events.
+    pub(crate) async fn open(
+        settings: &Settings,
+        own: &ModuleSettings,
+        deps: ModulesDeps,
+    ) -> Result<Arc<Self>, LoadError> {
+        let ModulesDeps {
+            router,
+            model,
+            journal,
+            peers,
+            engines,
+            projections,
+            publications,
+        } = deps;
+        let loader = Loader::new(own, engines);
+        model.follow_revisions(projections, publications, loader.engine_count);
+        let (data_dir, shards) = (settings.node.data_dir.clone(), settings.cluster.shards);
+        let directory = Directory::new(&data_dir);
+        let mut installed = Installed::default();
+        if journal.is_at_format_3() {
+            let journal = journal.clone();
+            let read = move || {
+                Journal::on_blocking_thread(|| Stored::in_directory(&data_dir, &journal, shards))
+            };
+            if let Some(Stored { head, texts }) = blocking::run(read).await {
+                installed = loader.load(&head.text, &texts, &installed)?;
+                model
+                    .revisions()
+                    .install(installed.assemble(model.revisions())?);
+            }
+        }
+        let is_loopback = settings.http.listen.ip().to_canonical().is_loopback();
+        let modules = Arc::new(Self {
+            router,
+            model,
+            journal,
+            peers,
+            directory,
+            loader,
+            installed: watch::Sender::new(Arc::new(installed)),
+            poke: tokio::sync::Notify::new(),
+            deploying: tokio::sync::Mutex::default(),
+            verify_sample: own.verify_sample,
+            allows_deployments: own
+                .allow_deploy
+                .unwrap_or(settings.auth.is_on() || is_loopback),
+            max_source_bytes: own
+                .max_source_bytes
+                .min(settings.transport.max_message_bytes / 2),
+        });
+        let service: Weak<Self> = Arc::downgrade(&modules);
+        modules.router.serve_leader_calls(SERVICE, service);
+        Ok(modules)
+    }
+
+    /// Starts the tasks, which run until they are aborted.
+    pub(crate) fn start(self: &Arc<Self>, views: Arc<dyn ViewRunner>) -> [JoinHandle<()>; 2] {
+        let (tasks, this) = (Tasks::current(), Arc::clone(self));
+        let markers = async move {
+            let read = |term| Box::pin(this.read_marker(term));
+            let shards =
+                (0..this.router.shards()).map(|shard| this.router.while_leading(shard, read));
+            join_all(shards).map(drop).await;
+        };
+        [
+            tasks.spawn("module-markers", markers),
+            tasks.spawn("modules", Arc::clone(self).follow(views)),
+        ]
+    }
+
+    async fn read_marker(&self, term: Leadership) {
+        let read = async || {
+            if !self.journal.is_at_format_3() {
+                return Ok(0);
+            }
+            let stream =
+                modules::marker_stream(term.shard(), self.router.shards()).map_err(internal)?;
+            term.released_indexed().await?;
+            let loaded =
+                fold::load::<ModuleLog>(&self.journal, term.shard(), &stream, Bound::NEWEST).await;
+            Ok::<_, Failure>(loaded.map_err(internal)?.0.state.revision)
+        };
+        let mut backoff = BACKOFF;
+        loop {
+            match read().await {
+                Ok(revision) => return term.require_revision(revision),
+                Err(failure) => {
+                    tracing::debug!(%failure, "failed to read a shard's marker of modules")
+                }
+            }
+            tokio::time::sleep(backoff.next()).await;
+        }
+    }
+
+    /// All installations happen here, so that none is cancelled halfway.
+    async fn follow(self: Arc<Self>, views: Arc<dyn ViewRunner>) {
+        let (revisions, throttle) = (self.model.revisions(), LogThrottle::default());
+        let (mut rounds, mut backoff) = (AlignedInterval::every(POLL_INTERVAL), BACKOFF);
+        self.save(self.installed()).await;
+        loop {
+            let in_doubt = revisions.types_in_doubt();
+            if let Err(error) = Box::pin(self.catch_up(&*views)).await {
+                match error {
+                    LoadError::Request(_) => tracing::debug!(%error, "trying again"),
+                    _ if throttle.is_news(&error.to_string()) => {
+                        tracing::error!(%error, "this node cannot serve the cluster's modules")
+                    }
+                    _ => {}
+                }
+                tokio::time::sleep(backoff.next()).await;
+                continue;
+            }
+            revisions.settle(in_doubt);
+            backoff = BACKOFF;
+            tokio::select! {
+                () = revisions.fell_behind() => {}
+                () = self.poke.notified() => {}
+                _ = rounds.next(), if self.router.has_peers() => {}
+            }
+        }
+    }
+
+    async fn catch_up(&self, views: &dyn ViewRunner) -> Result<(), LoadError> {
+        let revisions = self.model.revisions();
+        if let Some(current) = revisions.current() {
+            views.start(&current.projections).await?;
+        }
+        if !self.journal.is_at_format_3() {
+            return Ok(revisions.check()?);
+        }
+        let before = self.installed();
+        let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
+        if head.revision < before.index.revision {
+            tracing::warn!(
+                "the log has lost the newest modules, as in a recovery; storing this node's copy"
+            );
+            log::write_texts(&self.router, &before.texts).await?;
+            log::write_head(
+                &self.router,
+                sequence,
+                before.index.revision,
+                &before.sha256,
+            )
+            .await?;
+            return Ok(());
+        }
+        if revisions.has(head.revision) {
+            return Ok(());
+        }
+        let next = Arc::new(self.loader.load(
+            &head.text,
+            &self.fetch(&head.text, &before).await?,
+            &before,
+        )?);
+        let revision = next.assemble(revisions)?;
+        let projections = revision.projections.clone();
+        // Before any event of the revision can be read, so that no restart goes back behind one.
+        self.save(Arc::clone(&next)).await;
+        views.stop_unless(&projections).await;
+        revisions.install(revision);
+        let started = views.start(&projections).await;
+        tracing::info!(revision = head.revision, "modules are activated");
+        release_replaced(&before, &next);
+        self.installed.send_replace(next);
+        Ok(started?)
+    }
+
+    /// The texts of the index with this hash that `before` lacks.
+    async fn fetch(&self, index: &str, before: &Installed) -> Result<Texts, LoadError> {
+        let text = log::read_text(&self.router, index).await?;
+        let parsed: Index = serde_json::from_str(&text)?;
+        let mut texts = Texts::from([(index.to_owned(), text)]);
+        for hash in parsed.active_texts() {
+            if !before.texts.contains_key(hash) {
+                texts.insert(hash.clone(), log::read_text(&self.router, hash).await?);
+            }
+        }
+        Ok(texts)
+    }
+
+    /// A full disk must not hold up a deployment: the log has everything.
+    async fn save(&self, installed: Arc<Installed>) {
+        let directory = self.directory.clone();
+        if installed.index.revision > 0
+            && let Err(error) = blocking::run(move || directory.write(&installed)).await
+        {
+            tracing::warn!(%error, "failed to write this node's copy of the modules");
+        }
+    }
+
+    pub(crate) fn installed(&self) -> Arc<Installed> {
+        Arc::clone(&self.installed.borrow())
+    }
+
+    /// Waits until this node serves a revision that exists, or a later one.
+    pub(super) async fn reach(
+        &self,
+        revision: u64,
+        within: Duration,
+    ) -> Result<Arc<Installed>, Failure> {
+        if !self.model.revisions().has(revision) {
+            self.poke.notify_one();
+        }
+        let mut installed = self.installed.subscribe();
+        let reached = installed.wait_for(|it| it.index.revision >= revision);
+        match tokio::time::timeout(within, reached).await {
+            Ok(Ok(installed)) => Ok(Arc::clone(&installed)),
+            _ => {
+                let node = self.router.node_id();
+                let detail = format!(
+                    "node {node} has not loaded revision {revision} of the modules; its log says why"
+                );
+                Err(Failure::new(FailureKind::NotReady, detail))
+            }
+        }
+    }
+
+    /// The modules as of every deployment that has been answered.
+    pub(crate) async fn newest(&self, within: Duration) -> Result<Arc<Installed>, Failure> {
+        if !self.journal.accepts_format_3() {
+            return Ok(self.installed());
+        }
+        let (_, head) = log::read_head(&self.router, within).await?;
+        self.reach(head.revision, within).await
+    }
+
+    /// Whether there is a revision that this node does not serve yet. A member that was away hears of one up to
+    /// a second late, so this asks.
+    pub(crate) async fn is_behind(&self) -> bool {
+        let (revisions, served) = (self.model.revisions(), self.installed().index.revision);
+        if self.router.has_peers()
+            && self.journal.accepts_format_3()
+            && let Ok((_, head)) = log::read_head(&self.router, DOUBT_TIMEOUT).await
+        {
+            revisions.has(head.revision);
+        }
+        revisions.newest_known().max(revisions.number()) > served
+    }
+
+    /// The source of a version; `None` if there is no such version.
+    pub(crate) async fn source(
+        &self,
+        name: &str,
+        version: u64,
+    ) -> Result<Option<Arc<str>>, Failure> {
+        let installed = self.newest(REQUEST_TIMEOUT).await?;
+        match (installed.index.modules.get(name)).and_then(|entry| entry.version(version)) {
+            Some(version) => Ok(Some(self.text(&installed, &version.sha256).await?)),
+            None => Ok(None),
+        }
+    }
+
+    pub(super) async fn text(
+        &self,
+        installed: &Installed,
+        hash: &str,
+    ) -> Result<Arc<str>, LoadError> {
+        match installed.texts.get(hash) {
+            Some(text) => Ok(Arc::clone(text)),
+            None => log::read_text(&self.router, hash).await,
+        }
+    }
+}
+
+/// Earlier revisions stay in memory, but their sources need not.
+fn release_replaced(before: &Installed, next: &Installed) {
+    for (name, active) in &before.active {
+        if next
+            .active
+            .get(name)
+            .is_none_or(|it| !Arc::ptr_eq(&it.program, &active.program))
+        {
+            let program = Arc::clone(&active.program);
+            tokio::spawn(tokio::time::sleep(RELEASE_DELAY).map(move |()| program.release()));
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Makes modules of an index and its texts, with the engines behind them.
+
+use std::collections::BTreeMap;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use phalanx_actors::modules::manifest::Manifest;
+use phalanx_actors::modules::{
+    Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError,
+};
+use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Program};
+
+use super::compatibility;
+use super::error::LoadError;
+use super::index::{Index, Texts, Version, add_text};
+use crate::settings::ModuleSettings;
+
+/// How a program runs modules.
+#[derive(Debug, Clone)]
+pub(crate) struct EngineOptions {
+    pub(crate) host: Host,
+    /// For `phalanx dev`: prints, repeats commands, and rebuilds states and views at each deployment.
+    pub(crate) is_development: bool,
+}
+
+impl Default for EngineOptions {
+    fn default() -> Self {
+        Self {
+            host: Host::Threads,
+            is_development: false,
+        }
+    }
+}
+
+/// The modules of one revision.
+#[derive(Debug, Default)]
+pub(crate) struct Installed {
+    pub(crate) index: Index,
+    /// The hash of the index.
+    pub(super) sha256: String,
+    pub(super) active: BTreeMap<String, Active>,
+    /// The index, and the active sources and manifests.
+    pub(super) texts: Texts,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Active {
+    pub(super) module: Arc<Module>,
+    pub(super) program: Arc<Program>,
+}
+
+impl Installed {
+    pub(crate) fn module(&self, name: &str) -> Option<&Module> {
+        self.active.get(name).map(|it| &*it.module)
+    }
+
+    pub(super) fn assemble(&self, revisions: &Arc<Revisions>) -> Result<Revision, LoadError> {
+        let modules: Vec<_> = self
+            .active
+            .values()
+            .map(|it| Arc::clone(&it.module))
+            .collect();
+        (revisions.assemble(self.index.revision, &modules)).map_err(LoadError::Conflicts)
+    }
+}
+
+/// A source that has been evaluated.
+#[derive(Debug)]
+pub(super) struct NewVersion<'a> {
+    pub(super) name: &'a str,
+    pub(super) source: Arc<str>,
+    pub(super) manifest: Arc<str>,
+    pub(super) principal: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Loader {
+    engines: Arc<Engines>,
+    pub(super) engine_count: usize,
+    is_development: bool,
+}
+
+impl Loader {
+    pub(super) fn new(settings: &ModuleSettings, options: EngineOptions) -> Self {
+        let EngineOptions {
+            host,
+            is_development,
+        } = options;
+        let engine_count = match settings.engines {
+            0 => std::thread::available_parallelism()
+                .map_or(0, NonZero::get)
+                .max(2),
+            count => count,
+        };
+        let limits = Limits {
+            cpu: Duration::from_millis(settings.cpu_limit_ms),
+            heap_bytes: settings.heap_bytes,
+            is_development,
+        };
+        let engines = Arc::new(Engines::new(host, engine_count, limits));
+        Self {
+            engines,
+            engine_count,
+            is_development,
+        }
+    }
+
+    /// Runs a source's top level, which gives its manifest. It blocks.
+    pub(super) fn evaluate(&self, name: &str, source: &Arc<str>) -> Result<Loaded, EngineError> {
+        self.engines.load(&program(name, source))
+    }
+
+    /// The modules of a later revision in which this version is active, and the texts that `before` lacks. `types`
+    /// are those that the version's handlers are written for.
+    pub(super) fn propose(
+        &self,
+        before: &Installed,
+        revision: u64,
+        new: NewVersion<'_>,
+        types: Option<&TypeRegistry>,
+    ) -> Result<(Installed, Texts), LoadError> {
+        let (manifest, mut texts): (Manifest, _) =
+            (serde_json::from_str(&new.manifest)?, Texts::new());
+        let version = Version {
+            sha256: add_text(&mut texts, new.source),
+            manifest: add_text(&mut texts, new.manifest),
+            deployed_at: Timestamp::now(),
+            deployed_by: new.principal,
+            reads: types
+                .map(|types| compatibility::reads(&manifest, types))
+                .unwrap_or_default(),
+        };
+        let index =
+            (before.index).activating(revision, new.name, version, &manifest, self.is_development);
+        let index = add_text(&mut texts, serde_json::to_string(&index)?.into());
+        Ok((self.load(&index, &texts, before)?, texts))
+    }
+
+    /// The modules of the index with this hash. Those that `before` has too are shared with it, so that their
+    /// aggregates stay loaded.
+    pub(super) fn load(
+        &self,
+        sha256: &str,
+        texts: &Texts,
+        before: &Installed,
+    ) -> Result<Installed, LoadError> {
+        let mut needed = Texts::new();
+        let mut text = |hash: &str| {
+            let found = texts.get(hash).or_else(|| before.texts.get(hash));
+            let found = found.ok_or_else(|| LoadError::Missing(hash.to_owned()))?;
+            needed.insert(hash.to_owned(), Arc::clone(found));
+            Ok::<_, LoadError>(Arc::clone(found))
+        };
+        let index: Index = serde_json::from_str(&text(sha256)?)?;
+        let mut active = BTreeMap::new();
+        for (name, entry) in &index.modules {
+            let version = entry
+                .active()
+                .ok_or_else(|| LoadError::Missing(sha256.to_owned()))?;
+            let (source, manifest) = (text(&version.sha256)?, text(&version.manifest)?);
+            let is_same = |it: &&Active| it.module.revision() == entry.revision;
+            if let Some(same) = before.active.get(name).filter(is_same) {
+                active.insert(name.clone(), same.clone());
+                continue;
+            }
+            let program = Arc::new(program(name, &source));
+            let script = InEngines {
+                engines: Arc::clone(&self.engines),
+                program: Arc::clone(&program),
+            };
+            let module = Arc::new(Module::new(Activation {
+                name: name.clone(),
+                lineage: entry.lineage.clone(),
+                revision: entry.revision,
+                manifest: serde_json::from_str(&manifest)?,
+                script: Arc::new(script),
+                view_versions: index.view_versions(),
+                is_development: self.is_development,
+            })?);
+            active.insert(name.clone(), Active { module, program });
+        }
+        Ok(Installed {
+            index,
+            sha256: sha256.to_owned(),
+            active,
+            texts: needed,
+        })
+    }
+}
+
+fn program(name: &str, source: &Arc<str>) -> Program {
+    let seed = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
+    let id = xxhash_rust::xxh3::xxh3_64_with_seed(source.as_bytes(), seed);
+    Program::new(id, name, Arc::clone(source))
+}
+
+#[derive(Debug)]
+struct InEngines {
+    engines: Arc<Engines>,
+    program: Arc<Program>,
+}
+
+impl Script for InEngines {
+    fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError> {
+        let ScriptCall {
+            input,
+            engine,
+            is_long,
+            is_command,
+            ..
+        } = call;
+        match (self.engines).call(
+            &self.program,
+            Call {
+                input,
+                engine,
+                is_long,
+                is_command,
+            },
+        ) {
+            Ok(output) => Ok((output.text, output.engine)),
+            Err(EngineError::Script(failure)) => Err(ScriptError::Failed {
+                detail: failure.detail,
+                step: failure.step,
+            }),
+            Err(error) => Err(ScriptError::Unavailable(error.to_string())),
+        }
+    }
+}

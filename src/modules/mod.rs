@@ -1,0 +1,79 @@
+//! Deploys JavaScript modules to a running cluster, and keeps this node at the newest revision.
+//!
+//! The log is the only authority (`log`). A deployment checks a candidate (`compatibility`, `sample`), stores a
+//! new `index` by compare-and-set, and has each shard's leader write a marker (`deploy`). Each node follows the
+//! head by itself (`follow`), and keeps a copy of what is active (`directory`).
+//!
+//! Invariant: a leader decides no module's command before it has installed its shard's marker.
+
+mod compatibility;
+mod deploy;
+mod directory;
+mod error;
+mod follow;
+mod index;
+mod loader;
+mod log;
+pub(crate) mod offline;
+mod sample;
+mod service;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use phalanx_actors::CommandModel;
+use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::replay::ports::BoxFuture;
+use tokio::sync::{Mutex, Notify, watch};
+
+pub(crate) use self::deploy::{Candidate, Deployed, Deployment};
+use self::directory::Directory;
+pub(crate) use self::error::{DeployError, LoadError};
+pub(crate) use self::follow::ModulesDeps;
+use self::loader::Loader;
+pub(crate) use self::loader::{EngineOptions, Installed};
+use crate::cluster::routing::Router;
+use crate::journal::Journal;
+use crate::net::rpc::peers::Peers;
+use crate::projection::StartError;
+
+/// The node's views, which a revision may replace.
+pub(crate) trait ViewRunner: Debug + Send + Sync {
+    /// Stops the running views, unless they are these.
+    fn stop_unless<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()>;
+
+    /// Starts these views, unless some are running.
+    fn start<'a>(&'a self, views: &'a ProjectionRegistry) -> BoxFuture<'a, Result<(), StartError>>;
+}
+
+/// The modules of one node.
+#[derive(Debug)]
+pub(crate) struct Modules {
+    router: Router,
+    model: CommandModel,
+    journal: Journal,
+    peers: Arc<dyn Peers>,
+    directory: Directory,
+    loader: Loader,
+    /// What this node serves, its views included.
+    installed: watch::Sender<Arc<Installed>>,
+    /// Makes the node read the head now.
+    poke: Notify,
+    /// Held throughout a deployment. Those of different nodes meet at the head's compare-and-set.
+    deploying: Mutex<()>,
+    verify_sample: usize,
+    pub(crate) allows_deployments: bool,
+    pub(crate) max_source_bytes: usize,
+}
+
+/// A name that no module can have.
+#[derive(Debug, thiserror::Error)]
+#[error("a module's name is 1 to 64 of a-z, 0-9 and _, not starting with _")]
+pub(crate) struct InvalidName;
+
+pub(crate) fn check_name(name: &str) -> Result<(), InvalidName> {
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    let is_valid =
+        (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('_');
+    is_valid.then_some(()).ok_or(InvalidName)
+}

@@ -1,0 +1,119 @@
+//! Modules for the commands that read a journal or a backup without a node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use phalanx_actors::format::modules::{self, Content};
+use phalanx_actors::format::record::Record;
+use phalanx_actors::modules::Revisions;
+use phalanx_actors::modules::manifest::Manifest;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::runtime::types::TypeRegistry;
+
+pub(crate) use super::directory::Stored;
+use super::error::LoadError;
+use super::loader::{EngineOptions, Installed, Loader, NewVersion};
+use crate::settings::ModuleSettings;
+
+impl Stored {
+    /// The newest revision among the records of `_modules`, in their log's order.
+    pub(crate) fn of_records(records: &[Record]) -> Result<Option<Self>, LoadError> {
+        let content = |stream: StreamName| {
+            modules::content_of(records.iter().rfind(|it| it.stream == stream)?)
+        };
+        let Some(head) = content(modules::head_stream()) else {
+            return Ok(None);
+        };
+        let missing = LoadError::Missing(head.text.clone());
+        let text = |hash: &str| Some(content(modules::text_stream(hash).ok()?)?.text);
+        Self::gather(head, text).map(Some).ok_or(missing)
+    }
+}
+
+/// Stored modules and candidates that replace them, with engines of their own.
+#[derive(Debug)]
+pub(crate) struct OfflineModules {
+    loader: Loader,
+    installed: Installed,
+}
+
+/// The types of a program and of its modules.
+#[derive(Debug)]
+pub(crate) struct OfflineTypes {
+    program: Arc<TypeRegistry>,
+    revisions: Arc<Revisions>,
+}
+
+impl OfflineTypes {
+    pub(crate) fn get(&self) -> &TypeRegistry {
+        (self.revisions.current()).map_or(&self.program, |revision| &revision.types)
+    }
+}
+
+impl OfflineModules {
+    pub(crate) fn new(
+        settings: &ModuleSettings,
+        engines: EngineOptions,
+        stored: Option<Stored>,
+    ) -> Result<Self, LoadError> {
+        let (loader, mut installed) = (Loader::new(settings, engines), Installed::default());
+        if let Some(Stored { head, texts }) = stored {
+            installed = loader.load(&head.text, &texts, &installed)?;
+        }
+        Ok(Self { loader, installed })
+    }
+
+    /// Activates a source for this command alone.
+    pub(crate) fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
+        let manifest = self.loader.evaluate(name, &source)?.manifest.into();
+        let new = NewVersion {
+            name,
+            source,
+            manifest,
+            principal: None,
+        };
+        let revision = self.installed.index.revision + 1;
+        (self.installed, _) = self.loader.propose(&self.installed, revision, new, None)?;
+        Ok(())
+    }
+
+    pub(crate) fn manifests(&self) -> impl Iterator<Item = &Manifest> {
+        self.installed
+            .active
+            .values()
+            .map(|it| it.module.manifest())
+    }
+
+    /// Their types together with the program's.
+    pub(crate) fn types(&self, program: TypeRegistry) -> Result<OfflineTypes, LoadError> {
+        let program = Arc::new(program);
+        let revisions = Revisions::offline(Arc::clone(&program));
+        if self.installed.index.revision > 0 {
+            revisions.install(self.installed.assemble(&revisions)?);
+        }
+        Ok(OfflineTypes { program, revisions })
+    }
+
+    /// The streams of `_modules` that make a new cluster begin with these modules, the head last.
+    pub(crate) fn streams(&self) -> Vec<(StreamName, Content)> {
+        let Installed {
+            index,
+            sha256,
+            texts,
+            ..
+        } = &self.installed;
+        let texts: BTreeMap<_, _> = (texts.iter())
+            .filter_map(|(hash, text)| Some((modules::text_stream(hash).ok()?, text.to_string())))
+            .collect();
+        let texts = texts
+            .into_iter()
+            .map(|(stream, text)| (stream, Content { revision: 0, text }));
+        let head = Content {
+            revision: index.revision,
+            text: sha256.clone(),
+        };
+        texts
+            .chain((index.revision > 0).then(|| (modules::head_stream(), head)))
+            .collect()
+    }
+}

@@ -1,0 +1,90 @@
+//! Section `[modules]`: deployments of JavaScript modules, and the engines that run them.
+
+use serde::de::{self, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// The settings of modules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ModuleSettings {
+    /// Whether this node takes deployments. `None`, which is written `"auto"`, means: with `[auth]`, or on
+    /// loopback.
+    ///
+    /// Default `"auto"`.
+    #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
+    pub allow_deploy: Option<bool>,
+    /// Whether [`NodeBuilder::samples`](crate::node::NodeBuilder::samples) adds the samples. Without them,
+    /// modules can take their names.
+    ///
+    /// Default true.
+    pub samples: bool,
+    /// Engines that run modules at the same time. 0 means one for each core, and at least 2.
+    ///
+    /// Default 0, range 0 to 128.
+    pub engines: usize,
+    /// CPU time of one call into a module, in milliseconds. Loading and replay get ten times as much.
+    ///
+    /// Default 250, range 10 to 60000.
+    pub cpu_limit_ms: u64,
+    /// Memory of one module in one engine, in bytes.
+    ///
+    /// Default 134217728, range 8388608 to 2147483648.
+    pub heap_bytes: usize,
+    /// Largest source of a module, in bytes. Half of `transport.max_message_bytes` limits it too.
+    ///
+    /// Default 4194304, range 1024 to 67108864.
+    pub max_source_bytes: usize,
+    /// Aggregates of each type that a new version must replay before it is activated, within five seconds.
+    ///
+    /// Default 1000, range 0 to 1000000.
+    pub verify_sample: usize,
+}
+
+impl Default for ModuleSettings {
+    fn default() -> Self {
+        Self {
+            allow_deploy: None,
+            samples: true,
+            engines: 0,
+            cpu_limit_ms: 250,
+            heap_bytes: 128 << 20,
+            max_source_bytes: 4 << 20,
+            verify_sample: 1000,
+        }
+    }
+}
+
+fn write_auto<S: Serializer>(value: &Option<bool>, serializer: S) -> Result<S::Ok, S::Error> {
+    match value {
+        Some(value) => serializer.serialize_bool(*value),
+        None => serializer.serialize_str("auto"),
+    }
+}
+
+fn read_auto<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
+    struct Auto;
+
+    impl Visitor<'_> for Auto {
+        type Value = Option<bool>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("true, false or \"auto\"")
+        }
+
+        fn visit_bool<E>(self, value: bool) -> Result<Self::Value, E> {
+            Ok(Some(value))
+        }
+
+        /// A variable of the environment arrives as text.
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+            match text {
+                "auto" => Ok(None),
+                _ => (text.parse().map(Some))
+                    .map_err(|_| E::invalid_value(Unexpected::Str(text), &self)),
+            }
+        }
+    }
+
+    deserializer.deserialize_any(Auto)
+}
