@@ -4,8 +4,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, join_all};
+use metrics::{describe_gauge, gauge};
 use phalanx_actors::CommandModel;
 use phalanx_actors::format::modules::{self, ModuleLog};
+use phalanx_actors::modules::{Revision, Revisions};
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::replay::ports::Journal as _;
@@ -30,6 +32,8 @@ use crate::settings::{ModuleSettings, Settings};
 use crate::util::aligned_interval::AlignedInterval;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::{Backoff, blocking};
+
+const REVISION: &str = "phalanx_modules_revision";
 
 /// How often a member reads the head. A deployment tells the connected ones at once.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,9 +84,7 @@ impl Modules {
             };
             if let Some(Stored { head, texts }) = blocking::run(read).await {
                 installed = loader.load(&head.text, &texts, &installed)?;
-                model
-                    .revisions()
-                    .install(installed.assemble(model.revisions())?);
+                install(model.revisions(), installed.assemble(model.revisions())?);
             }
         }
         let is_loopback = settings.http.listen.ip().to_canonical().is_loopback();
@@ -213,7 +215,7 @@ impl Modules {
         // Before any event of the revision can be read, so that no restart goes back behind one.
         self.save(Arc::clone(&next)).await;
         views.stop_unless(&projections).await;
-        revisions.install(revision);
+        install(revisions, revision);
         let started = views.start(&projections).await;
         tracing::info!(revision = head.revision, "modules are activated");
         release_replaced(&before, &next);
@@ -316,6 +318,12 @@ impl Modules {
             None => log::read_text(&self.router, hash).await,
         }
     }
+}
+
+fn install(revisions: &Revisions, revision: Revision) {
+    describe_gauge!(REVISION, "The set of modules that this node serves.");
+    gauge!(REVISION).set(revision.number as f64);
+    revisions.install(revision);
 }
 
 /// Earlier revisions stay in memory, but their sources need not.

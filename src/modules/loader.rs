@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use metrics::{counter, describe_counter};
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::modules::{
     Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError,
@@ -17,6 +18,8 @@ use super::compatibility;
 use super::error::LoadError;
 use super::index::{Index, Texts, Version, add_text};
 use crate::settings::ModuleSettings;
+
+const FAILURES: &str = "phalanx_module_failures_total";
 
 /// How a program runs modules.
 #[derive(Debug, Clone)]
@@ -222,10 +225,14 @@ impl Script for InEngines {
             },
         ) {
             Ok(output) => Ok((output.text, output.engine)),
-            Err(EngineError::Script(failure)) => Err(ScriptError::Failed {
-                detail: failure.detail,
-                step: failure.step,
-            }),
+            Err(EngineError::Script(failure)) => {
+                describe_counter!(FAILURES, "Calls into a module that have failed.");
+                counter!(FAILURES, "module" => self.program.name().to_owned()).increment(1);
+                Err(ScriptError::Failed {
+                    detail: failure.detail,
+                    step: failure.step,
+                })
+            }
             Err(error) => Err(ScriptError::Unavailable(error.to_string())),
         }
     }

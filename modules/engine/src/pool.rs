@@ -53,6 +53,11 @@ impl Program {
         }
     }
 
+    /// The module's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Frees the source. Engines that have not loaded it refuse further calls.
     pub fn release(&self) {
         *self.source.lock() = None;
