@@ -4,6 +4,7 @@ mod directory;
 mod entity;
 mod erasure;
 mod log;
+mod modules;
 mod new;
 mod projections;
 mod settings;

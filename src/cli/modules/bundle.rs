@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use super::tool::ToolError;
 use super::{esbuild, imports};
+use crate::modules::{InvalidName, check_name};
 
-const MAX_NAME_BYTES: usize = 64;
 const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
 
 /// A module as it is deployed.
@@ -33,12 +33,8 @@ pub(super) struct Bundle {
 /// Why a file gives no module.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BundleError {
-    #[error(
-        "`{}` is not a module's name: use up to {MAX_NAME_BYTES} lower-case letters, digits and \
-         underscores, and no underscore first",
-        name.escape_debug()
-    )]
-    Name { name: String },
+    #[error("`{}` cannot be used: {source}", name.escape_debug())]
+    Name { name: String, source: InvalidName },
     #[error(
         "the name of {} gives no name for the module: rename it, using only ASCII letters, digits, \
          hyphens and underscores, or give --name",
@@ -79,20 +75,18 @@ impl Bundle {
 
 pub(super) fn name_of(file: &Path, name: Option<&str>) -> Result<String, BundleError> {
     match name {
-        Some(name) if is_name(name) => Ok(name.to_owned()),
-        Some(name) => Err(BundleError::Name { name: name.into() }),
+        Some(name) => match check_name(name) {
+            Ok(()) => Ok(name.to_owned()),
+            Err(source) => Err(BundleError::Name {
+                name: name.into(),
+                source,
+            }),
+        },
         None => (file.file_stem())
             .map(|stem| snake_case(&stem.to_string_lossy()))
-            .filter(|name| is_name(name))
+            .filter(|name| check_name(name).is_ok())
             .ok_or_else(|| BundleError::FileName { file: file.into() }),
     }
-}
-
-fn is_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    (1..=MAX_NAME_BYTES).contains(&name.len())
-        && name.bytes().all(is_allowed)
-        && !name.starts_with('_')
 }
 
 fn snake_case(stem: &str) -> String {

@@ -168,6 +168,9 @@ fn advice(code: &str, url: &str) -> Option<String> {
         "module-incompatible" => format!("{url}/problems/{code} explains the reasons."),
         "unknown-module" => format!("{list} shows the modules and their latest versions."),
         "outcome-unknown" => format!("{list} shows the active versions."),
+        "content-too-large" => {
+            "import less, or raise `modules.max_source_bytes` on every node.".to_owned()
+        }
         "not-found" => "upgrade the node: its release does not run modules.".to_owned(),
         _ => return None,
     })

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -79,7 +80,7 @@ pub(super) struct Module {
     version: u32,
     sha256: String,
     description: Option<String>,
-    deployed_at: String,
+    deployed_at: Timestamp,
     deployed_by: Option<String>,
     aggregates: Vec<String>,
     views: Vec<String>,
@@ -94,7 +95,7 @@ impl Module {
             self.name.clone(),
             self.version.to_string(),
             latest.to_string(),
-            self.deployed_at.clone(),
+            format!("{:.0}", self.deployed_at),
             joined(&self.aggregates),
             joined(&self.views),
             joined(&self.publications),
@@ -108,8 +109,8 @@ impl Module {
         };
         let versions: Vec<String> = self.versions.iter().map(marked).collect();
         let deployed = match &self.deployed_by {
-            Some(principal) => format!("{} by {principal}", self.deployed_at),
-            None => self.deployed_at.clone(),
+            Some(principal) => format!("{:.0} by {principal}", self.deployed_at),
+            None => format!("{:.0}", self.deployed_at),
         };
         let fields = [
             ("name", self.name.clone()),

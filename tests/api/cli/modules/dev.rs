@@ -1,0 +1,169 @@
+//! `phalanx dev`: saves, refused saves, its data, and client types.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use harness::backup::Ran;
+use harness::http::{Client, Request};
+use harness::wait;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{Project, greeter, greeting, send};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Dev {
+    child: Child,
+    output: PathBuf,
+    /// How many bytes of the output [`Self::says`] has passed.
+    read: usize,
+    address: SocketAddr,
+}
+
+impl Dev {
+    fn start(project: &Project, arguments: &str) -> Self {
+        let output = project.path("dev.log");
+        let file = File::create(&output).unwrap();
+        let mut command = project.command(&format!("dev {arguments} --listen 0"));
+        // It must ignore what is meant for a real node.
+        command.env("PHALANX__NODE__DATA_DIR", project.path("production"));
+        command.env("PHALANX_TOKEN_FILE", project.path("absent"));
+        command.stdin(Stdio::null());
+        command.stdout(file.try_clone().unwrap()).stderr(file);
+        let mut dev = Self {
+            child: command.spawn().unwrap(),
+            output,
+            read: 0,
+            address: ([127, 0, 0, 1], 0).into(),
+        };
+        dev.says("are at http://");
+        dev.address = dev.says("/").parse().unwrap();
+        dev
+    }
+
+    /// Waits for these words, and returns what it has printed between the last words and these.
+    #[track_caller]
+    fn says(&mut self, words: &str) -> String {
+        let unread = || fs::read_to_string(&self.output).unwrap()[self.read..].to_owned();
+        let found = wait::poll(TIMEOUT, || Some(unread().split_once(words)?.0.to_owned()));
+        let Some(before) = found else {
+            panic!("expected {words:?} in: {}", unread());
+        };
+        self.read += before.len() + words.len();
+        before
+    }
+
+    fn stop(mut self) {
+        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+        let status = wait::until("it stops", TIMEOUT, || self.child.try_wait().unwrap());
+        assert!(status.success(), "{status}");
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+#[test]
+fn a_save_is_served_and_a_refused_one_keeps_the_old_code() {
+    let project = Project::new();
+    project.write("doors.js", greeter("'hello'"));
+    let mut dev = Dev::start(&project, "doors.js");
+    dev.says("doors version 1 is active after ");
+    assert_eq!(greeting(dev.address), "hello");
+
+    let logging = greeter("(console.log('knock'), 'welcome')");
+    let saved_at = Instant::now();
+    project.write("doors.js", &logging);
+    dev.says("version 2 is active");
+    assert_eq!(greeting(dev.address), "welcome");
+    harness::measured("from save to served", format!("{:?}", saved_at.elapsed()));
+    dev.says("knock");
+
+    project.write("doors.js", greeter("'hello' 'world'"));
+    dev.says("doors.js:7");
+    assert!(!dev.says("version 2 stays active").contains("--reset"));
+    project.write("doors.js", logging.replace("Greeted", "Welcomed"));
+    dev.says("event-unreadable");
+    dev.says("--reset");
+    assert_eq!(greeting(dev.address), "welcome");
+
+    // Some editors move the old file away, and then rename a new one.
+    fs::rename(project.path("doors.js"), project.path("doors.js~")).unwrap();
+    project.write("draft", greeter("'come in'"));
+    fs::rename(project.path("draft"), project.path("doors.js")).unwrap();
+    dev.says("version 3 is active");
+    assert_eq!(greeting(dev.address), "come in");
+
+    let from = |origin: &str| {
+        let request = Request::command("door", "back", "Greet", "{}").header("Origin", origin);
+        Client::new(dev.address).send(&request).status
+    };
+    assert_eq!(from("http://localhost:5173"), 201);
+    assert_eq!(from("https://example.com"), 403);
+}
+
+#[test]
+fn the_data_outlasts_a_restart_and_only_a_reset_deletes_it() {
+    let project = Project::new();
+    project.write("doors.js", greeter("'hello'"));
+    project.write(".phalanx/notes.txt", "mine");
+    let start = |arguments: &str, sequence_number: u64| {
+        let mut dev = Dev::start(&project, arguments);
+        dev.says("version 1 is active");
+        let reply = send(dev.address, "Greet", "{}").json();
+        assert_eq!(reply["sequence_number"], sequence_number);
+        dev
+    };
+    let refused = |line: &str| Ran::of(project.command(line));
+
+    let dev = start("doors.js", 1);
+    refused("dev doors.js --listen 0 --reset").fails(1, ".phalanx/dev");
+    refused(&format!("dev doors.js --listen {}", dev.address)).fails(1, "--listen");
+    dev.stop();
+    refused("dev dors.js --listen 0 --reset").fails(2, "failed to read dors.js");
+    refused("dev doors.js --listen 0 --types doors.js").fails(2, "would overwrite doors.js");
+    start("doors.js", 2).stop();
+
+    project.write("doors.js", greeter("'hi'").replace("Greeted", "Welcomed"));
+    start("doors.js --reset", 1).stop();
+    assert!(project.path(".phalanx/notes.txt").exists());
+    assert!(!project.path("production").exists());
+}
+
+#[test]
+fn imported_files_are_watched_and_client_types_follow() {
+    let Some(project) = Project::with_packages("phalanx dev with TypeScript") else {
+        return;
+    };
+    let module = format!("import {{ text }} from './lib';\n{}", greeter("text"));
+    project.write("doors.ts", &module);
+    let mut dev = Dev::start(&project, "doors.ts --types web/api.ts");
+    dev.says("Could not resolve");
+
+    // It only passes an export on, so it leaves no trace in the bundle.
+    project.write("lib/english.ts", "export const text: string = 'hello';");
+    project.write("lib/french.ts", "export const text: string = 'salut';");
+    project.write("lib/index.ts", "export * from './english';");
+    dev.says("version 1 is active");
+    dev.says("wrote the types to web/api.ts");
+    project.write("lib/index.ts", "export * from './french';");
+    dev.says("version 2 is active");
+    project.write("lib/french.ts", "export const text: string = 'bonjour';");
+    dev.says("version 3 is active");
+    assert_eq!(greeting(dev.address), "bonjour");
+
+    let types = || fs::read_to_string(project.path("web/api.ts")).unwrap();
+    assert!(types().contains("/commands/Greet"));
+    project.write("doors.ts", module.replace("{Greet:", "{Wave:"));
+    wait::until("the types have the new command", TIMEOUT, || {
+        types().contains("/commands/Wave").then_some(())
+    });
+    dev.stop();
+}
