@@ -41,6 +41,10 @@ dist: ## Pack a profile-guided, stripped node as a tarball and a .deb, in target
 	PGO=$(PGO) PROFILE=$(PROFILE) config/build-dist .ci/train --bin phalanx
 	.ci/dist $(PHALANX) $(TARGET)/packages
 
+.PHONY: npm
+npm: $(if $(BINARY),,dist) ## Pack the node of make dist, or BINARY=FILE, and the SDK for npm, in target/packages
+	.ci/npm $(TARGET)/packages $(or $(BINARY),$(TARGET)/dist/phalanx)
+
 .PHONY: clients
 clients: ## Pack the TypeScript and Python client libraries, in target/packages
 	.ci/clients pack $(TARGET)/packages
@@ -100,6 +104,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	$(CARGO) fmt --all --check
 	.ci/deny --or-skip licenses bans sources
 	.ci/console check
+	.ci/sdk check
 	.ci/clients check
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	.ci/lint-scripts

@@ -1,6 +1,7 @@
 //! The scripts that build and check Phalanx, run on tiny projects and with stand-ins for the slow programs.
 
 mod dist;
+pub(crate) mod npm;
 mod rocksdb;
 mod skips;
 

@@ -8,7 +8,9 @@ import { testkit } from "phalanx-sdk/testing";
 
 const count = { type: "object", properties: { n: { type: "integer" } }, required: ["n"], additionalProperties: false };
 
-function kit({ decide = (_: any, body: any): any => [{ type: "Set", data: body }], schema = count as object, event = {}, ...rest }: any = {}): any {
+const accept = (_: any, body: any) => [{ type: "Set", data: body }];
+
+function kit({ decide = accept, schema = count, event = {}, ...rest }: any = {}): any {
   const counter = {
     initial: { n: 0 },
     rejections: { full: count },
@@ -24,8 +26,9 @@ const running = (code: () => unknown) => () => set({ decide: () => (code(), []) 
 test("JSON Schemas validate bodies, events and rejections", () => {
   set().thenState({ n: 1 });
   set({}, { n: "1" }).thenInvalid("/n");
-  set({}, {}).thenInvalid("/n");
-  set({}, { n: 1, m: 2 }).thenInvalid("/m");
+  set({}, {}).thenInvalid("");
+  set({}, { n: 1, m: 2 }).thenInvalid("");
+  set({ schema: { properties: { to: { format: "email" } } } }, { to: "ada" }).thenInvalid("/to");
   assert.throws(() => set({ decide: () => [{ type: "Set", data: { n: 0.5 } }] }), /`Set` of counter violates its schema at \/n/);
   assert.throws(() => set({ decide: () => ({ rejection: "full" }) }), /`full` of counter violates its schema/);
   assert.throws(() => kit().aggregate("counter").given({ type: "Set" }), /violates its schema/);

@@ -15,7 +15,8 @@ export const stock = defineAggregate({
   commands: {
     Take: {
       schema: z.object({ count: z.int().positive().default(1) }),
-      decide: (state, { count }) => (count > state.left ? { rejection: "sold-out", left: state.left } : [{ type: "Changed", data: { by: -count } }]),
+      decide: (state, { count }) =>
+        count > state.left ? { rejection: "sold-out", left: state.left } : [{ type: "Changed", data: { by: -count } }],
     },
   },
   events: {

@@ -1,6 +1,7 @@
 // Aggregates: their definition, and the types that follow from it.
 
-import type { Fields, FieldsSchema, Frozen, Input, Json, JsonSchema, Literals, OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
+import type { Fields, FieldsSchema, Frozen, Input, Json, JsonSchema, Literals } from "./schema.js";
+import type { OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
 
 /** Times are epoch milliseconds. */
 export interface Context {

@@ -54,7 +54,8 @@ export type Inputs<Schemas> = { [Name in keyof Schemas]: Input<Schemas[Name]> };
 export type Outputs<Schemas> = { [Name in keyof Schemas]: Output<Schemas[Name]> };
 
 /** JSON, where an expected type keeps `"open"` or `1` from widening to `string` or `number`. */
-export type Literals = "" | (string & {}) | 0 | (number & {}) | boolean | null | undefined | readonly Literals[] | { readonly [key: string]: Literals };
+export type Literals = Literal | readonly Literals[] | { readonly [key: string]: Literals };
+type Literal = "" | (string & {}) | 0 | (number & {}) | boolean | null | undefined;
 
 /**
  * The return type `T`. TypeScript types a function without parameters, and the callback of a `map`, before it has

@@ -1,6 +1,7 @@
 // Validates plain JSON Schemas, which a node does outside the engine.
 
 import { Ajv2020 } from "ajv/dist/2020.js";
+import formats from "ajv-formats";
 
 import { ContractError } from "../../runtime/json.js";
 
@@ -17,7 +18,12 @@ const regExp = Object.assign(
   { code: "new RegExp" },
 );
 
-const ajv = new Ajv2020({ strict: false, validateFormats: false, addUsedSchema: false, code: { regExp } });
+const ajv = new Ajv2020({ strict: false, logger: false, addUsedSchema: false, code: { regExp } });
+// A node asserts the formats of the standard, and ignores others.
+formats.default(ajv, [
+  "date", "date-time", "duration", "email", "hostname", "ipv4", "ipv6", "json-pointer", "regex", "relative-json-pointer",
+  "time", "uri", "uri-reference", "uri-template", "uuid",
+]);
 
 /**
  * @param {object} schema
@@ -33,13 +39,8 @@ export function compile(schema, path) {
   }
 }
 
-/**
- * The pointer names a missing or unknown property itself, as that of a node does.
- * @param {import("ajv").ErrorObject | undefined} error
- */
+/** @param {import("ajv").ErrorObject | undefined} error */
 function mismatchOf(error) {
-  /** @type {string | undefined} */
-  const name = error?.params.missingProperty ?? error?.params.additionalProperty;
-  const last = name === undefined ? "" : `/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`;
-  return { pointer: `${error?.instancePath}${last}`, detail: String(error?.message) };
+  const unknown = error?.params.additionalProperty;
+  return { pointer: error?.instancePath ?? "", detail: `${error?.message}${unknown === undefined ? "" : `, but has ${unknown}`}` };
 }
