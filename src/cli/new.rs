@@ -1,6 +1,7 @@
-//! `phalanx new NAME`: writes a project from the template.
+//! `phalanx new NAME`: writes a project in Rust or TypeScript from a template.
 
 mod project;
+mod typescript;
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -16,7 +17,7 @@ use super::output;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Without an option, the project depends on the checkout that this program was \
+    after_help = "Without an option, the project is in Rust and depends on the checkout that this program was \
                   built from. If micromamba or conda is installed, a prebuilt RocksDB is \
                   downloaded to ~/.cache/phalanx; ROCKSDB_COMPILE=1 prevents that."
 )]
@@ -35,6 +36,12 @@ pub(crate) struct Arguments {
     /// Depend on this version in a registry that has `phalanx` and `phalanx-actors`
     #[arg(long, value_name = "REQ", group = "source", value_parser = NonEmptyStringValueParser::new())]
     crate_version: Option<String>,
+    /// Write a module in TypeScript, which needs Node.js and no Rust
+    #[arg(long, group = "source", conflicts_with = "rev")]
+    typescript: bool,
+    /// The SDK's tarball for that project; defaults to the one that comes with this program
+    #[arg(long, value_name = "FILE", requires = "typescript", conflicts_with_all = ["git", "path", "crate_version"])]
+    sdk: Option<PathBuf>,
 }
 
 /// Why no project was written.
@@ -42,6 +49,10 @@ pub(crate) struct Arguments {
 enum NewError {
     #[error("`{0}` already exists: choose another name or remove it")]
     Exists(Name),
+    #[error("`{name}` is the name of {owner}: choose another")]
+    Reserved { name: Name, owner: &'static str },
+    #[error(transparent)]
+    Sdk(#[from] typescript::SdkError),
     #[error("--path {}: {source}", path.display())]
     Path { path: PathBuf, source: io::Error },
     #[error(
@@ -55,28 +66,45 @@ enum NewError {
 
 impl Arguments {
     pub(super) fn run(self) -> ExitCode {
-        let name = &self.name;
-        let created = self
-            .source()
-            .and_then(|source| create(name, &source).map(|()| source));
+        let created = if self.typescript {
+            self.create_in_typescript()
+        } else {
+            self.create_in_rust()
+        };
         match created {
-            Ok(source) => {
-                let setup = if set_up_rocksdb(name) {
-                    String::new()
-                } else {
-                    format!("./{SETUP_SCRIPT}\n  ")
-                };
-                let text = format!(
-                    "Created {name}, which depends on Phalanx with {source}. Next:\n\n  \
-                     cd {name}\n  \
-                     {setup}cargo test\n  \
-                     cargo run --features server -- serve --config node.toml\n"
-                );
-                output::result(text.as_bytes())
-            }
+            Ok(next_steps) => output::result(next_steps.as_bytes()),
             Err(error @ NewError::Write { .. }) => output::failed(&error),
             Err(error) => output::unusable(&error),
         }
+    }
+
+    /// Returns the next steps.
+    fn create_in_typescript(&self) -> Result<String, NewError> {
+        let files = typescript::files(&self.name, self.sdk.as_deref())?;
+        create(&self.name, files)?;
+        Ok(typescript::next_steps(&self.name))
+    }
+
+    /// Returns the next steps.
+    fn create_in_rust(&self) -> Result<String, NewError> {
+        let name = &self.name;
+        if let Some(owner) = name.owner_in_rust() {
+            let name = name.clone();
+            return Err(NewError::Reserved { name, owner });
+        }
+        let source = self.source()?;
+        create(name, project::files(name, &source))?;
+        let setup = if set_up_rocksdb(name) {
+            String::new()
+        } else {
+            format!("./{SETUP_SCRIPT}\n  ")
+        };
+        Ok(format!(
+            "Created {name}, which depends on Phalanx with {source}. Next:\n\n  \
+             cd {name}\n  \
+             {setup}cargo test\n  \
+             cargo run --features server -- serve --config node.toml\n"
+        ))
     }
 
     fn source(&self) -> Result<Source, NewError> {
@@ -107,7 +135,10 @@ fn checkout(path: &Path) -> io::Result<Source> {
 }
 
 /// Writes the project into a new directory, and removes the directory again if that fails.
-fn create(name: &Name, source: &Source) -> Result<(), NewError> {
+fn create(
+    name: &Name,
+    files: impl IntoIterator<Item = (impl AsRef<Path>, impl AsRef<[u8]>)>,
+) -> Result<(), NewError> {
     let root = PathBuf::from(name.to_string());
     fs::create_dir(&root).map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => NewError::Exists(name.clone()),
@@ -116,9 +147,9 @@ fn create(name: &Name, source: &Source) -> Result<(), NewError> {
             source,
         },
     })?;
-    for (file, text) in project::files(name, source) {
+    for (file, content) in files {
         let path = root.join(file);
-        let is_script = text.starts_with("#!/");
+        let is_script = content.as_ref().starts_with(b"#!/");
         let mode = if is_script { 0o777 } else { 0o666 };
         let written = fs::create_dir_all(path.parent().unwrap_or(&root))
             .and_then(|()| {
@@ -128,7 +159,7 @@ fn create(name: &Name, source: &Source) -> Result<(), NewError> {
                     .mode(mode)
                     .open(&path)
             })
-            .and_then(|mut file| file.write_all(text.as_bytes()));
+            .and_then(|mut file| file.write_all(content.as_ref()));
         if let Err(source) = written {
             // The write error is the one to report.
             fs::remove_dir_all(&root).ok();

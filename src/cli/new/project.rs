@@ -59,7 +59,7 @@ const RESERVED: [(&str, &str); 4] = [
     ),
 ];
 
-/// A name that is valid for a package, a crate and a directory.
+/// A name that is valid for a package, a module and a directory.
 #[derive(Debug, Clone)]
 pub(super) struct Name(String);
 
@@ -73,13 +73,21 @@ pub(super) enum NameError {
     Characters,
     #[error("a name has at most {MAX_NAME_BYTES} characters")]
     TooLong,
-    #[error("this is the name of {0}")]
-    Reserved(&'static str),
 }
 
 impl Name {
-    fn crate_name(&self) -> String {
+    /// The name of the crate or of the module.
+    pub(super) fn snake_case(&self) -> String {
         self.0.replace('-', "_")
+    }
+
+    /// What has this name in Rust already.
+    pub(super) fn owner_in_rust(&self) -> Option<&'static str> {
+        let crate_name = self.snake_case();
+        RESERVED
+            .iter()
+            .find(|(_, words)| words.split(' ').any(|word| word == crate_name))
+            .map(|(owner, _)| *owner)
     }
 }
 
@@ -94,15 +102,7 @@ impl FromStr for Name {
         if text.len() > MAX_NAME_BYTES {
             return Err(NameError::TooLong);
         }
-        let name = Self(text.to_owned());
-        let crate_name = name.crate_name();
-        let reserved = RESERVED
-            .iter()
-            .find(|(_, words)| words.split(' ').any(|word| word == crate_name));
-        match reserved {
-            Some((owner, _)) => Err(NameError::Reserved(owner)),
-            None => Ok(name),
-        }
+        Ok(Self(text.to_owned()))
     }
 }
 
@@ -147,7 +147,7 @@ pub(super) fn files(name: &Name, source: &Source) -> [(&'static str, String); TE
     // One pass, so that braces in a path or URL are not taken for a placeholder.
     let fill = |piece: &str| match piece.split_once("}}") {
         Some(("name", rest)) => format!("{name}{rest}"),
-        Some(("crate", rest)) => name.crate_name() + rest,
+        Some(("crate", rest)) => name.snake_case() + rest,
         Some(("phalanx", rest)) => source.keys("") + rest,
         Some(("phalanx-actors", rest)) => source.keys("/actors") + rest,
         _ => piece.to_owned(),

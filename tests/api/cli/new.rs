@@ -112,6 +112,13 @@ fn bad_arguments_are_refused_and_nothing_is_written() {
         (&["shop", "--rev", "v1"], "--git"),
         (&["shop", "--rev", "v1", "--path", "."], "cannot be used"),
         (&["shop", "--git", "x", "--path", "."], "cannot be used"),
+        (&["shop", "--typescript", "--path", "."], "cannot be used"),
+        (&["shop", "--sdk", "x"], "--typescript"),
+        (&["shop", "--typescript", "--sdk", "x"], "read the SDK x"),
+        (
+            &["shop", "--typescript", "--sdk", "taken/Cargo.toml"],
+            "not a packed npm package",
+        ),
     ] {
         let output = new(directory.path(), arguments);
 
@@ -120,4 +127,58 @@ fn bad_arguments_are_refused_and_nothing_is_written() {
         assert!(message.contains(cause), "{arguments:?}: {message}");
         assert_eq!(files(directory.path()), before);
     }
+}
+
+/// `docs::modules_page` installs, tests and deploys such a project.
+#[test]
+fn a_typescript_project_depends_on_a_copy_of_the_sdk_beside_the_program() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let program = directory.path().join("bin/phalanx");
+    fs::create_dir(directory.path().join("bin")).unwrap();
+    // A child process copies it: a file that this one has open for writing cannot be started.
+    let mut copy = Command::new("cp");
+    copy.arg(harness::node::binary()).arg(&program);
+    assert!(copy.status().unwrap().success());
+    let new = |name: &str| {
+        let mut command = Command::new(&program);
+        command.current_dir(&directory).env("PATH", "");
+        command
+            .args(["new", name, "--typescript"])
+            .output()
+            .unwrap()
+    };
+    let sdk = format!("phalanx-sdk-{}.tgz", env!("CARGO_PKG_VERSION"));
+    let project = directory.path().join("my-shop");
+
+    let refused = new("my-shop");
+
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(2), "{message}");
+    assert!(
+        message.contains(&sdk) && message.contains("--sdk"),
+        "{message}"
+    );
+    assert!(!project.exists());
+
+    fs::write(program.with_file_name(&sdk), b"\x1f\x8b").unwrap();
+    let created = new("my-shop");
+
+    assert!(created.status.success(), "{created:?}");
+    assert!(String::from_utf8_lossy(&created.stdout).contains("`phalanx` on the PATH"));
+    let manifest = fs::read(project.join("package.json")).unwrap();
+    let manifest: serde_json::Value = serde_json::from_slice(&manifest).unwrap();
+    assert_eq!(
+        manifest["dependencies"]["phalanx-sdk"],
+        format!("file:vendor/{sdk}")
+    );
+    assert_eq!(
+        fs::read(project.join("vendor").join(&sdk)).unwrap(),
+        b"\x1f\x8b"
+    );
+    assert_eq!(
+        manifest["scripts"]["deploy"],
+        "phalanx deploy src/my_shop.ts"
+    );
+    assert!(project.join("src/my_shop.ts").is_file());
+    assert!(new("match").status.success(), "only Rust reserves it");
 }
