@@ -1,6 +1,7 @@
 //! The commands in the documentation do what it says.
 
 pub(crate) mod history_page;
+mod modules_page;
 pub(crate) mod readme_tour;
 mod transactions_page;
 mod tutorial;

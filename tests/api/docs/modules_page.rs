@@ -1,0 +1,186 @@
+//! `docs/modules.md`: its files, edits and commands, in their order against a node, give what the page shows.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use harness::cluster::SOON;
+use harness::node::{NodeSetup, binary};
+use harness::{skipped, temp_dir, wait};
+
+use crate::docs::history_page::has_curl_with_json;
+use crate::third_party::generated_clients::tools::run;
+use crate::tooling::npm::{has_sdk_tools, script};
+
+const PAGE: &str = include_str!("../../../docs/modules.md");
+const README: &str = include_str!("../../../README.md");
+const TEST: &str = "the page about modules";
+
+/// The acceptance test in `tests/cluster` installs the packages, and `cli::modules` runs `phalanx dev`.
+const NOT_RUN: [&str; 2] = ["npm install --global", "npm run dev"];
+
+/// A terminal, whose directory and variables outlast a block.
+struct Terminal {
+    home: PathBuf,
+    directory: PathBuf,
+    address: String,
+    variables: String,
+}
+
+impl Terminal {
+    /// Returns whether all commands succeeded, and what they printed.
+    fn run(&mut self, block: &str) -> (bool, String) {
+        let lines = block.lines();
+        let lines: Vec<_> = lines
+            .filter(|line| !NOT_RUN.iter().any(|start| line.starts_with(start)))
+            .map(|line| line.replace("127.0.0.1:8080", &self.address))
+            .collect();
+        let script = format!(
+            r#"exec 2>&1
+            curl() {{ command curl --silent --show-error "$@" && echo; }}
+            phalanx() {{
+                if [ "$1" = new ]; then "$PHALANX" "$@" --sdk "$HOME_OF_TEST"/phalanx-sdk-*.tgz
+                else "$PHALANX" "$@" --url http://{}; fi
+            }}
+            {}{}"#,
+            self.address,
+            self.variables,
+            lines.join("\n")
+        );
+        // For the scripts of npm.
+        let programs = Path::new(binary()).parent().expect("a directory").display();
+        let path = format!("{programs}:{}", std::env::var("PATH").expect("a PATH"));
+        let output = Command::new("bash")
+            .args(["-euo", "pipefail", "-c", &script])
+            .current_dir(&self.directory)
+            .env("PHALANX", binary())
+            .env("HOME_OF_TEST", &self.home)
+            .env("PATH", path)
+            .envs([
+                ("npm_config_audit", "false"),
+                ("npm_config_prefer_offline", "true"),
+            ])
+            .output()
+            .expect("bash starts");
+        for line in &lines {
+            if let Some(directory) = line.strip_prefix("cd ") {
+                self.directory.push(directory);
+            } else if line.starts_with("V1=") {
+                self.variables = format!("{line}\n");
+            }
+        }
+        let printed = String::from_utf8(output.stdout).expect("UTF-8");
+        (output.status.success(), printed)
+    }
+
+    /// The file that a block names in its first line, and the rest of the block.
+    fn file<'a>(&self, block: &'a str) -> (PathBuf, &'a str) {
+        let (first, rest) = block.split_once('\n').expect("several lines");
+        let name = first.trim_start().strip_prefix("// ").expect("a file name");
+        (self.directory.join(name), rest)
+    }
+}
+
+fn patch(path: &Path, diff: &str) {
+    let mut text = fs::read_to_string(path).expect("the file is there");
+    for hunk in diff.split("\n@@\n") {
+        let without = |sign: char| {
+            let lines = hunk.lines().filter(|line| !line.starts_with(sign));
+            lines.map(|line| &line[1..]).collect::<Vec<_>>().join("\n")
+        };
+        assert_eq!(text.matches(&without('+')).count(), 1, "{hunk}");
+        text = text.replace(&without('+'), &without('-'));
+    }
+    fs::write(path, text).expect("the file can be written");
+}
+
+/// Whether each shown line is in a printed one, in this order. `...` stands for any text.
+fn shows(printed: &str, shown: &str) -> bool {
+    let mut lines = printed.lines();
+    shown.lines().all(|wanted| {
+        lines.any(|line| {
+            let mut parts = wanted.split("...");
+            let rest = parts.try_fold(line, |rest, part| Some(rest.split_once(part)?.1));
+            rest.is_some()
+        })
+    })
+}
+
+#[test]
+fn the_steps_of_the_page_give_what_it_shows() {
+    if !has_curl_with_json() {
+        skipped(TEST, "no curl of 7.82 or newer");
+        return;
+    }
+    if !has_sdk_tools(TEST) {
+        return;
+    }
+    let home = temp_dir();
+    run(script("npm").arg(home.path()));
+    let setup = NodeSetup::new(home.path());
+    let _node = setup.start();
+    let mut terminal = Terminal {
+        home: home.path().to_owned(),
+        directory: home.path().to_owned(),
+        address: setup.address.to_string(),
+        variables: String::new(),
+    };
+
+    let blocks = PAGE.split("\n```").skip(1).step_by(2);
+    let mut blocks = blocks
+        .map(|block| block.split_once('\n').expect("a language"))
+        .peekable();
+    let mut compared = 0;
+    while let Some((language, block)) = blocks.next() {
+        match language {
+            "js" | "ts" => {
+                let (path, text) = terminal.file(block);
+                fs::write(path, text).unwrap();
+            }
+            "diff" => {
+                let (path, diff) = terminal.file(block);
+                patch(&path, diff);
+            }
+            "sh" => {
+                let shown = blocks.next_if(|(language, _)| *language == "text");
+                let shown = shown.map_or("", |(_, text)| text);
+                if block.starts_with(r#"curl "$V1/views/"#) {
+                    wait::poll(SOON, || shows(&terminal.run(block).1, shown).then_some(()));
+                }
+                let (has_succeeded, printed) = terminal.run(block);
+                assert_eq!(
+                    has_succeeded,
+                    !shown.starts_with("phalanx: "),
+                    "{block}\n{printed}"
+                );
+                assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
+                compared += usize::from(!shown.is_empty());
+            }
+            other => panic!("a block of {other}"),
+        }
+    }
+    assert_eq!(compared, 6);
+
+    // The README's module.
+    let (_, own) = README.split_once("**In JavaScript,**").unwrap();
+    let mut blocks = own.split("\n```").skip(1).step_by(2);
+    let mut next = || blocks.next().unwrap().split_once('\n').unwrap().1;
+    fs::write(terminal.directory.join("counter.js"), next()).unwrap();
+    let (_, printed) = terminal.run(&next().replace("target/release/", ""));
+    assert!(shows(&printed, "is active\n\"Added\""), "{printed}");
+
+    // The project's own module, with the commands of its README.
+    let readme = fs::read_to_string(terminal.directory.join("README.md")).unwrap();
+    let requests = readme
+        .split("\n```")
+        .nth(3)
+        .unwrap()
+        .strip_prefix("sh\n")
+        .unwrap();
+    let block = format!("npm run deploy -- --url http://127.0.0.1:8080\n{requests}");
+    let (has_succeeded, printed) = terminal.run(&block);
+    assert!(has_succeeded, "{printed}");
+    let shown =
+        "shop version 1 is active\nHeld\nseat-taken\nSold\n\"status\":\"sold\"\n{\"rows\":[";
+    assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
+}
