@@ -16,3 +16,6 @@ mod server;
 pub use self::pool::{Call, EngineError, Engines, Host, Output, Program};
 pub use self::protocol::{Limits, Loaded, ScriptFailure};
 pub use self::server::serve_parent;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,141 @@
+//! What a module's code can and cannot do, in engines that are threads.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::{Call, Engines, Host, Limits, Program};
+
+fn engines(is_development: bool) -> Engines {
+    let limits = Limits {
+        cpu: Duration::from_secs(1),
+        heap_bytes: 32 << 20,
+        is_development,
+    };
+    Engines::new(Host::Threads, 1, limits)
+}
+
+/// A module whose only command stores the value of an expression, which stands in line 3.
+fn module(expression: &str) -> Program {
+    let source = format!(
+        "let calls = 0;\nconst value = () =>\n{expression};\n\
+         export default {{api: 1, aggregates: {{t: {{\
+         commands: {{Do: {{decide: () => [{{type: 'Done', data: {{value: value()}}}}]}}}},\
+         events: {{Done: {{evolve: (state) => state}}}}}}}}}};"
+    );
+    Program::new(1, "m", source.into())
+}
+
+fn decide(engines: &Engines, program: &Program) -> Result<Value, String> {
+    let input = json!({"op": "decide", "type": "t", "state": {}, "command": "Do", "body": {}, "context": {}});
+    let call = Call {
+        input: &input.to_string(),
+        is_command: true,
+        ..Call::default()
+    };
+    let output = engines
+        .call(program, call)
+        .map_err(|error| error.to_string())?;
+    Ok(serde_json::from_str::<Value>(&output.text).unwrap()["events"][0]["data"]["value"].take())
+}
+
+#[test]
+fn the_supplied_globals_give_what_a_browser_gives() {
+    for (expression, expected) in [
+        (
+            "new URL('../b?x=1#y', 'https://Example.com:443/a/c').href",
+            json!("https://example.com/b?x=1#y"),
+        ),
+        (
+            "[URL.canParse('no url'), new URL('http://h:81').port]",
+            json!([false, "81"]),
+        ),
+        (
+            "[...new TextEncoder().encode('é😀')]",
+            json!([195, 169, 240, 159, 152, 128]),
+        ),
+        (
+            "new TextDecoder().decode(new TextEncoder().encode('é😀%'))",
+            json!("é😀%"),
+        ),
+        (
+            "structuredClone({a: [new Map([[1, 2]])]}).a[0].get(1)",
+            json!(2),
+        ),
+        (
+            "[new Date(5).toISOString(), new Date(5) instanceof Date]",
+            json!(["1970-01-01T00:00:00.005Z", true]),
+        ),
+        (
+            "({a: undefined, b: -0, c: Object.freeze({d: undefined})})",
+            json!({"b": 0, "c": {}}),
+        ),
+    ] {
+        assert_eq!(
+            decide(&engines(false), &module(expression)),
+            Ok(expected),
+            "{expression}"
+        );
+    }
+}
+
+#[test]
+fn what_could_differ_between_runs_or_is_no_json_fails_with_its_cause() {
+    for (expression, expected) in [
+        (
+            "new Date()",
+            "m.js:3: TypeError: the current time is not available",
+        ),
+        (
+            "new (new Date(0).constructor)()",
+            "m.js:3: TypeError: the current time is not available",
+        ),
+        (
+            "Math.random()",
+            "m.js:3: TypeError: Math.random() is not available",
+        ),
+        (
+            "(1234.5).toLocaleString('de')",
+            "m.js:3: TypeError: formatting or comparing by locale",
+        ),
+        ("performance.now()", "m.js:3: ReferenceError"),
+        ("(globalThis.kept = 1)", "m.js:3: TypeError"),
+        (
+            "Object.freeze({a: [NaN]})",
+            "at /value/a/0, NaN, which is not JSON",
+        ),
+        ("2 ** 53", "beyond the exact integers"),
+        ("'😀'.slice(1)", "half of a surrogate pair"),
+        ("{ const a = []; a.push(a); return a }", "a cycle"),
+        (
+            "{ throw {code: 7} }",
+            r#"it threw {"code":7} (in `decide` of t.Do)"#,
+        ),
+    ] {
+        let failure = decide(&engines(false), &module(expression)).unwrap_err();
+        assert!(failure.contains(expected), "{expression}: {failure}");
+    }
+}
+
+#[test]
+fn only_development_exposes_a_module_variable() {
+    let program = module("++calls");
+    let twice = |engines: Engines| [(); 2].map(|()| decide(&engines, &program));
+    assert_eq!(twice(engines(false)), [Ok(json!(1)), Ok(json!(2))]);
+    let [first, second] = twice(engines(true));
+    assert_eq!(first, Ok(json!(1)));
+    assert!(second.unwrap_err().contains("depends on a variable"));
+}
+
+#[test]
+fn a_released_program_runs_only_where_it_is_loaded() {
+    let (loaded, program) = (engines(false), module("1"));
+    assert_eq!(decide(&loaded, &program), Ok(json!(1)));
+    program.release();
+    assert_eq!(decide(&loaded, &program), Ok(json!(1)));
+    assert!(
+        decide(&engines(false), &program)
+            .unwrap_err()
+            .contains("no longer active")
+    );
+}
