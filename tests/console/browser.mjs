@@ -22,8 +22,8 @@ export async function until(what, check) {
 }
 
 export function client(token) {
-  const ask = (method, path, body) => {
-    const headers = { "Content-Type": "application/json", "Idempotency-Key": crypto.randomUUID(), ...(token && { Authorization: `Bearer ${token}` }) };
+  const ask = (method, path, body, type = "application/json") => {
+    const headers = { "Content-Type": type, "Idempotency-Key": crypto.randomUUID(), ...(token && { Authorization: `Bearer ${token}` }) };
     return until(`${method} ${path}`, async () => {
       const answer = await fetch(node + path, { method, headers, body: typeof body === "object" ? JSON.stringify(body) : body });
       const text = await answer.text();

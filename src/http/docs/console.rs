@@ -61,6 +61,7 @@ const FILES: &[(&str, &str)] = embed![
     "views/dead-letters.js",
     "views/erasure.js",
     "views/events.js",
+    "views/modules.js",
     "views/overview.js",
     "views/rows.js",
     "views/search.js",

@@ -4,12 +4,14 @@ import { authentication, describe, hasToken, setToken } from "../lib/api.js";
 import { h, patch, replace, svg } from "../lib/dom.js";
 import { toasts } from "../lib/feedback.js";
 import { zone } from "../lib/format.js";
-import { empty, failure } from "../lib/widgets.js";
+import { poll } from "../lib/live.js";
+import { empty, failure, notice } from "../lib/widgets.js";
 import { aggregatesView } from "../views/aggregates.js";
 import { auditView } from "../views/audit.js";
 import { backupView } from "../views/backup.js";
 import { effectsView } from "../effects/effects.js";
 import { eventsView } from "../views/events.js";
+import { modulesView } from "../views/modules.js";
 import { overviewView } from "../views/overview.js";
 import { sagasView } from "../effects/sagas.js";
 import { signInView } from "../views/sign-in.js";
@@ -19,18 +21,19 @@ import { viewsView } from "../views/views.js";
 import { verdict } from "./health.js";
 import { monitor, startMonitor } from "./monitor.js";
 import { current, href } from "./router.js";
-import { load, may, mayOpen, serves, session, viewNames } from "./session.js";
+import { load, may, mayOpen, refresh, serves, session, viewNames } from "./session.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Page } from "../lib/types.js" */
 
 const RETRY_MS = 3000;
+const DEPLOYMENT_POLL_MS = 5000;
 const LOGO = "M4 4h4v12l-2 4-2-4zM10 4h4v12l-2 4-2-4zM16 4h4v12l-2 4-2-4z";
 
 /** @param {string} route */
 const operates = (route) => () => may("operate") && serves(route);
 
-/** @type {{title: string, icon: string, view: (page: Page) => Child, isOffered: () => boolean}[]} */
+/** @type {{title: string, icon: string, view: (page: Page) => Child, isOffered: () => boolean, showsTypes?: boolean}[]} */
 const SECTIONS = [
   { title: "Overview", icon: "M3 12h4l3-7 4 14 3-7h4", view: overviewView, isOffered: () => true },
   {
@@ -38,13 +41,15 @@ const SECTIONS = [
     icon: "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
     view: aggregatesView,
     isOffered: () => session.types.some((type) => mayOpen(type.name, null)),
+    showsTypes: true,
   },
   { title: "Transactions", icon: "M4 8h15l-4-4M20 16H5l4 4", view: transactionsView, isOffered: () => offeredTransactions().length > 0 },
-  { title: "Events", icon: "M13 3L5 14h6l-1 7 8-11h-6z", view: eventsView, isOffered: () => may("events", null) },
-  { title: "Views", icon: "M4 5h16v14H4zM4 10h16M10 10v9", view: viewsView, isOffered: () => viewNames().length > 0 },
-  { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates("/v1/sagas") },
+  { title: "Events", icon: "M13 3L5 14h6l-1 7 8-11h-6z", view: eventsView, isOffered: () => may("events", null), showsTypes: true },
+  { title: "Views", icon: "M4 5h16v14H4zM4 10h16M10 10v9", view: viewsView, isOffered: () => viewNames().length > 0, showsTypes: true },
+  { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates("/v1/sagas"), showsTypes: true },
   { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates("/v1/effects") },
   { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates("/v1/subscriptions") },
+  { title: "Modules", icon: "M8 7l-5 5 5 5M16 7l5 5-5 5M13.5 5l-3 14", view: modulesView, isOffered: () => may("deploy", null) && serves("/v1/modules") },
   { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates("/v1/backup") },
   { title: "Audit", icon: "M12 3l7 3v6c0 4-3 7-7 9-4-2-7-5-7-9V6zM9 12l2 2 4-4", view: auditView, isOffered: operates("/v1/audit") },
 ];
@@ -56,6 +61,11 @@ const favicon = document.querySelector("link[rel=icon]");
 let signedIn = new AbortController();
 let opened = new AbortController();
 let pageTitle = "";
+/** Whether the open view may hold something of the user's, such as a half-filled form or a reply. */
+let isTouched = false;
+
+const reopen = h("button", { type: "button", class: "small" }, "Refresh this page");
+const outdated = notice("info", "A deployment has changed the types or views. ", reopen);
 
 /** @param {string} outline */
 function icon(outline) {
@@ -73,18 +83,35 @@ function showHealth() {
   if (favicon?.getAttribute("href") !== address) favicon?.setAttribute("href", address);
 }
 
-function openView() {
-  opened.abort();
-  opened = new AbortController();
-  const { segments: [name = "overview", ...path], query } = current();
+/** Shows the sections that are offered, and returns the one that the address names. */
+function showNavigation() {
+  const [name = "overview"] = current().segments;
   const section = SECTIONS.find(({ title }) => title.toLowerCase() === name);
   patch(navigation, SECTIONS.filter((one) => one.isOffered()).map((one) =>
     h("a", { href: href([one.title.toLowerCase()]), "aria-current": one === section && "page" }, icon(one.icon), one.title)));
+  return section;
+}
+
+function openView() {
+  opened.abort();
+  opened = new AbortController();
+  isTouched = false;
+  const { segments: [, ...path], query } = current();
+  const section = showNavigation();
   pageTitle = path.slice(0, 2).join("/") || (section?.title ?? "Not found");
   showHealth();
   if (!section) replace(main, empty("There is no such page"));
   else if (section.isOffered()) replace(main, section.view({ path, query, signal: opened.signal }));
   else replace(main, empty(`${section.title} is not available`, "Your roles do not allow it, or this node does not offer it."));
+}
+
+/** Brings the open view up to date after a deployment, unless that would discard the user's work. @param {AbortSignal} signal */
+async function followDeployments(signal) {
+  // The verdict already reports a node that does not answer.
+  if (!(await refresh().catch(() => false)) || signal.aborted) return;
+  if (!showNavigation()?.showsTypes) return;
+  if (isTouched) main.prepend(outdated);
+  else openView();
 }
 
 /** @param {string} [reason] */
@@ -140,7 +167,14 @@ async function start() {
     if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
   }, { signal });
   openView();
+  poll(signal, () => followDeployments(signal), DEPLOYMENT_POLL_MS);
 }
+
+for (const kind of ["input", "click"]) main.addEventListener(kind, () => { isTouched = true; }, { capture: true });
+reopen.addEventListener("click", () => {
+  openView();
+  main.focus();
+});
 
 authentication.addEventListener("unauthenticated", (event) => {
   if (session.needsToken && hasToken()) signOut(describe(event instanceof CustomEvent ? event.detail : ""));

@@ -2,6 +2,7 @@
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { stringify } from "../lib/json.js";
 import { href } from "./router.js";
 
 /** @import { AggregateType, Schema, Variant } from "../lib/types.js" */
@@ -24,15 +25,37 @@ export const session = {
   api: { paths: {}, components: { schemas: {} } },
 };
 
+/** The signs of a deployment, as they were when the OpenAPI document was last read. That is too large to poll. */
+let fingerprint = "";
+/** Views with columns other than the document's, which the types do not show. @type {Map<string, string>} */
+const changedViews = new Map();
+
 export async function load() {
   session.caller = await call("/v1/whoami?permissions=true");
-  /** @type {[OpenApi, {types: AggregateType[], transactions?: Variant[]}]} */
-  const [api, { types, transactions = [] }] = await Promise.all([
-    call("/openapi.json"),
-    // A node without the role `gateway` describes no types.
-    call("/v1/types").catch((error) => (error.problem?.role ? { types: [] } : Promise.reject(error))),
-  ]);
+  fingerprint = "";
+  await refresh();
+}
+
+/** Takes note of the columns that a view has answered with. @param {string} view @param {string[]} columns */
+export function noteColumns(view, columns) {
+  const described = Object.keys(session.api.components.schemas[`${view}.Row`]?.properties ?? {});
+  const found = columns.toSorted().join();
+  if (found !== described.toSorted().join()) changedViews.set(view, found);
+}
+
+/** Reads the node's descriptions again if a deployment may have changed them. Says whether they differ. */
+export async function refresh() {
+  // A node without the role `gateway` describes no types.
+  /** @type {{types: AggregateType[], transactions?: Variant[]}} */
+  const { types, transactions = [] } = await call("/v1/types").catch((error) => (error.problem?.role ? { types: [] } : Promise.reject(error)));
+  const current = stringify([types, [...changedViews]]);
+  if (current === fingerprint) return false;
+  /** @type {OpenApi} */
+  const api = await call("/openapi.json");
+  const differs = stringify([api, types]) !== stringify([session.api, session.types]);
   Object.assign(session, { api, types, transactions });
+  fingerprint = current;
+  return differs;
 }
 
 /** The parts of each permission of a kind, without its conditions, which the node applies. @param {string} kind */
