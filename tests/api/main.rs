@@ -21,6 +21,7 @@ mod docs;
 mod effects;
 mod erasure;
 mod inbox;
+mod modules;
 #[cfg(all(feature = "kafka", feature = "nats"))]
 mod outbox;
 mod probe;

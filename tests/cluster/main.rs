@@ -10,6 +10,7 @@ mod conduit;
 mod effects;
 mod erasure;
 mod members;
+mod modules;
 mod repairs;
 mod replication;
 mod routing;

@@ -105,7 +105,7 @@ impl Layout {
         };
         Ok((
             column,
-            value.ok_or_else(|| misfit(&format!("it holds {wanted}")))?,
+            value.ok_or_else(|| misfit(&format!("it must be {wanted}")))?,
         ))
     }
 

@@ -1,0 +1,256 @@
+//! JavaScript modules on one node. What takes several is in `tests/cluster`.
+//!
+//! The modules under test are those of `modules/examples` and of `js` beside this file.
+
+mod access;
+mod backup;
+mod commands;
+mod effects;
+mod engines;
+mod erasure;
+mod evolution;
+mod failures;
+mod large;
+mod parity;
+mod publications;
+mod reads;
+mod refusals;
+mod routes;
+mod views;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use harness::client::expect_success;
+use harness::http::{Request, Response};
+use harness::node::NodeSetup;
+use harness::wait;
+use serde_json::{Value, json};
+
+use crate::cases::Fixture;
+
+const SOON: Duration = Duration::from_secs(60);
+
+fn example_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("modules/examples/{name}.js"))
+}
+
+fn example(name: &str) -> String {
+    fs::read_to_string(example_path(name)).unwrap()
+}
+
+fn fixture(name: &str) -> String {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/modules/js");
+    fs::read_to_string(folder.join(format!("{name}.js"))).unwrap()
+}
+
+/// A module after some statements have changed its default export, `m`. Its lines keep their numbers.
+fn patched(source: &str, statements: &str) -> String {
+    let source = source.replacen("export default", "const m =", 1);
+    format!("{source}\n{statements}\nexport default m;\n")
+}
+
+/// `tally.js` under another name, after statements about its type `t`, its `view` and its `feed`.
+fn tally(name: &str, statements: &str) -> String {
+    let parts = "const t = m.aggregates.tally, view = m.views.tally_totals, feed = m.publications.tally_feed;";
+    patched(&fixture("tally"), &format!("{parts}\n{statements}")).replace("tally", name)
+}
+
+/// `NAME.js:LINE` of the line of a fixture that ends in `// line: MARK`.
+fn place(name: &str, mark: &str) -> String {
+    let comment = format!("// line: {mark}");
+    let index = fixture(name).lines().position(|it| it.ends_with(&comment));
+    format!("{name}.js:{}:", index.unwrap() + 1)
+}
+
+/// `name` may end in a query.
+fn put(name: &str, source: impl Into<Vec<u8>>) -> Request {
+    Request::new("PUT", &format!("/v1/modules/{name}"))
+        .header("Content-Type", "text/javascript")
+        .body(source)
+}
+
+fn activate(name: &str, version: u64) -> Request {
+    post(
+        &format!("/v1/modules/{name}/activate"),
+        json!({"version": version}),
+    )
+}
+
+fn post(target: &str, body: Value) -> Request {
+    Request::post(target, body.to_string())
+}
+
+/// `aggregate` is `type/id`, and `name` may end in a query.
+fn command(aggregate: &str, name: &str, body: Value) -> Request {
+    post(&format!("/v1/aggregates/{aggregate}/commands/{name}"), body)
+}
+
+/// An item of a batch or of a transaction.
+fn item(aggregate: &str, name: &str, body: Value) -> Value {
+    let (kind, id) = aggregate.split_once('/').unwrap();
+    json!({"aggregate_type": kind, "aggregate_id": id, "command": name, "body": body})
+}
+
+fn transaction(items: &[Value]) -> Request {
+    post("/v1/transactions", json!({"commands": items}))
+}
+
+fn subscribe(name: &str, publication: &str) -> Request {
+    let body = json!({"publication": publication, "start": "start"});
+    Request::new("PUT", &format!("/v1/subscriptions/{name}"))
+        .header("Content-Type", "application/json")
+        .body(body.to_string())
+}
+
+/// One member of each object in an array.
+#[track_caller]
+fn each(list: &Value, member: &str) -> Value {
+    let list = list.as_array().unwrap_or_else(|| panic!("no list: {list}"));
+    list.iter().map(|it| it[member].clone()).collect()
+}
+
+#[track_caller]
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
+}
+
+/// The codes of a 409 `module-incompatible`, each of which has a detail.
+#[track_caller]
+fn reasons(response: &Response) -> Vec<String> {
+    crate::cases::assert_problem(response, 409, "module-incompatible");
+    let body = response.json();
+    let code = |reason: &Value| {
+        assert!(!text(&reason["detail"]).is_empty(), "{body}");
+        text(&reason["code"]).to_owned()
+    };
+    body["reasons"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(code)
+        .collect()
+}
+
+/// What the tests ask of a node. Each call expects a success.
+trait Modules {
+    fn answer(&self, request: &Request) -> Response;
+
+    #[track_caller]
+    fn ok(&self, request: &Request) -> Value {
+        let response = self.answer(request);
+        assert!(
+            (200..300).contains(&response.status),
+            "{} {}",
+            response.status,
+            response.text()
+        );
+        response.json()
+    }
+
+    #[track_caller]
+    fn get(&self, target: &str) -> Value {
+        self.ok(&Request::get(target))
+    }
+
+    #[track_caller]
+    fn deploy(&self, name: &str, source: &str) -> Value {
+        self.ok(&put(name, source))
+    }
+
+    #[track_caller]
+    fn run(&self, aggregate: &str, name: &str, body: Value) -> Value {
+        self.ok(&command(aggregate, name, body))
+    }
+
+    /// Sends `Add` to a tally.
+    #[track_caller]
+    fn add(&self, aggregate: &str, amount: i64) -> Value {
+        self.run(aggregate, "Add", json!({"amount": amount}))
+    }
+
+    /// By a fresh read.
+    #[track_caller]
+    fn state(&self, aggregate: &str) -> Value {
+        let read = Request::get(&format!("/v1/aggregates/{aggregate}"));
+        self.ok(&read.header("Phalanx-Justification", "operator"))["state"].take()
+    }
+
+    #[track_caller]
+    fn history(&self, aggregate: &str) -> Value {
+        self.get(&format!("/v1/aggregates/{aggregate}/events?limit=1000"))
+    }
+
+    /// A row, `view/key`, as of a command's reply.
+    #[track_caller]
+    fn row(&self, row: &str, reply: &Value) -> Value {
+        let position = text(&reply["position"]);
+        let target = format!("/v1/views/{row}?after={position}&wait=9s");
+        let mut row = self.get(&target);
+        row.as_object_mut().unwrap().remove("lag");
+        row
+    }
+
+    /// Waits until the answer to a GET has this value at a JSON pointer.
+    #[track_caller]
+    fn wait_for(&self, target: &str, pointer: &str, wanted: Value) {
+        let mut last = Value::Null;
+        let found = wait::poll(SOON, || {
+            let request = Request::get(target).header("Phalanx-Justification", "operator");
+            last = self.answer(&request).json();
+            (last.pointer(pointer) == Some(&wanted)).then_some(())
+        });
+        assert!(found.is_some(), "no {wanted} at {pointer} of {last}");
+    }
+
+    /// Pulls and acknowledges until it has at least `count` events.
+    #[track_caller]
+    fn pull(&self, subscription: &str, count: usize) -> Value {
+        let target = format!("/v1/subscriptions/{subscription}");
+        let mut events = Vec::new();
+        let pulled = wait::poll(SOON, || {
+            let batch = self.ok(&Request::post(&format!("{target}/pull?wait=1s"), ""));
+            if !batch["ack_token"].is_null() {
+                events.extend(batch["events"].as_array().unwrap().iter().cloned());
+                let token = json!({"ack_token": batch["ack_token"]});
+                let acked = self.answer(&post(&format!("{target}/ack"), token));
+                assert_eq!(acked.status, 200, "{}", acked.text());
+            }
+            (events.len() >= count).then_some(())
+        });
+        assert!(pulled.is_some(), "only {events:?}");
+        events.into()
+    }
+}
+
+impl Modules for harness::node::Node {
+    fn answer(&self, request: &Request) -> Response {
+        self.client().send_until_answered(request)
+    }
+}
+
+impl Modules for Fixture {
+    fn answer(&self, request: &Request) -> Response {
+        self.node.answer(request)
+    }
+}
+
+fn two_shards(setup: NodeSetup) -> NodeSetup {
+    setup.set("CLUSTER__SHARDS", 2)
+}
+
+/// A node with these fixtures deployed.
+fn serving(fixtures: &[&str]) -> Fixture {
+    let site = Fixture::with(two_shards);
+    for name in fixtures {
+        site.deploy(name, &fixture(name));
+    }
+    site
+}
+
+/// Opens an account of Rust's with a balance, and returns the reply to the deposit.
+fn fund(site: &Fixture, id: &str, amount_cents: i64) -> Value {
+    expect_success(&mut site.node.client(), &harness::client::open(id));
+    site.ok(&harness::client::deposit(id, amount_cents))
+}

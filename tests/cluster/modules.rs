@@ -1,0 +1,97 @@
+//! JavaScript modules on three nodes: every node decides by the version that was deployed last, and no reader
+//! skips an event for lack of its code.
+
+mod deployments;
+mod members;
+mod typescript;
+
+use std::path::Path;
+
+use harness::client::expect_success;
+use harness::cluster::Cluster;
+use harness::http::{Client, Request};
+use serde_json::{Value, json};
+
+const SHARDS: usize = 3;
+/// Enough to have one in each shard.
+const IDS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+
+/// `path` starts at the root of the repository.
+fn source(path: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    std::fs::read_to_string(path).expect("the module is there")
+}
+
+/// The type `name`, whose `Add` stores `mark` in place of its amount, after statements about its `view`.
+fn tally(name: &str, mark: u64, statements: &str) -> String {
+    let source = source("tests/api/modules/js/tally.js").replacen("export default", "const m =", 1);
+    let changed = format!(
+        "{source}
+        m.aggregates.tally.commands.Add.decide = () => [{{type: 'Added', data: {{amount: {mark}}}}}];
+        const view = m.views.tally_totals;
+        {statements}
+        export default m;"
+    );
+    changed.replace("tally", name)
+}
+
+fn put(name: &str, source: &str) -> Request {
+    Request::new("PUT", &format!("/v1/modules/{name}"))
+        .header("Content-Type", "text/javascript")
+        .body(source)
+}
+
+/// Three nodes that are not started yet.
+fn three(directory: &Path) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(|setup| harness::load::patient(setup).set("CLUSTER__SHARDS", SHARDS));
+    cluster
+}
+
+/// Deploys through one node, and repeats after a 503 or 504, as the contract says.
+fn deploy(cluster: &Cluster, node: u64, name: &str, source: &str) -> Value {
+    cluster.store_at(node, &put(name, source)).json()
+}
+
+fn get(cluster: &Cluster, node: u64, target: &str) -> Value {
+    expect_success(
+        &mut Client::new(cluster.address(node)),
+        &Request::get(target),
+    )
+    .json()
+}
+
+/// Sends `Add` to each of [`IDS`] through one node, and asserts that the version with this mark decides them all.
+/// Returns their positions.
+#[track_caller]
+fn assert_decided_by(cluster: &Cluster, node: u64, name: &str, mark: u64) -> Vec<String> {
+    let key = format!("{:x}", rand::random::<u64>());
+    let positions = IDS.map(|id| {
+        let add = Request::command(name, id, "Add", r#"{"amount": 0}"#).key(&key);
+        let reply = cluster
+            .store_at(node, &add.header("Prefer", "return=representation"))
+            .json();
+        assert_eq!(
+            reply["events"][0]["data"],
+            json!({"amount": mark}),
+            "node {node}: {reply}"
+        );
+        reply["position"].as_str().expect("a position").to_owned()
+    });
+    positions.into()
+}
+
+/// Asserts that a node's view has this total for each of [`IDS`], as of these positions.
+#[track_caller]
+fn assert_totals(cluster: &Cluster, node: u64, name: &str, positions: &[String], total: u64) {
+    for (id, position) in IDS.iter().zip(positions) {
+        let read = Request::get(&format!(
+            "/v1/views/{name}_totals/{id}?after={position}&wait=9s"
+        ));
+        assert_eq!(
+            cluster.store_at(node, &read).json()["total"],
+            total,
+            "{id} at node {node}"
+        );
+    }
+}

@@ -1,0 +1,177 @@
+//! Deployments while all members run.
+
+use std::collections::BTreeSet;
+
+use harness::cluster::SOON;
+use harness::http::{Client, Request};
+use harness::load::{Load, assert_unharmed, audit};
+use harness::{temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::{assert_decided_by, deploy, get, put, source, tally, three};
+
+#[test]
+fn after_each_success_every_node_decides_by_that_version_also_among_concurrent_ones() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    cluster.start_ready();
+    for at in 1..=3 {
+        assert_eq!(
+            deploy(&cluster, at, "tally", &tally("tally", at, ""))["version"],
+            at
+        );
+        for node in 1..=3 {
+            let known = cluster.ask(node, &Request::get("/v1/modules/tally"));
+            assert_eq!(known.json()["version"], at, "node {node}: {}", known.text());
+            assert_decided_by(&cluster, node, "tally", at);
+        }
+    }
+    cluster.store_at(
+        2,
+        &Request::post("/v1/modules/tally/activate", r#"{"version": 1}"#),
+    );
+    assert_decided_by(&cluster, 3, "tally", 1);
+
+    // Each node deploys a version of `tally`, a module of its own, and one that wants the type `contested`.
+    let cluster = &cluster;
+    let outcomes = std::thread::scope(|scope| {
+        let deployers = [1, 2, 3].map(|node| {
+            scope.spawn(move || {
+                let version =
+                    deploy(cluster, node, "tally", &tally("tally", 10 * node, ""))["version"]
+                        .as_u64();
+                let own = format!("own{node}");
+                deploy(cluster, node, &own, &tally(&own, node, ""));
+                let contest = put(&format!("rival{node}"), &tally("contested", node, ""));
+                let answer = wait::until("the deployment is decided", SOON, || {
+                    Some(cluster.ask(node, &contest)).filter(|it| !matches!(it.status, 503 | 504))
+                });
+                (node, version.expect("a version"), answer)
+            })
+        });
+        deployers.map(|deployer| deployer.join().expect("it has deployed"))
+    });
+    let versions: BTreeSet<u64> = outcomes.iter().map(|(_, version, _)| *version).collect();
+    assert_eq!(versions, BTreeSet::from([4, 5, 6]));
+    let (winners, losers): (Vec<_>, Vec<_>) = outcomes
+        .iter()
+        .partition(|(_, _, answer)| answer.status < 300);
+    assert_eq!(winners.len(), 1, "{outcomes:?}");
+    for (_, _, answer) in losers {
+        assert_eq!(
+            answer.json()["reasons"][0]["code"],
+            "name-taken",
+            "{}",
+            answer.text()
+        );
+    }
+    let active = get(cluster, 1, "/v1/modules/tally")["version"].take();
+    let (last, ..) = outcomes
+        .iter()
+        .find(|(_, version, _)| active == *version)
+        .expect("one of them is active");
+    for node in 1..=3 {
+        assert_decided_by(cluster, node, "tally", 10 * last);
+        assert_decided_by(cluster, node % 3 + 1, &format!("own{node}"), node);
+        assert_decided_by(cluster, node, "contested", winners[0].0);
+        assert_eq!(
+            get(cluster, node, "/v1/modules"),
+            get(cluster, 1, "/v1/modules")
+        );
+    }
+}
+
+#[test]
+fn no_command_fails_during_deployments_under_load() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    cluster.set_up(|setup| setup.set("MODULES__SAMPLES", false));
+    cluster.start_ready();
+    let account = source("modules/examples/account.js");
+    deploy(&cluster, 1, "account", &account);
+    let opened = cluster.open_accounts(6);
+    cluster.wait_spread(&opened);
+    let accounts: Vec<String> = opened.into_iter().map(|(id, _)| id).collect();
+
+    let load = Load::start(4, &cluster.addresses(), &accounts);
+    let changes = [
+        "aggregate.description = 'The same.';",
+        "aggregate.stateVersion = 2;",
+        "accounts.version = 2;",
+        "Object.assign(aggregate.events.MoneyDeposited, {version: 3, upcast: {1: it => it, 2: it => it}});",
+    ];
+    for (count, node) in (1..=changes.len()).zip([1, 2, 3, 1]) {
+        load.progress(30);
+        deploy(
+            &cluster,
+            node,
+            "account",
+            &(account.clone() + &changes[..count].concat()),
+        );
+    }
+    load.progress(30);
+    let deposits = load.stop();
+    assert_unharmed(&deposits, 150);
+    let retried: Vec<_> = deposits.iter().filter(|it| it.retried).collect();
+    assert!(
+        retried.is_empty(),
+        "their first attempt failed: {retried:?}"
+    );
+    audit(cluster.anywhere(), &deposits);
+
+    let histories = harness::views::histories(&mut cluster.anywhere(), &accounts);
+    let ends = harness::views::ends(&histories);
+    let sum: i64 = deposits.iter().map(|it| it.amount).sum();
+    for address in cluster.addresses() {
+        for view in ["accounts", "account_totals"] {
+            let rows = harness::views::rows(&mut Client::new(address), view, &ends);
+            let balances = rows.iter().filter_map(|row| row["balance_cents"].as_i64());
+            assert_eq!(balances.sum::<i64>(), sum, "{view} at {address}");
+        }
+    }
+}
+
+#[test]
+fn looping_commands_cause_no_election() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    // Each loop outlasts a leader's lease, and there are more of them than the node has threads.
+    cluster.set_up(|setup| {
+        setup
+            .set("CLUSTER__SHARDS", 1)
+            .set("MODULES__CPU_LIMIT_MS", 1000)
+            .set("MODULES__ENGINES", 3)
+            .set("HTTP__REQUEST_TIMEOUT_MS", 18_000)
+            .variable("TOKIO_WORKER_THREADS", "2")
+    });
+    cluster.start_ready();
+    deploy(
+        &cluster,
+        1,
+        "faults",
+        &source("tests/api/modules/js/faults.js"),
+    );
+    let cluster = &cluster;
+    let terms =
+        || [1, 2, 3].map(|node| get(cluster, node, "/v1/shards")["shards"][0]["term"].take());
+    let round = || {
+        let before = terms();
+        let codes = std::thread::scope(|scope| {
+            let loops = [(1, "Loop"), (2, "Loop"), (3, "Sort")].map(|(node, name)| {
+                let request = Request::command("faulty", &node.to_string(), name, "{}");
+                scope.spawn(move || cluster.ask(node, &request).code())
+            });
+            loops.map(|it| it.join().expect("it is answered"))
+        });
+        json!({"is_calm": terms() == before, "codes": codes})
+    };
+    // A busy machine may cause an election too, but not in every round.
+    let expected = json!({"is_calm": true, "codes": (["module-failed"; 3])});
+    let mut rounds: Vec<Value> = Vec::new();
+    while rounds.last() != Some(&expected) {
+        assert!(rounds.len() < 3, "{rounds:?}\n{}", cluster.logs());
+        rounds.push(round());
+    }
+    let count = Request::command("faulty", "1", "Count", "{}").key("count");
+    assert_eq!(cluster.store_at(1, &count).json()["sequence_number"], 1);
+}
