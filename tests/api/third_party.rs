@@ -1,6 +1,7 @@
-//! Real counterparts: a browser, nginx, generated clients and stream libraries.
+//! Real counterparts: a browser, nginx, client libraries, generated clients and stream libraries.
 
 mod browsers;
+mod clients;
 mod console;
 pub(crate) mod generated_clients;
 mod proxy;
