@@ -43,6 +43,8 @@ interface Failure {
 
 /** Node's codes for a connection that was never made. Browsers do not tell. */
 const NOT_CONNECTED = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
+/** A cancelled attempt counts against its node after this, beyond its `wait`. A deadline of one second is enough. */
+const OVERDUE_MS = 900;
 const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis;
 
 export class Transport {
@@ -163,17 +165,19 @@ export class Call {
     const stopListening = onAbort(signal, () => attempt.abort());
     const stopTimer = startTimer(timeoutMs + (request.waitMs ?? 0), () => attempt.abort());
     let isSent = false;
+    let overdueAt = Infinity;
     try {
       const headers = await abortable(this.#headers(request), attempt.signal);
       const { method = "GET", body = null } = request;
       const { fetch } = this.#transport.settings;
       const before = this.#transport.session.timeline;
       isSent = this.#hasSent = true;
+      overdueAt = performance.now() + (request.waitMs ?? 0) + OVERDUE_MS;
       // Without `no-store`, Chromium holds a request back while an identical one is unanswered.
       const init = { method, headers, body, signal: attempt.signal, redirect: "manual", cache: "no-store" } as const;
       return await this.#read(url, request, await fetch(url + request.path, init), before);
     } catch (cause) {
-      if (signal?.aborted) return { error: cancelled(signal), isUncertain: isSent };
+      if (signal?.aborted) return { error: cancelled(signal), isUncertain: isSent, movesOn: performance.now() >= overdueAt };
       if (!isSent) return { error: tokenError(attempt.signal.aborted ? "no token in time" : cause) };
       const reason = (cause as { cause?: { code?: string } } | undefined)?.cause?.code;
       const error = attempt.signal.aborted

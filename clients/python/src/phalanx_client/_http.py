@@ -23,6 +23,8 @@ T = TypeVar("T")
 log = logging.getLogger("phalanx_client")
 
 FIRST_BACKOFF_S = 0.05
+# A cancelled attempt counts against its node after this, beyond its `wait`. A deadline of one second is enough.
+_OVERDUE_S = 0.9
 _GATEWAY_STATUSES = (502, 503, 504)
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
 # A node calls these retryable, but they are the answer to the question that was asked.
@@ -257,6 +259,10 @@ class Call:
         except httpx.RequestError as error:
             is_sent = not isinstance(error, _NOT_SENT)
             result = Failure(f"no answer: {error!r}", is_retryable=True, is_unknown=is_sent, cause=error)
+        except BaseException:
+            if time.monotonic() >= self._sent_at + request.wait + _OVERDUE_S:
+                self._cluster.leave(self.node)
+            raise
         if isinstance(result, Failure):
             self.in_doubt = was_in_doubt or result.is_unknown
             if result.status is None or result.status in _GATEWAY_STATUSES:
