@@ -7,6 +7,10 @@ from unittest import mock
 import httpx
 
 from phalanx_client import (
+    Command,
+    NotAppliedError,
+    PhalanxError,
+    UnknownOutcomeError,
     connect,
     connect_async,
 )
@@ -58,3 +62,50 @@ class Deadlines(unittest.IsolatedAsyncioTestCase):
             for seconds, wait in ((0.1, None), (1.5, 1), (1, None), (2, 1), (0, None)):  # noqa: B007
                 await asyncio.wait([asyncio.create_task(account.send("Deposit", wait=wait))])
         self.assertEqual(ports, [1, 1, 1, 2, 1])
+
+
+class Resends(Case):
+    def outcome(self, db, kind, key, **options):
+        try:
+            if kind == "batch":
+                return db.batch([Command("account", "a", "Deposit", key=key)], **options)[0]
+            if kind == "transaction":
+                return db.transaction([Command("account", "a", "Deposit")], key=key, **options)
+            return db.aggregate("account", "a").send("Deposit", key=key, **options)
+        except PhalanxError as error:
+            return error
+
+    def test_a_write_stays_in_doubt_when_it_is_sent_again(self):
+        for kind in ("command", "transaction", "batch"):
+            with self.subTest(kind):
+                db, self.answer = self.connect(), lose
+                self.assertIsInstance(self.outcome(db, kind, "k"), UnknownOutcomeError)
+
+                self.answer = lambda _: problem(503, "no-leader")
+                self.assertIsInstance(self.outcome(db.session(), kind, "k"), UnknownOutcomeError)
+                self.assertIsInstance(self.outcome(db, kind, "new"), NotAppliedError)
+                self.assertIsInstance(self.outcome(db, kind, "of-another-process", resend=True), UnknownOutcomeError)
+                self.assertRaisesRegex(ValueError, "resend", self.outcome, db, kind, None, resend=True)
+
+                self.answer = lambda _: problem(422, "command-rejected")
+                self.assertTrue(self.outcome(db, kind, "k").uncertain)
+                self.assertFalse(self.outcome(db, kind, "new").uncertain)
+
+    def test_an_interrupted_write_stays_in_doubt(self):
+        for kind in ("command", "batch"):
+            self.answer = mock.Mock(side_effect=[KeyboardInterrupt, problem(503, "no-leader")])
+            with self.assertLogs("phalanx_client", "WARNING"), self.assertRaises(KeyboardInterrupt):
+                self.outcome(self.db, kind, kind)
+            self.assertIsInstance(self.outcome(self.db, kind, kind), UnknownOutcomeError)
+
+    def test_a_rejection_under_a_lasting_key_is_certain(self):
+        results = [{"status": 422, "body": problem(422, "command-rejected").json()}]
+        self.answer = lambda _: httpx.Response(200, json={"results": results})
+        self.assertFalse(self.outcome(self.db, "batch", "k", lasting=True, resend=True).uncertain)
+
+    def test_only_the_latest_keys_in_doubt_are_remembered(self):
+        self.answer = lose
+        self.db.batch(Command("account", "a", "Deposit", key=f"k{number}") for number in range(10_001))
+        self.answer = lambda _: problem(503, "no-leader")
+        self.assertIsInstance(self.outcome(self.db, "command", "k0"), NotAppliedError)
+        self.assertIsInstance(self.outcome(self.db, "command", "k1"), UnknownOutcomeError)

@@ -27,7 +27,7 @@ export interface SendOptions extends WriteOptions {
   state?: boolean | undefined;
 }
 
-export type ScheduleOptions = Pick<SendOptions, "key" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
+export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
 
 export interface ReadOptions extends CallOptions {
   /** A reason that the type declares. It is needed unless this client has just written to the aggregate. */

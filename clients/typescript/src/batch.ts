@@ -35,6 +35,7 @@ export interface Item {
 
 export interface BatchSettings extends CallSettings {
   lasting?: boolean | undefined;
+  resend?: boolean | undefined;
   /** The queue sends it, so the application may never see the replies' sequence numbers. */
   isQueued?: boolean;
 }
@@ -52,14 +53,15 @@ interface Answer {
   replayed: boolean;
 }
 
-export function itemOf(session: Session, { type, id, command, body, key, ifMatch, occurredAt }: Command & ItemOptions): Item {
+export function itemOf(session: Session, given: Command & ItemOptions, isResend = false): Item {
+  const { type, id, command, body, key, ifMatch, occurredAt } = given;
   const time = timestamp(occurredAt);
   // Any other type would make the node refuse the whole batch.
   if (![type, id, command, time ?? ""].every((text) => typeof text === "string")) {
     throw new TypeError("type, id and command must be strings, and occurredAt a string or a Date");
   }
   const expected = ifMatch === undefined ? undefined : session.expect(`${type}/${id}`, ifMatch);
-  return { type, id, command, body: bodyOf(body), key: keyOf(key), expected, occurredAt: time };
+  return { type, id, command, body: bodyOf(body), key: keyOf(key, isResend), expected, occurredAt: time };
 }
 
 export function itemText(item: Item): string {
@@ -75,7 +77,8 @@ export function itemText(item: Item): string {
 }
 
 export async function sendBatch<R>(transport: Transport, items: Item[], settings: BatchSettings): Promise<BatchResult<R>[]> {
-  const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: false }));
+  const isInDoubt = (item: Item): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
+  const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: isInDoubt(item) }));
   const call = new Call(transport, settings);
   const fail = (slot: Slot<R>, error: PhalanxError): void => {
     // Under a lasting key these two are stored, so no earlier attempt can succeed after them.

@@ -28,6 +28,8 @@ import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bod
 export interface BatchOptions extends CallOptions {
   /** The keys, and the rejections under them, never expire. */
   lasting?: boolean | undefined;
+  /** Another client or process may have sent these keys, so only an acceptance is certain. */
+  resend?: boolean | undefined;
 }
 
 /** A command, or only a condition. */
@@ -90,9 +92,9 @@ export class Client<Api = unknown> {
     commands: readonly (Command<Api> & ItemOptions)[],
     options: BatchOptions = {},
   ): Promise<BatchResult<RejectionOf<Api, AggregateType<Api>>>[]> {
-    const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(this.#transport.session, command));
-    const { signal, lasting } = options;
-    return this.#transport.trapped(await sendBatch(this.#transport, items, { signal, lasting }));
+    const { signal, lasting, resend } = options;
+    const items = (commands as readonly (Command & ItemOptions)[]).map((command) => itemOf(this.#transport.session, command, resend));
+    return this.#transport.trapped(await sendBatch(this.#transport, items, { signal, lasting, resend }));
   }
 
   /**

@@ -41,7 +41,7 @@ export class PhalanxError extends Error {
   }
 }
 
-/** No attempt of this call has stored anything, and none will. */
+/** No attempt of this call has stored anything, and none will. The client knows of no earlier one in doubt with its key. */
 export class NotAppliedError extends PhalanxError {
   override name = "NotAppliedError";
   readonly key: string;

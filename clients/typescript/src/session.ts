@@ -1,4 +1,4 @@
-// What a client remembers: the positions of its writes, and the timelines that its sequence numbers came from.
+// What a client remembers: the positions of its writes, its keys in doubt, and the timelines of its sequence numbers.
 //
 // A restore starts a new timeline, which uses sequence numbers again. So a condition is sent with the timeline on
 // which its number was read, never merely with the newest one that the client has seen.
@@ -29,6 +29,7 @@ interface Known {
 }
 
 const MAX_AGGREGATES = 10_000;
+const MAX_KEYS_IN_DOUBT = 10_000;
 /** Leaves room for the positions of 64 shards in a cookie of 4 kB. */
 const MAX_EXPORTED_AGGREGATE_CHARS = 1200;
 const POSITION = /^\d+:\d+$/;
@@ -68,6 +69,8 @@ export class Session {
   /** By `type/id`, the least recently used first. */
   readonly #aggregates = new Map<string, Known>();
   readonly #rowTimelines = new WeakMap<object, string>();
+  /** The oldest first. An acceptance removes none, because another aggregate may have the same key. */
+  readonly #keysInDoubt = new Set<string>();
 
   get timeline(): string | undefined {
     return this.#timeline;
@@ -105,6 +108,17 @@ export class Session {
 
   gaveRow(row: object, timeline: string): void {
     this.#rowTimelines.set(row, timeline);
+  }
+
+  /** Notes that an attempt with this key may have stored something, or still may. */
+  doubt(key: string): void {
+    this.#keysInDoubt.delete(key);
+    this.#keysInDoubt.add(key);
+    if (this.#keysInDoubt.size > MAX_KEYS_IN_DOUBT) this.#keysInDoubt.delete(this.#keysInDoubt.values().next().value ?? "");
+  }
+
+  isInDoubt(key: string): boolean {
+    return this.#keysInDoubt.has(key);
   }
 
   /** The `after` of a view. */

@@ -12,6 +12,8 @@ import { type Query, timestamp, withQuery } from "./url.js";
 export interface WriteOptions extends CallOptions {
   /** The idempotency key; random by default. Pass that of an `UnknownOutcomeError` to learn its outcome. */
   key?: string | undefined;
+  /** Another client or process may have sent this `key`, so only an acceptance is certain. */
+  resend?: boolean | undefined;
   /** When it happened in the world. */
   occurredAt?: Date | string | undefined;
   /** Waits up to this long for the effects. Once they are `settled`, views reflect every step. */
@@ -62,7 +64,8 @@ export interface Write {
   expects: string;
 }
 
-export function keyOf(key: string | undefined): string {
+export function keyOf(key: string | undefined, isResend = false): string {
+  if (key === undefined && isResend) throw new TypeError("resend needs the key of the earlier call");
   if (key === undefined) return randomId();
   if (typeof key === "string" && /^[!-~]{1,255}$/.test(key)) return key;
   throw new TypeError("a key has 1 to 255 visible ASCII characters");
@@ -83,13 +86,14 @@ export async function write<T extends object, R>(
 ): Promise<(Accepted & T) | Rejected<R>> {
   const { signal, waitMs, dryRun } = options;
   checkAtLeast(0, { waitMs });
-  const key = keyOf(options.key);
+  const key = keyOf(options.key, options.resend);
   const occurredAt = timestamp(options.occurredAt);
   if (occurredAt !== undefined && !/^[!-~]+$/.test(occurredAt)) throw new TypeError("occurredAt takes a Date or an RFC 3339 time");
   const path = withQuery(request.path, { ...request.query, wait: duration(waitMs), dry_run: dryRun || undefined });
   const headers = { ...request.headers, "Idempotency-Key": key, "Phalanx-Occurred-At": occurredAt };
 
   const call = new Call(transport, { signal });
+  call.isUncertain = options.resend === true || transport.session.isInDoubt(key);
   let reply: Reply;
   try {
     reply = await call.send({ method: "POST", path, headers, body: request.body, waitMs, expects: request.expects });
@@ -111,6 +115,7 @@ export function unaccepted<R>(
   uncertain: boolean,
 ): Rejected<R> | NotAppliedError | UnknownOutcomeError {
   const { problem } = error;
+  if (uncertain) transport.session.doubt(key);
   if (error.code === "position-unknown") transport.session.dropOldPositions();
   if (problem?.code !== "command-rejected") {
     return uncertain ? new UnknownOutcomeError(key, error) : new NotAppliedError(key, error);

@@ -87,12 +87,14 @@ class AsyncClient:
     def view(self, name: str) -> "AsyncView":
         return AsyncView(self._cluster, self._positions, name)
 
-    async def batch(self, commands: Iterable[Command], *, lasting: bool = False) -> list[BatchResult]:
+    async def batch(
+        self, commands: Iterable[Command], *, lasting: bool = False, resend: bool = False
+    ) -> list[BatchResult]:
         """Sends up to 1,000 commands, not atomically, and returns a result for each. Check every `ok`.
 
-        With `lasting`, the keys never expire, and rejections are stored under them too.
+        With `lasting`, the keys never expire, and rejections are stored under them too. `resend` is as for `send`.
         """
-        return await _commands.send_batch(self._cluster, self._positions, list(commands), lasting)
+        return await _commands.send_batch(self._cluster, self._positions, list(commands), lasting, resend)
 
     async def transaction(
         self,
@@ -101,21 +103,22 @@ class AsyncClient:
         body: Body | None = None,
         *,
         key: str | None = None,
+        resend: bool = False,
         wait: float | None = None,
         occurred_at: datetime | None = None,
     ) -> Committed | Rejected:
         """Runs a named transaction with its `body`, or a list of up to 100 items. Raises as `send` does."""
         if isinstance(name_or_items, str):
             path = f"/v1/transactions/{segment(name_or_items)}"
-            request = _commands.keyed_request(path, body, key, wait, occurred_at)
+            request = _commands.keyed_request(path, body, key, resend, wait, occurred_at)
         elif body is not None:
             raise ValueError("only a named transaction takes a body")
         else:
             items = list(name_or_items)
             listed = _commands.transaction_body(items)
-            request = _commands.keyed_request("/v1/transactions", listed, key, wait, occurred_at)
+            request = _commands.keyed_request("/v1/transactions", listed, key, resend, wait, occurred_at)
             request.headers.update(_commands.timeline_header(item.if_match for item in items))
-        return await _commands.send_transaction(self._cluster, self._positions, request)
+        return await _commands.send_transaction(self._cluster, self._positions, request, resend)
 
     def events(
         self,
@@ -174,6 +177,7 @@ class AsyncAggregate:
         body: Body | None = None,
         *,
         key: str | None = None,
+        resend: bool = False,
         if_match: int | str | None = None,
         wait: float | None = None,
         occurred_at: datetime | None = None,
@@ -183,18 +187,20 @@ class AsyncAggregate:
 
         `if_match` is a `version`, a `sequence_number` from this library, or 0 for "does not exist". `wait` waits
         that many seconds for the command's effects. `state` adds the state after the command to the result.
+        `resend` says that another client or process may have sent this `key`, so only an acceptance is certain.
 
         Raises `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if something may be. After a
         cancellation or `KeyboardInterrupt`, ask `unknown_outcome`.
         """
-        request = _commands.keyed_request(f"{self._path}/commands/{segment(command)}", body, key, wait, occurred_at)
+        path = f"{self._path}/commands/{segment(command)}"
+        request = _commands.keyed_request(path, body, key, resend, wait, occurred_at)
         if if_match is not None:
             number = condition(if_match)
             request.headers.update({"If-Match": f'"{number:d}"'} if number else {"If-None-Match": "*"})
             request.headers.update(_commands.timeline_header([number]))
         if state:
             request = replace(request, query=[*request.query, ("state", "true")])
-        return await _commands.send_command(self._cluster, self._positions, request)
+        return await _commands.send_command(self._cluster, self._positions, request, resend)
 
     async def read(self, *, justification: str | None = None, after: str | None = None) -> State | None:
         """A fresh read; `None` if the aggregate does not exist.

@@ -32,13 +32,17 @@ T = TypeVar("T")
 BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
+# Under a lasting key these are stored, so no earlier attempt can succeed after them.
+_LASTING_CODES = ("command-rejected", "sequence-mismatch")
 _PROBLEM_MEMBERS = frozenset(
     ("type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection")
 )
 
 
-def make_key(given: str | None) -> str:
+def make_key(given: str | None, resend: bool) -> str:
     if given is None:
+        if resend:
+            raise ValueError("resend needs the key of the earlier call")
         return str(uuid.uuid4())
     if not re.fullmatch(r"[!-~]{1,255}", given):
         raise ValueError(f"an idempotency key has 1 to 255 visible ASCII characters, not {given!r}")
@@ -65,38 +69,41 @@ def item_of(item: Command | Condition) -> dict[str, object]:
 
 
 def keyed_request(
-    path: str, body: object, key: str | None, wait: float | None, occurred_at: datetime | None
+    path: str, body: object, key: str | None, resend: bool, wait: float | None, occurred_at: datetime | None
 ) -> Request:
     """A command or a transaction. Its key is made, and its body serialised, once for all attempts."""
-    headers = {"Idempotency-Key": make_key(key)}
+    headers = {"Idempotency-Key": make_key(key, resend)}
     if occurred_at is not None:
         headers["Phalanx-Occurred-At"] = timestamp(occurred_at)
     query = [] if wait is None else [("wait", duration(wait))]
     return Request("POST", path, query, headers, encode({} if body is None else body), wait or 0)
 
 
-async def send_command(cluster: Cluster, positions: Positions, request: Request) -> Accepted | Rejected:
-    return await _send(cluster, positions, request, lambda key, reply: _accepted(positions, key, reply))
+async def send_command(cluster: Cluster, positions: Positions, request: Request, resend: bool) -> Accepted | Rejected:
+    return await _send(cluster, positions, request, resend, lambda key, reply: _accepted(positions, key, reply))
 
 
-async def send_transaction(cluster: Cluster, positions: Positions, request: Request) -> Committed | Rejected:
+async def send_transaction(
+    cluster: Cluster, positions: Positions, request: Request, resend: bool
+) -> Committed | Rejected:
     def committed(key: str, reply: Reply) -> Committed:
         results = [_accepted(positions, key, replace(reply, body=body)) for body in reply.body["results"]]
         positions.add(reply.body["position"])
         return Committed(key, reply.body["position"], results, reply.replayed, reply.body.get("settled"))
 
-    return await _send(cluster, positions, request, committed)
+    return await _send(cluster, positions, request, resend, committed)
 
 
 async def _send(
-    cluster: Cluster, positions: Positions, request: Request, parse: Callable[[str, Reply], T]
+    cluster: Cluster, positions: Positions, request: Request, resend: bool, parse: Callable[[str, Reply], T]
 ) -> T | Rejected:
     call, key = Call(cluster), request.headers["Idempotency-Key"]
-    with _unknown_if_interrupted([key], lambda: call.in_doubt):
+    call.in_doubt = resend or key in cluster.keys_in_doubt
+    with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt):
         result = await call.fetch(request, lambda reply: parse(key, reply))
         if not isinstance(result, Failure):
             return result
-        refused = _refused(positions, key, result, call.in_doubt)
+        refused = _refused(cluster, positions, key, result, call.in_doubt)
     if isinstance(refused, Rejected):
         return refused
     raise refused
@@ -125,8 +132,10 @@ def _accepted(positions: Positions, key: str, reply: Reply) -> Accepted:
 
 
 def _refused(
-    positions: Positions, key: str, failure: Failure, in_doubt: bool
+    cluster: Cluster, positions: Positions, key: str, failure: Failure, in_doubt: bool
 ) -> Rejected | NotAppliedError | UnknownOutcomeError:
+    if in_doubt:
+        cluster.doubt(key)
     if failure.code == "position-unknown":
         positions.drop("", failure.timeline)
     if failure.problem and failure.code == "command-rejected":
@@ -147,12 +156,14 @@ def _unknown_message(keys: Sequence[str], cause: str) -> str:
 
 
 @contextmanager
-def _unknown_if_interrupted(keys: Sequence[str], in_doubt: Callable[[], bool]) -> Iterator[None]:
+def _unknown_if_interrupted(cluster: Cluster, keys: Sequence[str], in_doubt: Callable[[], bool]) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
         if not in_doubt():
             raise
+        for key in keys:
+            cluster.doubt(key)
         unknown = UnknownOutcomeError(_unknown_message(keys, repr(error)), keys=keys)
         if isinstance(error, Exception):
             raise unknown from error
@@ -167,15 +178,16 @@ class _Item:
     key: str
     json: bytes
     result: Accepted | Failure
-    in_doubt: bool = False
+    in_doubt: bool
 
 
-def _batch_item(command: Command) -> _Item:
-    key = make_key(command.key)
+def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
+    key = make_key(command.key, resend)
     members = item_of(command) | {"idempotency_key": key}
     if command.occurred_at is not None:
         members["occurred_at"] = timestamp(command.occurred_at)
-    return _Item((command.aggregate_type, command.aggregate_id), key, encode(members), Failure("not sent"))
+    in_doubt = resend or key in cluster.keys_in_doubt
+    return _Item((command.aggregate_type, command.aggregate_id), key, encode(members), Failure("not sent"), in_doubt)
 
 
 def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
@@ -186,9 +198,9 @@ def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
 
 
 async def send_batch(
-    cluster: Cluster, positions: Positions, commands: Sequence[Command], lasting: bool
+    cluster: Cluster, positions: Positions, commands: Sequence[Command], lasting: bool, resend: bool
 ) -> list[BatchResult]:
-    items = [_batch_item(command) for command in commands]
+    items = [_batch_item(cluster, command, resend) for command in commands]
     headers = timeline_header(command.if_match for command in commands)
     start = b'{"keys":"lasting","commands":[' if lasting else b'{"commands":['
     call, pending = Call(cluster), items
@@ -204,14 +216,16 @@ async def send_batch(
     def is_any_stored() -> bool:
         return call.in_doubt or any(item.in_doubt or isinstance(item.result, Accepted) for item in items)
 
-    with _unknown_if_interrupted([item.key for item in items], is_any_stored):
+    with _unknown_if_interrupted(cluster, [item.key for item in items], is_any_stored):
         while pending:
             body = start + b",".join(item.json for item in pending) + b"]}"
             request = Request("POST", "/v1/commands", headers=headers, body=body)
             answer = await call.attempt(request, parse)
             for index, item in enumerate(pending):
                 item.result = answer if isinstance(answer, Failure) else answer[index]
-                item.in_doubt |= isinstance(item.result, Failure) and item.result.is_unknown
+                if isinstance(item.result, Failure):
+                    is_final = lasting and item.result.code in _LASTING_CODES
+                    item.in_doubt = not is_final and (item.in_doubt or item.result.is_unknown)
             # The items now hold the doubt, each its own.
             call.in_doubt = False
             if not isinstance(answer, Failure):
@@ -224,7 +238,9 @@ async def send_batch(
             if not await call.should_retry(request, answer):
                 break
         return [
-            it.result if isinstance(it.result, Accepted) else _refused(positions, it.key, it.result, it.in_doubt)
+            it.result
+            if isinstance(it.result, Accepted)
+            else _refused(cluster, positions, it.key, it.result, it.in_doubt)
             for it in items
         ]
 

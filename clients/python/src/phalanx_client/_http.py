@@ -5,6 +5,7 @@ import math
 import random
 import re
 import time
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
@@ -23,6 +24,7 @@ T = TypeVar("T")
 log = logging.getLogger("phalanx_client")
 
 FIRST_BACKOFF_S = 0.05
+_MAX_KEYS_IN_DOUBT = 10_000
 # A cancelled attempt counts against its node after this, beyond its `wait`. A deadline of one second is enough.
 _OVERDUE_S = 0.9
 _GATEWAY_STATUSES = (502, 503, 504)
@@ -54,7 +56,7 @@ def _is_base_url(text: str) -> bool:
 
 @dataclass
 class Cluster:
-    """The nodes, the one in use, and the options of `connect`. Sessions share it."""
+    """The nodes, the one in use, the keys in doubt, and the options of `connect`. Sessions share it."""
 
     io: Io
     urls: Sequence[str]
@@ -66,6 +68,7 @@ class Cluster:
     silence: float
     view_wait: float
     current: int = 0
+    keys_in_doubt: OrderedDict[str, None] = field(default_factory=OrderedDict, repr=False)
 
     def __post_init__(self) -> None:
         self.urls = [url.rstrip("/") for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]
@@ -85,6 +88,15 @@ class Cluster:
         """Moves to the next node, unless a concurrent call has already left this one."""
         if self.current == node:
             self.current = (node + 1) % len(self.urls)
+
+    def doubt(self, key: str) -> None:
+        """Notes that an attempt with this key may be stored.
+
+        An acceptance removes no key, because another aggregate may have the same one.
+        """
+        self.keys_in_doubt[key] = None
+        if len(self.keys_in_doubt) > _MAX_KEYS_IN_DOUBT:
+            self.keys_in_doubt.popitem(last=False)
 
     def backoff(self, failures: int) -> float:
         return min(self.max_backoff, FIRST_BACKOFF_S * (1 << min(failures, 30))) * random.uniform(0.5, 1)

@@ -246,7 +246,7 @@ class Driver:
             task.cancel()
 
     async def op_send(self, request: Json) -> Json:
-        options = present(request, "body", "key", "if_match") | seconds(request, "wait")
+        options = present(request, "body", "key", "resend", "if_match") | seconds(request, "wait")
         return await write(self.aggregate(request).send, request["command"], **options)
 
     async def op_batch(self, request: Json) -> Json:

@@ -116,7 +116,7 @@ export function createDriver(library, platform) {
     send(call) {
       const cancelling = new AbortController();
       cancellable.set(call.call, cancelling);
-      const options = { key: call.key, ifMatch: call.if_match, waitMs: call.wait_ms, signal: cancelling.signal };
+      const options = { key: call.key, resend: call.resend, ifMatch: call.if_match, waitMs: call.wait_ms, signal: cancelling.signal };
       return written(db(call).aggregate(call.type, call.id).send(call.command, call.body, options)).finally(() => cancellable.delete(call.call));
     },
     batch: async (call) => ({ results: (await db(call).batch(call.items.map(itemOf))).map(resultOf) }),
