@@ -65,6 +65,7 @@ function showAccounts({ status, rows, next_cursor, error }) {
     loading: "Connecting…",
     live: next_cursor ? "Live. These are the first 100 accounts." : "Live.",
     reconnecting: `No connection to ${node}. Balances may be out of date.`,
+    paused: "Paused while this tab is hidden.",
     failed: `Stopped: ${error}`,
   }[status];
   if (rows) localStorage.setItem(ROWS, JSON.stringify(rows));

@@ -126,6 +126,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
         isUnavailable ||= error.status === 503 || error.status === 504;
       }
     }
+    if (open.some((slot) => slot.result?.status === "accepted")) transport.announceWrite();
     if (isUnavailable) transport.leave(reply.url);
     open = again.size > 0 && (await call.pause()) ? [...again.keys()] : [];
     // Giving up can make the call uncertain.

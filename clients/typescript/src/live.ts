@@ -4,7 +4,7 @@
 import type { Feed } from "./changes.js";
 import { type PhalanxError, notify } from "./errors.js";
 import { Positions, refusesPositions } from "./session.js";
-import { onAbort } from "./time.js";
+import { onAbort, watchVisibility } from "./time.js";
 import type { Transport } from "./transport.js";
 
 export interface Page<R> {
@@ -18,8 +18,8 @@ export interface Page<R> {
 
 /** A new object after each change, and the same one until then. */
 export interface LiveSnapshot<R> extends Partial<Page<R>> {
-  /** While `reconnecting`, the rows may be out of date. `failed` lasts until the last subscriber has left. */
-  status: "loading" | "live" | "reconnecting" | "failed";
+  /** Unless `live`, the rows may be out of date. A hidden tab is `paused`. `failed` lasts until the last subscriber has left. */
+  status: "loading" | "live" | "reconnecting" | "paused" | "failed";
   /** The cause of `reconnecting` or `failed`. */
   error?: unknown;
 }
@@ -27,7 +27,7 @@ export interface LiveSnapshot<R> extends Partial<Page<R>> {
 /** Fetches the page once the view has reached `after`. */
 export type FetchPage<R> = (after: string, signal: AbortSignal, onRetry: (error: PhalanxError) => void) => Promise<Page<R>>;
 
-/** Runs while it has a subscriber or an iterator. */
+/** Runs while it has a subscriber or an iterator, and its tab is visible. */
 export class LiveQuery<R> implements AsyncIterable<R[]> {
   readonly #transport: Transport;
   readonly #feeds: Feed[];
@@ -102,9 +102,35 @@ export class LiveQuery<R> implements AsyncIterable<R[]> {
     for (const listener of this.#listeners) listener();
   }
 
+  /** All tabs share a browser's six HTTP/1.1 connections to a host, so a hidden one gives up its streams. */
   #start(): void {
     const running = (this.#running = new AbortController());
     const { signal } = running;
+    let following: AbortController | undefined;
+    const fail = (error: unknown): void => {
+      if (signal.aborted) return;
+      running.abort();
+      this.#publish({ ...this.#snapshot, status: "failed", error });
+    };
+    onAbort(signal, () => following?.abort());
+    onAbort(
+      signal,
+      onAbort(this.#signal, () => fail(this.#signal?.reason)),
+    );
+    watchVisibility(signal, (isHidden) => {
+      if (isHidden) {
+        following?.abort();
+        following = undefined;
+        const { error: _, ...last } = this.#snapshot;
+        this.#publish({ ...last, status: "paused" });
+      } else if (!following) {
+        following = new AbortController();
+        this.#follow(following.signal, fail);
+      }
+    });
+  }
+
+  #follow(signal: AbortSignal, fail: (error: unknown) => void): void {
     let page: Page<R> | undefined;
     let queryError: PhalanxError | undefined;
     let isOutdated = true;
@@ -117,11 +143,6 @@ export class LiveQuery<R> implements AsyncIterable<R[]> {
       const { status: shown, error: shownError, ...shownPage } = this.#snapshot;
       if (status === shown && error === shownError && (!page || page.rows === shownPage.rows)) return;
       this.#publish({ ...(page ?? shownPage), status, ...(error && { error }) });
-    };
-    const fail = (error: unknown): void => {
-      if (signal.aborted) return;
-      running.abort();
-      this.#publish({ ...this.#snapshot, status: "failed", error });
     };
     const onRetry = (error: PhalanxError): void => {
       queryError = error;
@@ -138,13 +159,12 @@ export class LiveQuery<R> implements AsyncIterable<R[]> {
       }
       isFetching = false;
     };
-    const onChange = (): void => void refresh().catch(fail);
+    const onChange = (): void => void refresh().catch((error) => signal.aborted || fail(error));
 
     for (const feed of this.#feeds) onAbort(signal, feed.listen({ onChange, onConnection: show, onEnd: fail }));
-    onAbort(
-      signal,
-      onAbort(this.#signal, () => fail(this.#signal?.reason)),
-    );
+    // The stream may hang on a node that the client has left, and then announces no write.
+    this.#transport.writeListeners.add(onChange);
+    onAbort(signal, () => this.#transport.writeListeners.delete(onChange));
     show();
     onChange();
   }

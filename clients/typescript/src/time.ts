@@ -28,6 +28,14 @@ export function onWake(action: () => void): () => void {
   return () => listening.abort();
 }
 
+/** Calls `action` now, and whenever the tab is hidden or shown until the signal aborts. Outside a page, nothing is hidden. */
+export function watchVisibility(signal: AbortSignal, action: (isHidden: boolean) => void): void {
+  const page = typeof document === "undefined" ? undefined : document;
+  const tell = (): void => action(page?.visibilityState === "hidden");
+  page?.addEventListener("visibilitychange", tell, { signal });
+  if (!signal.aborted) tell();
+}
+
 /** Resolves after `ms`, or earlier if the signal aborts or, with `endsOnWake`, the tab wakes. */
 export async function sleep(ms: number, signal?: AbortSignal, endsOnWake = false): Promise<void> {
   const stops: (() => void)[] = [];

@@ -50,6 +50,8 @@ const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis
 export class Transport {
   readonly settings: Settings;
   readonly session: Session;
+  /** Called after each accepted write, once the session has its positions. */
+  readonly writeListeners = new Set<() => void>();
   #current = 0;
 
   constructor(settings: Settings, session: Session) {
@@ -92,6 +94,10 @@ export class Transport {
   isTransient(error: unknown): error is PhalanxError {
     if (!(error instanceof PhalanxError)) return false;
     return error.retryable || (error.status === 401 && typeof this.settings.token === "function");
+  }
+
+  announceWrite(): void {
+    for (const listener of this.writeListeners) listener();
   }
 
   report(error: PhalanxError): void {

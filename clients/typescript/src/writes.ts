@@ -104,7 +104,9 @@ export async function write<T extends object, R>(
     return transport.trapped(result);
   }
   const replayed = reply.response.headers.get("Idempotent-Replay") === "true";
-  return transport.trapped({ ...read(reply), ok: true, status: "accepted", key, replayed });
+  const accepted = read(reply);
+  if (!dryRun) transport.announceWrite();
+  return transport.trapped({ ...accepted, ok: true, status: "accepted", key, replayed });
 }
 
 /** The outcome of a write whose last attempt ended with `error`. */
