@@ -93,7 +93,8 @@ export class Transport {
   /** Whether a task that runs until it is stopped should try again. A token function may yet give a valid token. */
   isTransient(error: unknown): error is PhalanxError {
     if (!(error instanceof PhalanxError)) return false;
-    return error.retryable || (error.status === 401 && typeof this.settings.token === "function");
+    const isOfGateway = error.code === "unexpected-response" && (error.status ?? 0) >= 500;
+    return error.retryable || isOfGateway || (error.status === 401 && typeof this.settings.token === "function");
   }
 
   announceWrite(): void {

@@ -141,16 +141,17 @@ class Lease {
     const { signal } = this;
     // Short enough to try another node within the lease.
     const timeoutMs = Math.min(this.#transport.settings.timeoutMs, this.#ms / 3);
-    for (;;) {
+    for (let failures = 0; !signal.aborted; ) {
       await sleep(this.#until - performance.now() - (this.#ms * 2) / 3, signal);
       const sentAt = performance.now();
       try {
         await this.#post("extend", {}, { signal, timeoutMs, retryForMs: this.#ms });
+        failures = 0;
+        if (!signal.aborted) this.#renew(sentAt);
       } catch (error) {
-        this.end(messageOf(error));
+        if (this.#transport.isTransient(error)) await this.#transport.pause(++failures, signal);
+        else this.end(messageOf(error));
       }
-      if (signal.aborted) return;
-      this.#renew(sentAt);
     }
   }
 
