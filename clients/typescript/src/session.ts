@@ -8,8 +8,8 @@ import { hasCode } from "./errors.js";
 /** A sequence number with its timeline, for `ifMatch`. It is plain text, so it can be stored or sent to a page. */
 export type Version = `${number}@${string}`;
 
-/** A `version`; a row of a view with a `sequence_number`; or a sequence number, with 0 for "does not exist". */
-export type Condition = Version | { sequence_number: number | bigint } | number;
+/** A `version`, also as text from a form; a row of a view with a `sequence_number`; or a sequence number, with 0 for "does not exist". */
+export type Condition = string | { sequence_number: number | bigint } | number;
 
 export interface Expected {
   sequenceNumber: number;

@@ -47,8 +47,12 @@ type Parameters<Api, Path> = Numbers<Api, At<Api, [Path, "get", "parameters", "q
 type Reserved = "after" | "wait" | "ticket";
 
 /** Filters, `sort`, `limit`, `cursor` and `page[...]`, under the node's names. */
-export type ViewQuery<Api, V extends string> = Typed<Api, WithHasLists<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved>>, Query>;
-type WithHasLists<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[has]` ? string[] : never) };
+export type ViewQuery<Api, V extends string> = Typed<
+  Api,
+  Lenient<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved>>,
+  Record<string, Query[string] | null>
+>;
+type Lenient<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[has]` ? string[] : K extends "cursor" ? null : never) };
 
 /** An event as CloudEvents 1.0. */
 export interface CloudEvent {

@@ -40,6 +40,6 @@ export function timestamp(time: Date | string | undefined): string | undefined {
 function textOf(name: string, value: Scalar): string {
   if (value instanceof Date) return value.toISOString();
   if (typeof value === "number") checkNumber(name, value);
-  if (typeof value === "object") throw new TypeError(`${name} cannot be null or an object; for null, use "COLUMN[is]": "null"`);
-  return String(value);
+  if (["string", "number", "bigint", "boolean"].includes(typeof value)) return String(value);
+  throw new TypeError(`${name} takes strings, numbers, booleans and Dates, or an array of them; for null, use "COLUMN[is]": "null"`);
 }

@@ -56,7 +56,7 @@ export class View<Api, V extends string> {
     }
   }
 
-  /** One page of rows. Pass its `next_cursor` as `cursor` for the next. */
+  /** One page of rows. Pass its `next_cursor` as `cursor` for the next, until that is `null`. */
   async list(query?: ViewQuery<Api, V>, options: ViewOptions = {}): Promise<Page<Row<Api, V>>> {
     return this.#pageOf(await this.#read(this.#path, filtersOf(query), "rows", options));
   }
@@ -104,6 +104,7 @@ export class View<Api, V extends string> {
 
 function filtersOf(query: unknown): Query {
   const filters = { ...(query as Query | undefined) };
+  filters.cursor ??= undefined;
   if ("after" in filters || "wait" in filters) throw new TypeError("a query takes no after or wait; use the options after and viewWaitMs");
   return filters;
 }

@@ -47,6 +47,11 @@ export async function run(urls: string): Promise<void> {
   const stale = await a.send("Deposit", { amount_cents: 1 }, { ifMatch: row }).catch((error: unknown) => error);
   same(stale instanceof NotAppliedError && stale.code, "sequence-mismatch");
 
+  const fromForm: string = (await a.read())?.version ?? "";
+  same((await a.send("Deposit", { amount_cents: 1 }, { ifMatch: fromForm, dryRun: true })).ok, true);
+  const first = await db.view("accounts").list({ limit: 1 });
+  same((await db.view("accounts").list({ limit: 1, cursor: first.next_cursor })).rows[0]?.id, "acme!b");
+
   const changes = db.view("accounts").changes({ where: { id: "acme!b" } });
   same((await changes.next()).value?.kind, "reset");
   await a.send("Deposit", { amount_cents: 1 });
@@ -70,7 +75,7 @@ export async function run(urls: string): Promise<void> {
 
   const untyped = connect({ urls });
   same((await untyped.aggregate("order", "o").send("Cancel", { reason: "late" })).ok, true);
-  same<unknown>((await untyped.view("orders").list({ customer: "ada" })).rows[0]?.status, "cancelled");
+  same<unknown>((await untyped.view("orders").list({ customer: "ada", cursor: page.next_cursor })).rows[0]?.status, "cancelled");
 }
 
 export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, store: QueueStore): Promise<void> {
