@@ -1,13 +1,18 @@
 """Calls over a transport that is a function of the test."""
 
 import asyncio
+import json
 import unittest
+from datetime import date
+from decimal import Decimal
 from unittest import mock
+from uuid import UUID
 
 import httpx
 
 from phalanx_client import (
     Command,
+    Condition,
     NotAppliedError,
     PhalanxError,
     UnknownOutcomeError,
@@ -109,3 +114,33 @@ class Resends(Case):
         self.answer = lambda _: problem(503, "no-leader")
         self.assertIsInstance(self.outcome(self.db, "command", "k0"), NotAppliedError)
         self.assertIsInstance(self.outcome(self.db, "command", "k1"), UnknownOutcomeError)
+
+
+class Arguments(Case):
+    def sent(self, name, value):
+        self.db.view("accounts").list({name: value})
+        return self.requests[-1].url.params.get_list(name)
+
+    def test_a_filter_takes_any_iterable(self):
+        for values in ({"1": 0, "2": 0}.keys(), (it for it in "12"), map(str, (1, 2)), range(1, 3)):
+            self.assertEqual(self.sent("id[in]", values), ["1,2"])
+        self.assertEqual(self.sent("tags[has]", iter("ab")), ["a", "b"])
+        self.assertRaisesRegex(ValueError, "one value", self.sent, "id", iter("ab"))
+
+    def test_a_filter_takes_only_values_with_a_text_form(self):
+        for value in (UUID(int=1), date(2030, 1, 2), Decimal("1.50"), 1.5):
+            self.assertEqual(self.sent("id", value), [str(value)])
+        for value in (object(), b"a", {"a": 1}, len, [object()], [["a"]]):
+            self.assertRaises(TypeError, self.sent, "id[in]", value)
+        self.assertRaises(TypeError, self.db.view("accounts").get, object())
+        self.assertRaises(TypeError, self.db.events, event_type=object())
+
+    def test_an_id_may_be_a_uuid_or_an_integer(self):
+        for name in (UUID(int=1), 0):
+            self.db.aggregate("account", name).send("Deposit")
+            self.assertIn(f"/account/{name}/", self.requests[-1].url.path)
+            self.db.batch([Command("account", name, "Deposit")])
+            self.assertEqual(json.loads(self.requests[-1].content)["commands"][0]["aggregate_id"], str(name))
+        for name in (None, True, 1.5, b"a"):
+            self.assertRaisesRegex(TypeError, "an id", self.db.aggregate, "account", name)
+            self.assertRaisesRegex(TypeError, "an id", self.db.transaction, [Condition("account", name, 0)])

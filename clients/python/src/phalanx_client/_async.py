@@ -4,8 +4,8 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from enum import Enum
 from typing import Any, TypeVar
+from uuid import UUID
 
 import httpx
 
@@ -14,11 +14,13 @@ from ._commands import BatchResult
 from ._errors import PositionUnknownError
 from ._http import Call, Cluster, Failure, Reply, Request, duration, segment
 from ._io import AsyncIo
-from ._json import Body, timestamp
+from ._json import Body
 from ._positions import Positions
+from ._query import filters_of, joined, text_of
 from ._streams import AsyncStream
 from ._values import (
     Accepted,
+    AggregateId,
     Command,
     Committed,
     Condition,
@@ -27,6 +29,7 @@ from ._values import (
     SequenceNumber,
     State,
     condition,
+    id_of,
     with_timeline,
 )
 from ._worker import AsyncWorker, Event
@@ -81,8 +84,8 @@ class AsyncClient:
         """A client with the same connections and its own positions, such as those from one user's cookie."""
         return AsyncClient(self._cluster, Positions(positions), is_session=True)
 
-    def aggregate(self, aggregate_type: str, aggregate_id: str) -> "AsyncAggregate":
-        return AsyncAggregate(self._cluster, self._positions, aggregate_type, aggregate_id)
+    def aggregate(self, aggregate_type: str, aggregate_id: AggregateId) -> "AsyncAggregate":
+        return AsyncAggregate(self._cluster, self._positions, aggregate_type, id_of(aggregate_id))
 
     def view(self, name: str) -> "AsyncView":
         return AsyncView(self._cluster, self._positions, name)
@@ -131,7 +134,7 @@ class AsyncClient:
     ) -> AsyncStream:
         """Streams committed events. Without a `cursor`, it begins at `after`: `start`, `now`, or positions."""
         filters = {"aggregate_type": aggregate_type, "event_type": event_type, "shards": shards}
-        query = [(name, _text(value)) for name, value in filters.items() if value is not None]
+        query = [(name, joined(value)) for name, value in filters.items() if value is not None]
         return AsyncStream(self._cluster, self._positions, "/v1/events", [*query, ("after", after)], cursor)
 
     def worker(
@@ -236,7 +239,7 @@ class AsyncView:
         self._positions = positions
         self._path = f"/v1/views/{segment(name)}"
 
-    async def get(self, key: str | int, *, after: str = "", allow_stale: bool = False) -> dict[str, Any] | None:
+    async def get(self, key: str | int | UUID, *, after: str = "", allow_stale: bool = False) -> dict[str, Any] | None:
         """The row with this key, or `None`."""
 
         def parse(reply: Reply) -> dict[str, Any]:
@@ -244,7 +247,7 @@ class AsyncView:
             return with_timeline(reply.body, reply.timeline)
 
         # Unescaped, this key is the route of the change stream.
-        name = "%63hanges" if key == "changes" else segment(_text(key))
+        name = "%63hanges" if key == "changes" else segment(text_of(key))
         return _found(await self._read(f"{self._path}/{name}", [], after, allow_stale, parse), "row-not-found")
 
     async def list(
@@ -265,7 +268,7 @@ class AsyncView:
             return Page(rows, body["next_cursor"], body["lag"], body.get("total"), body.get("total_capped", False))
 
         paging = {"sort": sort, "limit": limit, "cursor": cursor}
-        query = _filters(where) + [(name, str(value)) for name, value in paging.items() if value is not None]
+        query = filters_of(where) + [(name, joined(value)) for name, value in paging.items() if value is not None]
         result = await self._read(self._path, query, after, allow_stale, parse)
         if isinstance(result, Failure):
             raise result.error()
@@ -273,7 +276,7 @@ class AsyncView:
 
     def changes(self, where: Mapping[str, object] | None = None, *, cursor: str | None = None) -> AsyncStream:
         """Streams the keys of changed rows; after a `reset`, read all rows again. `where` filters the key column."""
-        return AsyncStream(self._cluster, self._positions, f"{self._path}/changes", _filters(where), cursor)
+        return AsyncStream(self._cluster, self._positions, f"{self._path}/changes", filters_of(where), cursor)
 
     async def _read(
         self, path: str, query: Sequence[tuple[str, str]], after: str, allow_stale: bool, parse: Callable[[Reply], T]
@@ -307,34 +310,3 @@ def _found(result: T | Failure, absent_code: str) -> T | None:
     if result.code == absent_code:
         return None
     raise result.error()
-
-
-def _filters(where: Mapping[str, object] | None) -> list[tuple[str, str]]:
-    query: list[tuple[str, str]] = []
-    for name, value in (where or {}).items():
-        if not isinstance(value, list | tuple | set | frozenset):
-            query.append((name, _text(value)))
-        elif name.endswith("[has]"):
-            query.extend((name, _text(item)) for item in value)
-        elif name.endswith("[in]") or name.startswith("page["):
-            query.append((name, _text(list(value))))
-        else:
-            raise ValueError(f"the filter {name} takes one value; for several, use {name}[in]")
-    return query
-
-
-def _text(value: object) -> str:
-    if value is None:
-        raise ValueError('a filter cannot be None; to find empty columns, use {"column[is]": "null"}')
-    if isinstance(value, Enum):
-        return _text(value.value)
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, datetime):
-        return timestamp(value)
-    if isinstance(value, str) or not isinstance(value, Sequence):
-        return str(value)
-    items = [_text(item) for item in value]
-    if not items or any("," in item for item in items):
-        raise ValueError(f"a list in a query must have at least one item, and none with a comma: {items}")
-    return ",".join(items)

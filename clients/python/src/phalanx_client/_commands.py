@@ -25,6 +25,7 @@ from ._values import (
     SagaOutcome,
     SequenceNumber,
     condition,
+    id_of,
 )
 
 T = TypeVar("T")
@@ -60,7 +61,7 @@ def timeline_header(conditions: Iterable[int | str | None]) -> dict[str, str]:
 
 def item_of(item: Command | Condition) -> dict[str, object]:
     """The members that the items of batches and transactions share."""
-    members: dict[str, object] = {"aggregate_type": item.aggregate_type, "aggregate_id": item.aggregate_id}
+    members: dict[str, object] = {"aggregate_type": item.aggregate_type, "aggregate_id": id_of(item.aggregate_id)}
     if isinstance(item, Command):
         members |= {"command": item.command, "body": {} if item.body is None else item.body}
     if item.if_match is not None:
@@ -187,7 +188,8 @@ def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
     if command.occurred_at is not None:
         members["occurred_at"] = timestamp(command.occurred_at)
     in_doubt = resend or key in cluster.keys_in_doubt
-    return _Item((command.aggregate_type, command.aggregate_id), key, encode(members), Failure("not sent"), in_doubt)
+    aggregate = (command.aggregate_type, id_of(command.aggregate_id))
+    return _Item(aggregate, key, encode(members), Failure("not sent"), in_doubt)
 
 
 def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:

@@ -3,10 +3,21 @@
 import re
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, TypeAlias
+from uuid import UUID
 
 from ._errors import Problem
 from ._json import Body
+
+AggregateId: TypeAlias = str | int | UUID
+
+
+def id_of(given: AggregateId) -> str:
+    if isinstance(given, str):
+        return given
+    if type(given) is int or isinstance(given, UUID):
+        return str(given)
+    raise TypeError(f"an id is a str, an int or a UUID, not {type(given).__name__}")
 
 
 class SequenceNumber(int):
@@ -52,7 +63,7 @@ class Command:
     """An item of a batch or a transaction. Only a batch takes `key` and `occurred_at` for each item."""
 
     aggregate_type: str
-    aggregate_id: str
+    aggregate_id: AggregateId
     command: str
     body: Body | None = None
     _: KW_ONLY
@@ -66,7 +77,7 @@ class Condition:
     """An item of a transaction that only requires a sequence number; 0 means that the aggregate does not exist."""
 
     aggregate_type: str
-    aggregate_id: str
+    aggregate_id: AggregateId
     if_match: int | str
 
 
