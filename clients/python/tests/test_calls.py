@@ -15,6 +15,7 @@ from phalanx_client import (
     Condition,
     NotAppliedError,
     PhalanxError,
+    PositionUnknownError,
     UnknownOutcomeError,
     connect,
     connect_async,
@@ -144,3 +145,11 @@ class Arguments(Case):
         for name in (None, True, 1.5, b"a"):
             self.assertRaisesRegex(TypeError, "an id", self.db.aggregate, "account", name)
             self.assertRaisesRegex(TypeError, "an id", self.db.transaction, [Condition("account", name, 0)])
+
+
+class Sessions(Case):
+    def test_a_position_of_a_shard_that_does_not_exist_is_dropped(self):
+        session = self.db.session("99:5")
+        self.answer = lambda _: problem(400, "invalid-query", parameter="after")
+        self.assertRaises(PositionUnknownError, session.view("accounts").list)
+        self.assertEqual(session.export_positions(), "")

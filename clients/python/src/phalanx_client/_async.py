@@ -291,14 +291,13 @@ async def _read(
     cluster: Cluster, positions: Positions, request: Request, after: str, parse: Callable[[Reply], T]
 ) -> T | Failure:
     """Reads at `after`. Raises `PositionUnknownError` for positions of another history, and drops them."""
-    numbers = _positions.parse(after).values()
-    if after:
+    if _positions.parse(after):
         request = replace(request, query=[*request.query, ("after", after)])
     result = await Call(cluster).fetch(request, parse)
     if isinstance(result, Failure) and result.problem:
-        # After a restore with another number of shards, an old position may name a wrong shard.
+        # A position from a cluster with another number of shards may name a wrong shard.
         is_malformed = result.code == "invalid-query" and result.problem.body.get("parameter") == "after"
-        if result.code == "position-unknown" or (is_malformed and any(it < result.timeline for it in numbers)):
+        if result.code == "position-unknown" or is_malformed:
             positions.drop(after, result.timeline)
             raise PositionUnknownError(result.message, replace(result.problem, code="position-unknown"))
     return result
