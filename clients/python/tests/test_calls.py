@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 import unittest
 from datetime import date
 from decimal import Decimal
@@ -153,3 +154,22 @@ class Sessions(Case):
         self.answer = lambda _: problem(400, "invalid-query", parameter="after")
         self.assertRaises(PositionUnknownError, session.view("accounts").list)
         self.assertEqual(session.export_positions(), "")
+
+
+class Workers(unittest.IsolatedAsyncioTestCase):
+    async def test_the_lease_is_extended_while_a_plain_handler_blocks(self):
+        extended, handled = threading.Event(), []
+
+        def answer(request):
+            if handled == [None] and request.url.path.endswith("/extend"):
+                extended.set()
+            return httpx.Response(200, json={"ack_token": "t", "events": [{"id": "1", "source": "a"}]})
+
+        def handle(_):
+            handled.append(None)
+            handled.append(extended.wait(5))
+            worker.stop()
+
+        worker = async_client(answer).worker("billing", handle, lease=1)
+        await worker.run()
+        self.assertEqual(handled, [None, True])

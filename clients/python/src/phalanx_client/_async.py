@@ -152,6 +152,7 @@ class AsyncClient:
 
         A handler that raises is called up to `attempts` times in one lease. The lease is extended until one call
         has taken `handler_timeout`. `wait` is the length of a pull, and so the longest delay of `stop` when idle.
+        With `connect_async`, a handler that is not `async` runs in a thread.
         """
         return AsyncWorker(
             self._cluster,

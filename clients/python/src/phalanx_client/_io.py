@@ -76,6 +76,10 @@ class Io(ABC):
     async def resolve(self, value: T | Awaitable[T]) -> T:
         """The result of one of the application's callbacks."""
 
+    async def call(self, function: Callable[[T], object], argument: T) -> None:
+        """Runs a callback that may block, without holding up what `spawn` has started."""
+        await self.resolve(function(argument))
+
     @abstractmethod
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
         """Runs a coroutine concurrently. The returned function cancels a task; a thread must end by itself."""
@@ -156,6 +160,11 @@ class AsyncIo(Io):
 
     async def resolve(self, value: T | Awaitable[T]) -> T:
         return await value if isinstance(value, Awaitable) else value
+
+    async def call(self, function: Callable[[T], object], argument: T) -> None:
+        # A plain function may still return an awaitable, as a lambda around a coroutine function does.
+        is_async = inspect.iscoroutinefunction(function)
+        await self.resolve(function(argument) if is_async else await asyncio.to_thread(function, argument))
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
         return asyncio.create_task(coroutine).cancel

@@ -139,7 +139,7 @@ class AsyncWorker:
     async def _handle(self, batch: _Batch, event: Event) -> None:
         batch.handling_since = time.monotonic()
         try:
-            await self._cluster.io.resolve(self._handler(event))
+            await self._cluster.io.call(self._handler, event)
         finally:
             batch.handling_since = None
 
