@@ -98,10 +98,10 @@ impl<S> Endpoint<S> {
         self.problems(&[400, 408, 413, 415])
     }
 
-    /// The request body is text of this media type.
-    pub(crate) fn body_text(mut self, media_type: &'static str) -> Self {
+    /// The request body is a file of this media type.
+    pub(crate) fn body_file(mut self, media_type: &'static str) -> Self {
         self.operation.body_type = media_type;
-        self.body_schema(operation::string())
+        self.body_schema(serde_json::json!({"type": "string", "format": "binary"}))
     }
 
     /// Adds a response that is a `T` in JSON.

@@ -26,6 +26,8 @@ use crate::http::routes::{NodeRole, Permission};
 use crate::modules::{self, Candidate, DeployError, Deployed, Deployment, Installed, Modules};
 
 const JAVASCRIPT: &str = "text/javascript";
+/// What the OpenAPI document names for a source, because generators of clients refuse the other.
+const BYTES: &str = "application/octet-stream";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let dry_run = || {
@@ -54,9 +56,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::MODULES,
                 "Check, store and activate a module",
             )
-            .details("After a success, every later command is decided by this version.")
+            .details("The body is the source, also as `text/javascript`. After a success, every later command is decided by this version.")
             .parameters(dry_run())
-            .body_text(JAVASCRIPT)
+            .body_file(BYTES)
             .reply::<Deployed>(201, "The new version is active.")
             .reply::<Deployed>(
                 200,
@@ -294,7 +296,7 @@ impl<S: Sync> axum::extract::FromRequest<S> for SourceBody {
             .and_then(|it| it.split(';').next())
             .unwrap_or_default()
             .trim();
-        if ![JAVASCRIPT, "application/javascript"]
+        if ![JAVASCRIPT, "application/javascript", BYTES]
             .iter()
             .any(|it| it.eq_ignore_ascii_case(media_type))
         {
