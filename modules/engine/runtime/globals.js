@@ -39,7 +39,11 @@ function unavailable(what, advice) {
 
 function dateWithoutClock() {
   const noClock = unavailable("the current time", "use `context.now` or `meta.time`");
-  Date.now = noClock;
+  /** @this {unknown} */
+  Date.now = function now() {
+    // lodash calls its own reference to this function while it loads, which ends when the globals are frozen.
+    return this === undefined && !Object.isFrozen(globalThis) ? NaN : noClock();
+  };
   const guarded = new Proxy(Date, {
     apply: noClock,
     construct: (target, values, newTarget) => (values.length === 0 ? noClock() : Reflect.construct(target, values, newTarget)),

@@ -78,6 +78,25 @@ fn typescript_with_libraries_runs_and_its_exceptions_name_the_source_line() {
 }
 
 #[test]
+fn lodash_loads_and_the_clock_stays_unavailable() {
+    let Some(project) = Project::with_packages("a module with lodash") else {
+        return;
+    };
+    let fixture = Fixture::new();
+    let module = greeter("_.sortBy(_.merge([], _.cloneDeep(['b', 'a']))).join()");
+    project.write("doors.js", format!("import _ from 'lodash';\n{module}"));
+    project.run(&fixture, "deploy doors.js").ok();
+    assert_eq!(greeting(fixture.node.address), "a,b");
+
+    project.write(
+        "doors.js",
+        format!("const started = Date.now();\n{}", greeter("started")),
+    );
+    let refused = project.run(&fixture, "deploy doors.js");
+    refused.fails(1, "the current time is not available");
+}
+
+#[test]
 fn what_cannot_be_bundled_is_refused_with_its_file() {
     let Some(project) = Project::with_packages("bundling errors") else {
         return;
