@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Try this module in place of the stored one of its name; repeatable
-    #[arg(long = "module", value_name = "FILE")]
+    #[arg(long = "module", value_name = "[NAME=]FILE")]
     modules: Vec<PathBuf>,
     /// Check only N aggregates, the same ones on every run
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

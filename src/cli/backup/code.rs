@@ -27,7 +27,8 @@ pub(in crate::cli) fn load(
     let modules = OfflineModules::new(&node.extra.modules, node.engines.clone(), stored);
     let mut modules = modules.map_err(unusable)?;
     for file in files {
-        let source = source_of(file, None).map_err(|error| output::unusable(&error))?;
+        let (name, file) = named(file);
+        let source = source_of(file, name).map_err(|error| output::unusable(&error))?;
         check_name(&source.name).map_err(|error| output::unusable(&error))?;
         modules
             .add(&source.name, source.text.into())
@@ -39,4 +40,12 @@ pub(in crate::cli) fn load(
         .types_for_reading()
         .map_err(|error| output::unusable(&error))?;
     Ok((modules.types(program).map_err(unusable)?, modules))
+}
+
+/// Splits `NAME=FILE`, unless a file has that whole name.
+fn named(argument: &Path) -> (Option<&str>, &Path) {
+    match argument.to_str().and_then(|text| text.split_once('=')) {
+        Some((name, file)) if !argument.exists() => (Some(name), Path::new(file)),
+        _ => (None, argument),
+    }
 }

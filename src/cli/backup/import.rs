@@ -27,7 +27,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// A module whose types the events have; it is deployed in the new cluster; repeatable
-    #[arg(long = "module", value_name = "FILE")]
+    #[arg(long = "module", value_name = "[NAME=]FILE")]
     modules: Vec<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]

@@ -180,6 +180,9 @@ fn the_offline_tools_use_the_stored_code_or_a_candidate() {
     };
     let same = candidate("same", "");
     verify(&["--module", &same]).ok();
+    let renamed = directory.path().join("index.js");
+    fs::copy(&same, &renamed).unwrap();
+    verify(&["--module", &format!("tally={}", renamed.display())]).ok();
     let refused = [
         (
             candidate("diverging", "t.events.Added.evolve = it => it;"),
