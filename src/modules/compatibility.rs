@@ -3,19 +3,16 @@
 //! Each active version has passed these checks against the one before, so it knows every event that was ever
 //! active, and is all that a candidate has to be compared with.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
-use phalanx_actors::modules::manifest::{Manifest, Source};
+use phalanx_actors::modules::manifest::{Manifest, Source, Variant};
 use phalanx_actors::runtime::types::TypeRegistry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::loader::Installed;
-
-/// Levels of properties and references that are compared. It ends a recursive schema.
-const MAX_DEPTH: usize = 12;
+use super::schemas;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -68,7 +65,7 @@ pub(super) fn of_events(active: &Manifest, next: &Manifest) -> Vec<Reason> {
                     new.version
                 ))),
                 Some(new) if new.version > version || new.is_retired || old.is_retired => None,
-                Some(new) => difference([&old.schema, &new.schema], [&old.schema, &new.schema], "", 0).map(|what| {
+                Some(new) => schemas::difference(&old.schema, &new.schema).map(|what| {
                     ReasonCode::SchemaChanged.because(format!(
                         "the event `{name}` of `{kind}`: {what}; give it `version: {}` and an `upcast`",
                         version + 1
@@ -78,81 +75,6 @@ pub(super) fn of_events(active: &Manifest, next: &Manifest) -> Vec<Reason> {
         }
     }
     reasons
-}
-
-/// The first change of a `required` or a `type` between two schemas, which lie within `roots`.
-fn difference(
-    roots: [&Value; 2],
-    schemas: [&Value; 2],
-    path: &str,
-    depth: usize,
-) -> Option<String> {
-    let [old, new] = [0, 1].map(|side| alternatives(roots[side], schemas[side], depth));
-    let [old_types, new_types] = [&old, &new].map(|it| texts(it, "type"));
-    if old_types != new_types && !path.is_empty() {
-        let show = |types: BTreeSet<&str>| match types.is_empty() {
-            true => "any".to_owned(),
-            false => Vec::from_iter(types).join(" or "),
-        };
-        return Some(format!(
-            "the type of `{path}` has changed from {} to {}",
-            show(old_types),
-            show(new_types)
-        ));
-    }
-    let [old_required, new_required] = [&old, &new].map(|it| texts(it, "required"));
-    if let Some(field) = new_required.symmetric_difference(&old_required).next() {
-        let change = if new_required.contains(field) {
-            "is now required"
-        } else {
-            "is no longer required"
-        };
-        return Some(format!("`{path}/{field}` {change}"));
-    }
-    let new = children(&new);
-    children(&old).into_iter().find_map(|(name, old)| {
-        difference(
-            roots,
-            [old, new.get(name)?],
-            &format!("{path}/{name}"),
-            depth + 1,
-        )
-    })
-}
-
-/// A schema, what it refers to, and the members of its unions.
-fn alternatives<'a>(root: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a Value> {
-    if depth > MAX_DEPTH {
-        return Vec::new();
-    }
-    let referred = (schema["$ref"].as_str()).and_then(|it| root.pointer(it.strip_prefix('#')?));
-    let members = ["anyOf", "oneOf", "allOf"]
-        .into_iter()
-        .filter_map(|key| schema[key].as_array());
-    let inner = referred.into_iter().chain(members.flatten());
-    // Several levels at once, or a recursive schema with many members would take for ever.
-    let inner = inner.flat_map(|it| alternatives(root, it, depth + 3));
-    std::iter::once(schema).chain(inner).collect()
-}
-
-/// The values of a keyword that holds a text or a list of them.
-fn texts<'a>(schemas: &[&'a Value], keyword: &str) -> BTreeSet<&'a str> {
-    let values = schemas.iter().flat_map(|schema| match &schema[keyword] {
-        Value::Array(items) => items.as_slice(),
-        one => std::slice::from_ref(one),
-    });
-    values.filter_map(Value::as_str).collect()
-}
-
-/// The schemas of properties by name, and that of an array's items as `*`.
-fn children<'a>(schemas: &[&'a Value]) -> BTreeMap<&'a str, &'a Value> {
-    let mut children = BTreeMap::new();
-    for schema in schemas.iter().rev() {
-        let properties = schema["properties"].as_object().into_iter().flatten();
-        children.extend(properties.map(|(name, it)| (name.as_str(), it)));
-        children.extend(schema.get("items").map(|items| ("*", items)));
-    }
-    children
 }
 
 /// The events of other code that a module has handlers for, with the versions that they have in `types`.
@@ -207,17 +129,15 @@ pub(super) fn warnings(
     next: &Manifest,
     is_rebuilt: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(removals(active, next));
+    warnings.extend(narrowed_events(active, next));
     for (kind, new) in next.readers() {
         let name = &new.name;
         let old = active
             .readers()
             .find(|(it, old)| *it == kind && old.name == *name);
         match old.filter(|(_, old)| old.code_hash != new.code_hash) {
-            Some(("view", _)) if !is_rebuilt(name) => warnings.push(format!(
-                "the handlers of the view `{name}` have changed, and its existing rows stay as they are; raise \
-                 its `version` to rebuild them"
-            )),
+            Some(("view", _)) if !is_rebuilt(name) => warnings.push(stale_rows(name)),
             Some(("publication", old)) if old.version == new.version => warnings.push(format!(
                 "the handlers of the publication `{name}` have changed within one `version`; a message that is \
                  delivered again may differ from its first delivery"
@@ -228,45 +148,74 @@ pub(super) fn warnings(
     warnings
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
+/// The warning for a view whose code has changed without a rebuild.
+pub(super) fn stale_rows(view: &str) -> String {
+    format!(
+        "the code behind the view `{view}` has changed, but its existing rows stay, and a node that catches up \
+         later may get other ones; raise its `version` to rebuild them"
+    )
+}
 
-    use super::*;
-
-    #[test]
-    fn only_required_and_types_count_however_deep_they_stand() {
-        let of = |item: Value| json!({"type": "object", "properties": {"a": {"type": "array", "items": item}}});
-        let object = |required: &[&str], kind: &str| json!({"type": "object", "required": required, "properties": {"b": {"type": kind}}});
-        let old = of(object(&["b"], "string"));
-        let mut referring = of(json!({"$ref": "#/$defs/x"}));
-        referring["$defs"] = json!({"x": object(&["b"], "string")});
-        let mut wider = old.clone();
-        wider["properties"]["optional"] = json!({"type": "string", "maxLength": 3});
-        for (new, expected) in [
-            (referring, None),
-            (wider, None),
-            (
-                of(object(&[], "string")),
-                Some("`/a/*/b` is no longer required"),
-            ),
-            (
-                of(object(&["b", "c"], "string")),
-                Some("`/a/*/c` is now required"),
-            ),
-            (
-                of(object(&["b"], "integer")),
-                Some("the type of `/a/*/b` has changed from string to integer"),
-            ),
-        ] {
-            assert_eq!(
-                difference([&old, &new], [&old, &new], "", 0).as_deref(),
-                expected,
-                "{new}"
-            );
+/// No check can tell whether a client, or an effect of another module, still uses these.
+fn removals(active: &Manifest, next: &Manifest) -> Option<String> {
+    let mut removed = Vec::new();
+    for (kind, old) in active.readers() {
+        if !next
+            .readers()
+            .any(|(it, new)| it == kind && new.name == old.name)
+        {
+            removed.push(format!("the {kind} `{}`", old.name));
         }
-        let tree =
-            json!({"type": "object", "properties": {"l": {"$ref": "#"}, "r": {"$ref": "#"}}});
-        assert_eq!(difference([&tree, &tree], [&tree, &tree], "", 0), None);
     }
+    for old in &active.aggregates {
+        let new = next.aggregate(&old.name);
+        for command in &old.commands {
+            if new.and_then(|it| it.command(&command.name)).is_none() {
+                removed.push(format!("the command `{}` of `{}`", command.name, old.name));
+            }
+        }
+    }
+    (!removed.is_empty()).then(|| {
+        let removed = removed.join(", ");
+        format!("this version removes {removed}; a client or module that still uses one will fail")
+    })
+}
+
+/// Stored events may hold what their schema no longer has, as after the renaming of an optional field.
+fn narrowed_events(active: &Manifest, next: &Manifest) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (kind, old, new) in kept_events(active, next) {
+        if old.version == new.version
+            && !new.is_retired
+            && let Some(what) = schemas::loss(&old.schema, &new.schema)
+        {
+            warnings.push(format!(
+                "the event `{}` of `{kind}` no longer has {what}, which stored events may hold; if that was renamed, \
+                 give the event `version: {}` and an `upcast`",
+                old.name,
+                old.version + 1
+            ));
+        }
+    }
+    warnings
+}
+
+/// Whether the text of a function that folds this type's stored events has changed under one `stateVersion`.
+pub(super) fn may_fold_differently(active: &Manifest, next: &Manifest, kind: &str) -> bool {
+    let [old, new] = [active, next].map(|it| it.aggregate(kind).map(|it| it.state_version));
+    old == new
+        && kept_events(active, next)
+            .any(|(it, old, new)| it == kind && old.code_hash != new.code_hash)
+}
+
+/// The events that both versions have, each after its type.
+fn kept_events<'a>(
+    active: &'a Manifest,
+    next: &'a Manifest,
+) -> impl Iterator<Item = (&'a str, &'a Variant, &'a Variant)> {
+    active.aggregates.iter().flat_map(move |aggregate| {
+        let kind = aggregate.name.as_str();
+        (aggregate.events.iter())
+            .filter_map(move |old| Some((kind, old, next.aggregate(kind)?.event(&old.name)?)))
+    })
 }

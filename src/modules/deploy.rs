@@ -1,5 +1,6 @@
 //! Checks a version of a module, stores it and activates it on every shard.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -243,10 +244,14 @@ impl Modules {
             return Err(DeployError::Incompatible(found.reasons));
         }
         let [built, to_build] = [before, next].map(|it| it.index.view_versions());
-        found.warnings.truncate(MAX_LISTED);
-        (found.warnings).extend(compatibility::warnings(old, new, |view| {
-            built.get(view) != to_build.get(view)
-        }));
+        let mut warnings =
+            compatibility::warnings(old, new, |view| built.get(view) != to_build.get(view));
+        warnings.append(&mut found.warnings);
+        // Several shards may find the same.
+        let mut seen = BTreeSet::new();
+        warnings.retain(|it| seen.insert(it.clone()));
+        warnings.truncate(MAX_LISTED);
+        found.warnings = warnings;
         Ok(found)
     }
 

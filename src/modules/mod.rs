@@ -16,6 +16,7 @@ mod loader;
 mod log;
 pub(crate) mod offline;
 mod sample;
+mod schemas;
 mod service;
 
 use std::fmt::Debug;

@@ -8,18 +8,21 @@ use std::time::{Duration, Instant};
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
-use phalanx_actors::modules::manifest::Manifest;
+use phalanx_actors::modules::Revision;
+use phalanx_actors::modules::manifest::{AggregateManifest, Manifest};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::ports::JournalError;
+use phalanx_actors::replay::history::RecordedEvent;
+use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::types::TypeRegistry;
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
-use super::compatibility::{Reason, ReasonCode};
+use super::compatibility::{self, Reason, ReasonCode};
 use super::error::LoadError;
 use super::index::Texts;
+use super::schemas;
 use super::service::INSTALL_TIMEOUT;
 use crate::cluster::effects::schedule::{self, Schedule};
 use crate::journal::{EffectRange, Journal};
@@ -28,6 +31,11 @@ use crate::util::blocking;
 /// Reasons and warnings that one shard reports.
 const MAX_FINDINGS: usize = 3;
 const PAGE_EFFECTS: usize = 512;
+/// The first records of a stream, whose upcast events are compared with their schemas.
+const UPCAST_RECORDS: usize = 256;
+/// The streams of a type that pass through both versions of each view, and their first records.
+const PREVIEWED_STREAMS: usize = 16;
+const PREVIEWED_RECORDS: usize = 16;
 
 /// A candidate, and how far to try it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,16 +93,32 @@ impl Modules {
                 shard,
                 active: model.types(),
                 candidate: &revision.types,
+                revisions: model
+                    .revisions()
+                    .current()
+                    .map(|active| [active, &revision]),
                 found: Findings::default(),
             };
+            let [built, to_build] = [&*before, &next].map(|it| it.index.view_versions());
+            let mut views: Vec<&str> = new.views.iter().map(|it| it.reader.name.as_str()).collect();
+            views.retain(|view| built.get(*view) == to_build.get(*view));
             // The commands come first: they take time only if one has changed.
             let began = Instant::now();
             sampler.check_pending(&changed_commands(old, new), began + trial.time / 2)?;
             for (left, aggregate) in (1..=new.aggregates.len() as u32).rev().zip(&new.aggregates) {
                 let until = Instant::now() + trial.time.saturating_sub(began.elapsed()) / left;
-                match old.aggregate(&aggregate.name) {
-                    Some(_) => sampler.replay(&aggregate.name, trial.streams, until)?,
-                    None => sampler.check_unused(&aggregate.name)?,
+                let kind = &aggregate.name;
+                if old.aggregate(kind).is_none() {
+                    sampler.check_unused(kind)?;
+                    continue;
+                }
+                let is_complete = sampler.replay(aggregate, &mut views, trial.streams, until)?;
+                if !is_complete && compatibility::may_fold_differently(old, new, kind) {
+                    sampler.found.warnings.push(format!(
+                        "an `evolve` or upcaster of `{kind}` has changed, and only a sample was replayed; if stored \
+                         events now give other states, raise `stateVersion`, or snapshots keep the former ones. \
+                         `phalanx verify --module` replays all"
+                    ));
                 }
             }
             Ok(sampler.found)
@@ -126,6 +150,8 @@ struct Sampler<'a> {
     shard: ShardId,
     active: &'a TypeRegistry,
     candidate: &'a TypeRegistry,
+    /// The active one and the candidate.
+    revisions: Option<[&'a Revision; 2]>,
     found: Findings,
 }
 
@@ -145,18 +171,29 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    fn replay(&mut self, kind: &str, count: usize, until: Instant) -> Result<(), JournalError> {
+    /// Returns whether it has replayed every stream of the type. `views` are those that are not rebuilt.
+    fn replay(
+        &mut self,
+        aggregate: &AggregateManifest,
+        views: &mut Vec<&str>,
+        count: usize,
+        until: Instant,
+    ) -> Result<bool, JournalError> {
         let is_late = || Instant::now() > until;
-        for (stream, _) in self
-            .journal
-            .list_streams(self.shard, kind, "", None, count)?
-        {
+        let streams =
+            (self.journal).list_streams(self.shard, &aggregate.name, "", None, count + 1)?;
+        for (index, (stream, _)) in streams.iter().take(count).enumerate() {
             self.found.sampled += 1;
-            if let Some((sequence, detail)) = self.misreading(self.candidate, &stream, &is_late)? {
+            self.check_upcasts(aggregate, stream)?;
+            if index < PREVIEWED_STREAMS {
+                self.compare_views(views, stream)?;
+            }
+            if let Some((sequence, detail)) = self.misreading(self.candidate, stream, &is_late)? {
                 // It gets as long again, since it has as far to go.
                 let until = Instant::now() + until.elapsed().max(Duration::from_secs(1));
-                let before = self.misreading(self.active, &stream, &|| Instant::now() > until)?;
+                let before = self.misreading(self.active, stream, &|| Instant::now() > until)?;
                 match before.is_some_and(|(earlier, _)| earlier == sequence) {
+                    true if self.found.warnings.len() >= MAX_FINDINGS => {}
                     true => self
                         .found
                         .warnings
@@ -166,12 +203,68 @@ impl Sampler<'_> {
                         .reasons
                         .push(ReasonCode::ReplayDiverged.because(detail)),
                 }
-                self.found.warnings.truncate(MAX_FINDINGS);
             }
             if is_late() || self.found.reasons.len() >= MAX_FINDINGS {
-                break;
+                return Ok(false);
             }
         }
+        Ok(streams.len() <= count)
+    }
+
+    /// The events of a stream's first records, as these types read them. A failure ends them; the replay reports it.
+    fn first_events(
+        &self,
+        types: &TypeRegistry,
+        stream: &StreamName,
+        records: usize,
+    ) -> Result<Vec<RecordedEvent>, JournalError> {
+        let records = self.journal.read_stream(self.shard, stream, 1, records)?;
+        let events = records
+            .iter()
+            .map_while(|it| types.events(self.shard, it).ok());
+        Ok(events.flatten().collect())
+    }
+
+    /// A fold does not validate, so an upcaster's typo would pass unnoticed.
+    fn check_upcasts(
+        &mut self,
+        aggregate: &AggregateManifest,
+        stream: &StreamName,
+    ) -> Result<(), JournalError> {
+        if aggregate.events.iter().all(|it| it.version == 1) {
+            return Ok(());
+        }
+        let events = self.first_events(self.candidate, stream, UPCAST_RECORDS)?;
+        let reason = events.iter().find_map(|event| {
+            let (name, sequence) = (&event.event_type, event.sequence_number);
+            let declared = aggregate.event(name).filter(|it| it.version > 1)?;
+            let data = serde_json::from_str(event.data.get()).ok()?;
+            let misfit = schemas::misfit(&declared.schema, &data)?;
+            Some(ReasonCode::ReplayDiverged.because(format!(
+                "event {sequence} of {stream} does not fit the schema of `{name}` after its `upcast`: {misfit}"
+            )))
+        });
+        self.found.reasons.extend(reason);
+        Ok(())
+    }
+
+    /// Finds changes in what handlers call, which their own text does not show. A view that differs leaves `views`.
+    fn compare_views(
+        &mut self,
+        views: &mut Vec<&str>,
+        stream: &StreamName,
+    ) -> Result<(), JournalError> {
+        let Some([active, candidate]) = self.revisions.filter(|_| !views.is_empty()) else {
+            return Ok(());
+        };
+        let before = self.first_events(&active.types, stream, PREVIEWED_RECORDS)?;
+        let after = self.first_events(&candidate.types, stream, PREVIEWED_RECORDS)?;
+        let differing = views.extract_if(.., |view| {
+            active.preview(view, stream, &before) != candidate.preview(view, stream, &after)
+        });
+        self.found
+            .warnings
+            .extend(differing.map(compatibility::stale_rows));
         Ok(())
     }
 

@@ -95,6 +95,9 @@ pub struct Variant {
     pub is_internal: bool,
     #[serde(default)]
     pub is_retired: bool,
+    /// Of an event: the hash of the own text of the functions that fold it.
+    #[serde(default)]
+    pub code_hash: u32,
 }
 
 fn first_version() -> u16 {

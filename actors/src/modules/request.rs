@@ -12,6 +12,7 @@ use crate::api::aggregate::Context;
 use crate::api::projection::EventMeta;
 use crate::api::request::{Failure, FailureKind};
 use crate::replay::fold::{LoadError, Postponed};
+use crate::replay::history::RecordedEvent;
 use crate::replay::ports::JournalError;
 
 /// One version of a module's code.
@@ -237,6 +238,18 @@ pub(super) struct ScriptMeta<'a> {
     time: i64,
     principal: Option<&'a str>,
     occurred_at: Option<i64>,
+}
+
+impl<'a> ScriptMeta<'a> {
+    pub(super) fn of_recorded(id: &'a str, event: &'a RecordedEvent) -> Self {
+        Self {
+            id,
+            sequence: event.sequence_number,
+            time: event.time.as_millisecond(),
+            principal: Some(event.principal.as_str()).filter(|it| !it.is_empty()),
+            occurred_at: event.occurred_at.map(Timestamp::as_millisecond),
+        }
+    }
 }
 
 impl<'a> From<&EventMeta<'a>> for ScriptMeta<'a> {

@@ -8,15 +8,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
 use super::module::Module;
 use super::readers::view::ViewCode;
+use crate::api::names::StreamName;
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::erasure;
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
+use crate::replay::history::RecordedEvent;
 use crate::runtime::publications::PublicationRegistry;
 use crate::runtime::types::TypeRegistry;
 
@@ -63,6 +66,21 @@ pub struct Revision {
     /// Its publications.
     pub publications: PublicationRegistry,
     pub(super) views: BTreeMap<&'static str, Arc<ViewCode>>,
+}
+
+impl Revision {
+    /// The keys and rows that a module's view would hold if these were the only events. It may block.
+    #[must_use]
+    pub fn preview(
+        &self,
+        view: &str,
+        stream: &StreamName,
+        events: &[RecordedEvent],
+    ) -> Vec<(Value, Value)> {
+        let code = self.views.get(view);
+        code.map(|it| it.preview(stream, events))
+            .unwrap_or_default()
+    }
 }
 
 /// What the program itself has.

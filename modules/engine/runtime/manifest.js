@@ -127,7 +127,13 @@ function event(value, path) {
   const steps = Array.from({ length: current - 1 }, (_, index) => String(index + 1));
   const upcast = fields(it.upcast ?? {}, `${path}.upcast`, steps);
   for (const step of steps) callable(upcast[step], `${path}.upcast[${step}], which turns version ${step} into the next,`);
-  return { description: description(it, path), ...describeFields(it.schema, "output", `${path}.schema`), version: current, isRetired };
+  return {
+    description: description(it, path),
+    ...describeFields(it.schema, "output", `${path}.schema`),
+    version: current,
+    isRetired,
+    codeHash: hash([it.evolve, it.replace, ...Object.values(upcast)].join()),
+  };
 }
 
 /**

@@ -17,6 +17,7 @@ mod reads;
 mod refusals;
 mod routes;
 mod views;
+mod warnings;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -68,6 +68,12 @@ fn a_version_that_would_misread_history_or_strand_a_timer_is_refused() {
             "t.events.Added.version = 2; t.events.Added.upcast = {1: () => { throw 1; }};",
             "replay-diverged",
         ),
+        (
+            "",
+            "t.stateVersion = 2; t.events.Added.evolve = it => it;
+             t.events.Added.version = 2; t.events.Added.upcast = {1: it => ({amount: it.typo})};",
+            "replay-diverged",
+        ),
         ("", "delete t.commands.Ring;", "pending-command"),
         (
             "",

@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json};
 
 use super::check_exact;
 use super::rows::{self, Layout};
-use crate::api::names::ShardId;
+use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
     Rows,
@@ -28,6 +28,7 @@ use crate::replay::history::RecordedEvent;
 
 /// The rows that a handler may read for one event. It runs once for each.
 const MAX_ROWS_READ: usize = 250;
+const MAX_ROWS_PREVIEWED: usize = 50;
 
 /// One view of one version of a module.
 #[derive(Debug)]
@@ -163,6 +164,55 @@ impl ViewCode {
             Change::Put(fields) => rows.put(view, self.layout.row(fields)?),
             Change::Delete(key) => rows.delete(view, self.layout.key(key)?),
         })
+    }
+
+    /// What the handlers write for these events of one aggregate, in an empty table, until one of them fails.
+    pub(in crate::modules) fn preview(
+        &self,
+        stream: &StreamName,
+        events: &[RecordedEvent],
+    ) -> Vec<(Json, Json)> {
+        let (kind, manifest) = (stream.aggregate_type(), self.manifest());
+        let source = manifest.reader.source(kind);
+        let is_handled =
+            |event: &&RecordedEvent| source.is_some_and(|it| it.handles(&event.event_type));
+        let mut rows = Vec::new();
+        'events: for event in events.iter().filter(is_handled) {
+            let meta = ScriptMeta::of_recorded(stream.id(), event);
+            let changes = loop {
+                let request = Request::Project {
+                    view: self.name(),
+                    r#type: kind,
+                    event: Some(EventRef::current(&event.event_type, &event.data)),
+                    meta: &meta,
+                    rows: &rows,
+                };
+                match request.send(&*self.code.script) {
+                    Ok(Projected {
+                        needs: None,
+                        changes,
+                    }) => break changes,
+                    Ok(Projected {
+                        needs: Some(key), ..
+                    }) if rows.len() < MAX_ROWS_PREVIEWED => rows.push((key, Json::Null)),
+                    Ok(_) | Err(_) => break 'events,
+                }
+            };
+            for change in changes {
+                let (key, row) = match change {
+                    Change::Put(row) => (
+                        row.get(&manifest.key).cloned().unwrap_or_default(),
+                        row.into(),
+                    ),
+                    Change::Delete(key) => (key, Json::Null),
+                };
+                rows.retain(|(other, _)| *other != key);
+                rows.push((key, row));
+            }
+        }
+        rows.retain(|(_, row)| !row.is_null());
+        rows.sort_by_cached_key(|(key, _)| key.to_string());
+        rows
     }
 }
 

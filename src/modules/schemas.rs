@@ -1,0 +1,237 @@
+//! Compares the JSON Schemas of events with each other and with data, by their fields and types. Constraints such as
+//! `maxLength` do not count, because they may be tightened while older events stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+/// Levels of properties and references that are compared. It ends a recursive schema.
+const MAX_DEPTH: usize = 12;
+
+/// Judges one place of an old and a new schema, each given as its [`alternatives`], by its path.
+type Judge = fn(&[&Value], &[&Value], &str) -> Option<String>;
+
+/// The first change of a `required` or a `type`.
+pub(super) fn difference(old: &Value, new: &Value) -> Option<String> {
+    compare(changed_shape, [old, new], [old, new], "", 0)
+}
+
+/// The first property or enum value that `new` no longer has.
+pub(super) fn loss(old: &Value, new: &Value) -> Option<String> {
+    compare(lost_member, [old, new], [old, new], "", 0)
+}
+
+/// The first finding at the places that both `schemas` have. They lie within `roots`.
+fn compare(
+    judge: Judge,
+    roots: [&Value; 2],
+    schemas: [&Value; 2],
+    path: &str,
+    depth: usize,
+) -> Option<String> {
+    let [old, new] = [0, 1].map(|side| alternatives(roots[side], schemas[side], depth));
+    judge(&old, &new, path).or_else(|| {
+        let new = children(&new);
+        children(&old).into_iter().find_map(|(name, old)| {
+            let path = format!("{path}/{name}");
+            compare(judge, roots, [old, new.get(name)?], &path, depth + 1)
+        })
+    })
+}
+
+fn changed_shape(old: &[&Value], new: &[&Value], path: &str) -> Option<String> {
+    let [old_types, new_types] = [old, new].map(|it| texts(it, "type"));
+    if old_types != new_types && !path.is_empty() {
+        let show = |types: BTreeSet<&str>| match types.is_empty() {
+            true => "any".to_owned(),
+            false => Vec::from_iter(types).join(" or "),
+        };
+        return Some(format!(
+            "the type of `{path}` has changed from {} to {}",
+            show(old_types),
+            show(new_types)
+        ));
+    }
+    let [old_required, new_required] = [old, new].map(|it| texts(it, "required"));
+    let field = new_required.symmetric_difference(&old_required).next()?;
+    Some(match new_required.contains(field) {
+        true => format!("`{path}/{field}` is now required"),
+        false => format!("`{path}/{field}` is no longer required"),
+    })
+}
+
+fn lost_member(old: &[&Value], new: &[&Value], path: &str) -> Option<String> {
+    let kept = children(new);
+    if let Some(field) = children(old).keys().find(|it| !kept.contains_key(*it)) {
+        return Some(format!("the field `{path}/{field}`"));
+    }
+    let [old, new] = [old, new].map(|it| &texts(it, "enum") | &texts(it, "const"));
+    // Without any, every text is allowed.
+    let value = old.difference(&new).next().filter(|_| !new.is_empty())?;
+    Some(format!("the value `{value}` of `{path}`"))
+}
+
+/// The first required field that `data` lacks, or the first that has another type.
+pub(super) fn misfit(schema: &Value, data: &Value) -> Option<String> {
+    misfit_at(schema, schema, data, "", 0)
+}
+
+fn misfit_at(
+    root: &Value,
+    schema: &Value,
+    data: &Value,
+    path: &str,
+    depth: usize,
+) -> Option<String> {
+    if depth > MAX_DEPTH {
+        return None;
+    }
+    let types = texts(&[schema], "type");
+    if !types.is_empty() && !types.iter().any(|it| has_type(data, it)) {
+        return Some(format!("`{path}` has the wrong type"));
+    }
+    let is_missing = |field: &&str| data.is_object() && data.get(field).is_none();
+    if let Some(field) = texts(&[schema], "required").into_iter().find(is_missing) {
+        return Some(format!("`{path}/{field}` is missing"));
+    }
+    let against = |other: &Value| misfit_at(root, other, data, path, depth + 2);
+    let members = |keyword: &str| schema[keyword].as_array();
+    let fits_none = |union: &Vec<Value>| union.iter().all(|it| against(it).is_some());
+    if ["anyOf", "oneOf"]
+        .into_iter()
+        .filter_map(members)
+        .any(fits_none)
+    {
+        return Some(format!("`{path}` fits none of its alternatives"));
+    }
+    let mut also = referred(root, schema)
+        .into_iter()
+        .chain(members("allOf").into_iter().flatten());
+    let within = |schema: &Value, data: &Value, name: &str| {
+        misfit_at(root, schema, data, &format!("{path}/{name}"), depth + 1)
+    };
+    also.find_map(against).or_else(|| match data {
+        Value::Object(fields) => {
+            (fields.iter()).find_map(|(name, it)| within(schema["properties"].get(name)?, it, name))
+        }
+        Value::Array(items) => {
+            let prefix = members("prefixItems").map_or(0, Vec::len);
+            (items.iter().enumerate().skip(prefix))
+                .find_map(|(index, it)| within(schema.get("items")?, it, &index.to_string()))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
+    })
+}
+
+fn has_type(data: &Value, name: &str) -> bool {
+    match data {
+        Value::Null => name == "null",
+        Value::Bool(_) => name == "boolean",
+        Value::Number(number) => name == "number" || (name == "integer" && !number.is_f64()),
+        Value::String(_) => name == "string",
+        Value::Array(_) => name == "array",
+        Value::Object(_) => name == "object",
+    }
+}
+
+fn referred<'a>(root: &'a Value, schema: &Value) -> Option<&'a Value> {
+    root.pointer(schema["$ref"].as_str()?.strip_prefix('#')?)
+}
+
+/// A schema, what it refers to, and the members of its unions.
+fn alternatives<'a>(root: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a Value> {
+    if depth > MAX_DEPTH {
+        return Vec::new();
+    }
+    let members = ["anyOf", "oneOf", "allOf"]
+        .into_iter()
+        .filter_map(|key| schema[key].as_array());
+    let inner = referred(root, schema).into_iter().chain(members.flatten());
+    // Several levels at once, or a recursive schema with many members would take for ever.
+    let inner = inner.flat_map(|it| alternatives(root, it, depth + 3));
+    std::iter::once(schema).chain(inner).collect()
+}
+
+/// The values of a keyword that holds a text or a list of them.
+fn texts<'a>(schemas: &[&'a Value], keyword: &str) -> BTreeSet<&'a str> {
+    let values = schemas.iter().flat_map(|schema| match &schema[keyword] {
+        Value::Array(items) => items.as_slice(),
+        one => std::slice::from_ref(one),
+    });
+    values.filter_map(Value::as_str).collect()
+}
+
+/// The schemas of properties by name, and that of an array's items as `*`.
+fn children<'a>(schemas: &[&'a Value]) -> BTreeMap<&'a str, &'a Value> {
+    let mut children = BTreeMap::new();
+    for schema in schemas.iter().rev() {
+        let properties = schema["properties"].as_object().into_iter().flatten();
+        children.extend(properties.map(|(name, it)| (name.as_str(), it)));
+        children.extend(schema.get("items").map(|items| ("*", items)));
+    }
+    children
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_required_and_types_count_however_deep_they_stand() {
+        let of = |item: Value| json!({"type": "object", "properties": {"a": {"type": "array", "items": item}}});
+        let object = |required: &[&str], kind: &str| json!({"type": "object", "required": required, "properties": {"b": {"type": kind}}});
+        let old = of(object(&["b"], "string"));
+        let mut referring = of(json!({"$ref": "#/$defs/x"}));
+        referring["$defs"] = json!({"x": object(&["b"], "string")});
+        let mut wider = old.clone();
+        wider["properties"]["optional"] = json!({"type": "string", "maxLength": 3});
+        for (new, expected) in [
+            (referring, None),
+            (wider, None),
+            (
+                of(object(&[], "string")),
+                Some("`/a/*/b` is no longer required"),
+            ),
+            (
+                of(object(&["b", "c"], "string")),
+                Some("`/a/*/c` is now required"),
+            ),
+            (
+                of(object(&["b"], "integer")),
+                Some("the type of `/a/*/b` has changed from string to integer"),
+            ),
+        ] {
+            assert_eq!(difference(&old, &new).as_deref(), expected, "{new}");
+        }
+        let tree =
+            json!({"type": "object", "properties": {"l": {"$ref": "#"}, "r": {"$ref": "#"}}});
+        assert_eq!(difference(&tree, &tree), None);
+    }
+
+    #[test]
+    fn data_must_have_the_required_fields_and_types_of_one_alternative() {
+        let schema = json!({"type": "object", "required": ["a"], "$defs": {"n": {"type": "number"}}, "properties": {
+            "a": {"type": "array", "items": {"anyOf": [
+                {"$ref": "#/$defs/n"},
+                {"type": "object", "required": ["b"], "properties": {"b": {"type": ["integer", "null"], "maximum": 1}}},
+            ]}},
+        }});
+        for (data, expected) in [
+            (
+                json!({"a": [1, 0.5, {"b": 7}, {"b": null}], "other": 1}),
+                None,
+            ),
+            (json!({}), Some("`/a` is missing")),
+            (json!({"a": "x"}), Some("`/a` has the wrong type")),
+            (
+                json!({"a": [1, {"b": 0.5}]}),
+                Some("`/a/1` fits none of its alternatives"),
+            ),
+        ] {
+            assert_eq!(misfit(&schema, &data).as_deref(), expected, "{data}");
+        }
+        assert_eq!(misfit(&json!({"allOf": [{"$ref": "#"}]}), &json!({})), None);
+    }
+}
