@@ -90,8 +90,9 @@ function visitObject(object, depth) {
     if (error instanceof NotJson) error.path = `/${key}${error.path}`;
     throw error;
   }
-  sealed.add(Object.freeze(copy));
-  return copy;
+  // The outermost object is rarely seen again, and an entry costs more than its copy.
+  if (depth > 1) sealed.add(copy);
+  return Object.freeze(copy);
 }
 
 /**

@@ -9,6 +9,8 @@ import { conform, validate } from "./schema.js";
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
 
 const EVENT_KEYS = ["type", "data"];
+/** For one event. A handler may have to run again for each. */
+export const MAX_ROWS_READ = 250;
 /** Ends a handler that reads a row which it has not been given. */
 const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run again");
 
@@ -19,6 +21,20 @@ const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run
  */
 function own(collection, name) {
   return collection !== undefined && Object.hasOwn(collection, name) ? collection[name] : undefined;
+}
+
+/**
+ * A handler may change what it has read.
+ * @param {any} row
+ * @returns {Record<string, unknown> | null}
+ */
+function copyOfRow(row) {
+  if (row === null) return null;
+  const copy = { ...row };
+  for (const column in copy) {
+    if (typeof copy[column] === "object" && copy[column] !== null) copy[column] = JSON.parse(JSON.stringify(copy[column]));
+  }
+  return copy;
 }
 
 export class Runner {
@@ -209,6 +225,7 @@ export class Runner {
   project(name, type, event, meta, known) {
     const view = this.module.views[name];
     const cache = new Map(known);
+    const read = new Set();
     /** @type {Record<string, any>[]} */
     const changes = [];
     /** @type {{needs: unknown} | undefined} */
@@ -221,7 +238,8 @@ export class Runner {
     const rows = {
       /** @param {unknown} key */
       get(key) {
-        if (cache.has(checked(key))) return JSON.parse(JSON.stringify(cache.get(key)));
+        read.add(checked(key));
+        if (cache.has(key)) return copyOfRow(cache.get(key));
         aborted ??= { needs: key };
         throw ROW_NEEDED;
       },
@@ -247,6 +265,7 @@ export class Runner {
     } catch (error) {
       if (!aborted) throw error;
     }
+    if (read.size > MAX_ROWS_READ) throw new ContractError(`it reads more than ${MAX_ROWS_READ} rows for one event`);
     // Also where the handler has caught the abort.
     return aborted ?? { changes };
   }

@@ -3,7 +3,6 @@
 //! An engine cannot call back. A handler that reads a row which it was not given ends, and runs again with it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use serde::Deserialize;
@@ -11,6 +10,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value as Json};
 
 use super::check_exact;
+use super::prefetch::Prefetch;
 use super::rows::{self, Layout};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::{
@@ -26,8 +26,8 @@ use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta};
 use crate::modules::revision::Revisions;
 use crate::replay::history::RecordedEvent;
 
-/// The rows that a handler may read for one event. It runs once for each.
-const MAX_ROWS_READ: usize = 250;
+/// Above the limit that `runtime/runner.js` enforces. It ends a handler that asks for other rows in each run.
+const MAX_ROWS_GIVEN: usize = 300;
 const MAX_ROWS_PREVIEWED: usize = 50;
 
 /// One view of one version of a module.
@@ -38,8 +38,8 @@ pub(in crate::modules) struct ViewCode {
     /// Without handlers.
     definition: ProjectionDefinition,
     layout: Layout,
-    /// By type and event: whether the handler has read the row with its aggregate's id. It then gets that at once.
-    reads_own_row: BTreeMap<(&'static str, &'static str), AtomicBool>,
+    /// By type and event.
+    prefetch: BTreeMap<(&'static str, &'static str), Prefetch>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -67,12 +67,8 @@ impl ViewCode {
         let reader = &manifest.reader;
         let (name, description) = (intern(&reader.name), intern(&reader.description));
         let handlers = reader.sources.iter().flat_map(|source| {
-            (source.events.iter()).map(|event| {
-                (
-                    (intern(&source.name), intern(event)),
-                    AtomicBool::new(false),
-                )
-            })
+            (source.events.iter())
+                .map(|event| ((intern(&source.name), intern(event)), Prefetch::default()))
         });
         Ok(Self {
             code: Arc::clone(code),
@@ -84,7 +80,7 @@ impl ViewCode {
                 vec![rows::table(manifest)],
             )?,
             layout: Layout::new(manifest),
-            reads_own_row: handlers.collect(),
+            prefetch: handlers.collect(),
         })
     }
 
@@ -119,46 +115,42 @@ impl ViewCode {
     ) -> Handled {
         let (view, kind) = (self.name(), meta.aggregate_type);
         let is_handler = |key: &(&str, &str)| event.is_some_and(|it| *key == (kind, it.r#type));
-        let reads_own_row = self
-            .reads_own_row
-            .iter()
-            .find_map(|(key, it)| is_handler(key).then_some(it));
-        let own_key = Json::from(meta.aggregate_id);
-        let mut needed = reads_own_row
-            .filter(|it| it.load(Ordering::Relaxed))
-            .map(|_| own_key.clone());
-        let (meta, mut known) = (ScriptMeta::from(meta), Vec::new());
+        let prefetch = (self.prefetch.iter()).find_map(|(key, it)| is_handler(key).then_some(it));
+        let mut read = |key: Json| {
+            let row = rows.get(view, self.layout.key(&key)?)?;
+            Ok((
+                key,
+                row.map_or(Ok(Json::Null), |row| self.layout.json(&row))?,
+            ))
+        };
+        let predicted = prefetch.map(|it| it.keys(meta.aggregate_id));
+        // Every row is asked for before the first error counts, so that those that are missing load together.
+        let known: Vec<_> = predicted.into_iter().flatten().map(&mut read).collect();
+        let mut known = known
+            .into_iter()
+            .collect::<Result<Vec<_>, HandlerError>>()?;
         let changes = loop {
-            if let Some(key) = needed.take() {
-                if known.len() >= MAX_ROWS_READ {
-                    let reason =
-                        format!("a handler reads more than {MAX_ROWS_READ} rows for one event");
-                    return Err(HandlerError::refused(reason));
-                }
-                let stored_key = self.layout.key(&key)?;
-                if let Some(flag) = reads_own_row.filter(|_| key == own_key) {
-                    flag.store(true, Ordering::Relaxed);
-                }
-                let row = rows.get(view, stored_key)?;
-                known.push((
-                    key,
-                    row.map_or(Ok(Json::Null), |row| self.layout.json(&row))?,
-                ));
-            }
             let request = Request::Project {
                 view,
                 r#type: kind,
                 event,
-                meta: &meta,
+                meta: &ScriptMeta::from(meta),
                 rows: &known,
             };
-            match request.send(&*self.code.script).map_err(refused)? {
-                Projected {
-                    needs: None,
-                    changes,
-                } => break changes,
-                Projected { needs, .. } => needed = needs,
+            let Projected { needs, changes } = request.send(&*self.code.script).map_err(refused)?;
+            let Some(key) = needs else {
+                break changes;
+            };
+            if known.len() >= MAX_ROWS_GIVEN {
+                return Err(HandlerError::refused(
+                    "a handler reads other rows each time that it runs",
+                ));
             }
+            let (key, row) = read(key)?;
+            if let Some(prefetch) = prefetch {
+                prefetch.learn(meta.aggregate_id, &key);
+            }
+            known.push((key, row));
         };
         changes.iter().try_for_each(|change| match change {
             Change::Put(fields) => rows.put(view, self.layout.row(fields)?),

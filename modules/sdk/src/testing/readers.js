@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
+import { MAX_ROWS_READ } from "../../runtime/runner.js";
 import { expectedEvents } from "./aggregate.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
@@ -11,8 +12,6 @@ import { expectedEvents } from "./aggregate.js";
 /** @typedef {import("../../types/testing.js").Recorded} Recorded */
 /** @typedef {{type: string, id: string, stored: Event | null, recorded: Recorded}} Entry No event stands for an erasure. */
 /** @typedef {{type: string, event: Event | null, meta: object, state: unknown}} Input What a handler gets. */
-
-const MAX_ROWS_READ = 250;
 
 /** @type {Record<string, (value: unknown) => boolean>} */
 const HOLDS = {

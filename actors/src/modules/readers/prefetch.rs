@@ -1,0 +1,66 @@
+//! Predicts the rows that a view's handler will read, because each row that it lacks costs another call.
+
+use parking_lot::Mutex;
+use serde_json::Value as Json;
+
+const MAX_PATTERNS: usize = 3;
+
+/// What one handler has read for earlier events. A wrong prediction changes no result.
+#[derive(Debug, Default)]
+pub(super) struct Prefetch(Mutex<Learned>);
+
+#[derive(Debug, Default)]
+struct Learned {
+    /// The texts before and after the aggregate's id in a key, oldest first.
+    patterns: Vec<(String, String)>,
+    /// The last key without that id, such as that of a total.
+    other: Option<Json>,
+}
+
+impl Prefetch {
+    /// The likely keys for an event of this aggregate.
+    pub(super) fn keys(&self, id: &str) -> Vec<Json> {
+        let Learned { patterns, other } = &*self.0.lock();
+        let around = |(before, after): &(String, String)| [before, id, after].concat().into();
+        patterns.iter().map(around).chain(other.clone()).collect()
+    }
+
+    /// Notes a key that was not predicted.
+    pub(super) fn learn(&self, id: &str, key: &Json) {
+        let mut learned = self.0.lock();
+        let Some((before, after)) = key.as_str().and_then(|key| key.rsplit_once(id)) else {
+            learned.other = Some(key.clone());
+            return;
+        };
+        if learned.patterns.len() == MAX_PATTERNS {
+            learned.patterns.remove(0);
+        }
+        learned.patterns.push((before.to_owned(), after.to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn keys_with_the_id_carry_over_to_other_aggregates_and_outlast_other_keys() {
+        let prefetch = Prefetch::default();
+        for key in [json!("a-1"), json!("EUR"), json!("share/a-1/x"), json!(7)] {
+            prefetch.learn("a-1", &key);
+        }
+        assert_eq!(
+            prefetch.keys("b"),
+            [json!("b"), json!("share/b/x"), json!(7)]
+        );
+        for key in ["1:b", "2:b"] {
+            prefetch.learn("b", &json!(key));
+        }
+        assert_eq!(
+            prefetch.keys("c"),
+            [json!("share/c/x"), json!("1:c"), json!("2:c"), json!(7)]
+        );
+    }
+}
