@@ -110,6 +110,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/lint-scripts
 	.ci/public-api
 	.ci/pekko
+	.ci/restate check
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
 	$(CARGO) clippy --release --no-default-features -- -D warnings
 	@# There are no examples. Asking for them gives the dependencies the features of the first clippy, so they are reused.
@@ -147,6 +148,7 @@ microbench: setup ## The criterion benches of the parts
 # The references beside Phalanx: each is started, measured and stopped, in turns.
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
 # Pekko needs PostgreSQL too, and: apt-get install maven default-jdk-headless
+# Restate takes part after: .ci/restate install
 .PHONY: compare
 compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others
 	@.ci/setup peers
@@ -154,5 +156,5 @@ compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis an
 	$(CARGO) build --profile $(PROFILE) --package phalanx
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \
-		--phalanx $(PHALANX) --pekko $(TARGET)/pekko \
+		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate \
 		--json $(TARGET)/compare.json $(COMPARE_ARGS)

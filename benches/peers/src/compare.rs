@@ -10,6 +10,7 @@ mod idle;
 mod measure;
 mod plot;
 mod process;
+mod restate;
 mod running;
 mod sagas;
 mod scenarios;
@@ -55,6 +56,9 @@ pub(crate) struct Args {
     /// Where `.ci/pekko` has built the Pekko contestant.
     #[arg(long, default_value = "target/pekko")]
     pekko: PathBuf,
+    /// Where `.ci/restate install` has put the Restate contestant.
+    #[arg(long, default_value = "target/restate")]
+    restate: PathBuf,
     /// Accounts.
     #[arg(long, default_value_t = 10_000)]
     aggregates: u64,

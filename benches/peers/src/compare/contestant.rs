@@ -4,7 +4,7 @@
 
 use super::Args;
 use super::process::find_program;
-use super::start::{ETCD, pekko_is_built, postgres_program};
+use super::start::{ETCD, pekko_is_built, postgres_program, restate_is_installed};
 
 /// What to install, for those who miss something.
 const INSTALL: &str = "install it with `apt-get install postgresql redis-server etcd-server`";
@@ -18,6 +18,7 @@ pub(super) enum Contestant {
     Wal,
     Postgres,
     Pekko,
+    Restate,
     Redis,
     Map,
     #[value(name = "phalanx-3")]
@@ -60,13 +61,14 @@ impl Group {
 }
 
 impl Contestant {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Phalanx,
         Self::PhalanxAccount,
         Self::RocksdbFloor,
         Self::Wal,
         Self::Postgres,
         Self::Pekko,
+        Self::Restate,
         Self::Redis,
         Self::Map,
         Self::Phalanx3,
@@ -85,6 +87,7 @@ impl Contestant {
             | Self::Wal
             | Self::Postgres
             | Self::Pekko
+            | Self::Restate
             | Self::Redis
             | Self::Map => Group::One,
         }
@@ -107,6 +110,7 @@ impl Contestant {
             Self::Wal => "wal",
             Self::Postgres => "postgres",
             Self::Pekko => "pekko",
+            Self::Restate => "restate",
             Self::Redis => "redis",
             Self::Map => "map",
             Self::Phalanx3 => "phalanx-3",
@@ -125,6 +129,7 @@ impl Contestant {
             Self::Wal => "axum + one log file, group commit",
             Self::Postgres => "axum + PostgreSQL, one transaction a command",
             Self::Pekko => "Apache Pekko HTTP, sharding and persistence (JDBC) over PostgreSQL",
+            Self::Restate => "Restate, with a virtual object of its TypeScript SDK in Node.js",
             Self::Redis => "Redis, appendfsync always, rule in Lua, driven without HTTP",
             Self::Map => "axum answering from a map, nothing stored",
             Self::Phalanx3 => "three nodes of this; orders with 100-byte events",
@@ -159,6 +164,10 @@ impl Contestant {
                 args.pekko.display()
             )),
             Self::Pekko | Self::Pekko3 => Self::Postgres.missing(args),
+            Self::Restate => (!restate_is_installed(&args.restate)).then(|| {
+                let place = args.restate.display();
+                format!("Restate is not installed in {place}: run `.ci/restate install`")
+            }),
             Self::Redis => unless(find_program("redis-server", &[]).is_some(), "Redis"),
             Self::Etcd3 => unless(find_program(ETCD, &[]).is_some(), "etcd"),
         }

@@ -1,6 +1,7 @@
 //! One measurement: the load generator as a child process, its report as a sample.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -9,7 +10,7 @@ use super::contestant::Contestant;
 use super::running::Running;
 use super::sagas::{self, Sagas};
 use super::variant::Variant;
-use super::{Args, CompareError};
+use super::{Args, CompareError, restate};
 
 /// What is asked of a contestant.
 #[derive(Debug, Clone, Copy)]
@@ -244,6 +245,24 @@ struct Latency {
 }
 
 impl Sample {
+    /// Sums up requests that a loop of this program has sent in `elapsed`.
+    pub(super) fn of(
+        mut latencies: Vec<Duration>,
+        elapsed: Duration,
+    ) -> Result<Self, CompareError> {
+        latencies.sort_unstable();
+        let percentile_us = |percent: usize| {
+            let latency = latencies.get(latencies.len() * percent / 100);
+            let latency = latency.map(|latency| 1e6 * latency.as_secs_f64());
+            latency.ok_or_else(|| CompareError::Measure("no request was sent".to_owned()))
+        };
+        Ok(Self {
+            per_second: latencies.len() as f64 / elapsed.as_secs_f64(),
+            p50_us: percentile_us(50)?,
+            p99_us: percentile_us(99)?,
+        })
+    }
+
     /// For the progress line.
     pub(super) fn describe(&self) -> String {
         format!(
@@ -264,6 +283,9 @@ pub(super) async fn prepare(
     running: &Running,
     load: Load<'_>,
 ) -> Result<(), CompareError> {
+    if running.contestant == Contestant::Restate {
+        return restate::prepare(running, load.aggregates).await;
+    }
     let mut load = Load {
         clients: 256,
         reads: 0.0,
@@ -310,6 +332,9 @@ pub(super) async fn measure(
     let commands = Box::pin(async {
         match load.sagas {
             Some(mode) => sagas::measure(running, mode, load).await,
+            None if running.contestant == Contestant::Restate => {
+                restate::measure(running, load).await
+            }
             None => generate(args, running, load).await,
         }
     });

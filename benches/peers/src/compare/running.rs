@@ -86,7 +86,8 @@ impl Running {
         self.is_ready().await.map_err(CompareError::Measure)
     }
 
-    fn check_alive(&mut self) -> Result<(), CompareError> {
+    /// An error when one of its processes has ended.
+    pub(super) fn check_alive(&mut self) -> Result<(), CompareError> {
         self.processes.iter_mut().try_for_each(Process::check_alive)
     }
 
@@ -121,6 +122,7 @@ impl Running {
                     .map_err(|error| format!("{address}: {error}"));
             }
             Contestant::Etcd3 => "/health",
+            Contestant::Restate => "/restate/health",
             _ => "/readyz",
         };
         // Peers without such a page answer 404, which will do.

@@ -61,8 +61,8 @@ pub(super) async fn measure(
 ) -> Result<Measured, CompareError> {
     let warmup = run(running, sagas, load, load.warmup_seconds.into()).await?;
     let began = Instant::now();
-    let mut latencies = run(running, sagas, load, load.seconds).await?;
-    let per_second = latencies.len() as f64 / began.elapsed().as_secs_f64();
+    let latencies = run(running, sagas, load, load.seconds).await?;
+    let elapsed = began.elapsed();
     for node in 0..running.addresses.len() {
         let [rejected] = running.client(node).counters([REJECTED_STEPS]).await?;
         if rejected > 0 {
@@ -70,19 +70,9 @@ pub(super) async fn measure(
             return Err(CompareError::Measure(why));
         }
     }
-    latencies.sort_unstable();
-    let percentile_us = |percent: usize| {
-        let latency = latencies.get(latencies.len() * percent / 100);
-        let latency = latency.map(|latency| 1e6 * latency.as_secs_f64());
-        latency.ok_or_else(|| CompareError::Measure("no saga was started".to_owned()))
-    };
     Ok(Measured {
-        sample: Sample {
-            per_second,
-            p50_us: percentile_us(50)?,
-            p99_us: percentile_us(99)?,
-        },
         requests: (warmup.len() + latencies.len()) as u64,
+        sample: Sample::of(latencies, elapsed)?,
     })
 }
 

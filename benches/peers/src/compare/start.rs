@@ -8,6 +8,7 @@ mod etcd;
 mod pekko;
 mod phalanx;
 mod postgres;
+mod restate;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -27,6 +28,7 @@ pub(super) use etcd::PROGRAM as ETCD;
 pub(super) use pekko::is_built as pekko_is_built;
 pub(super) use phalanx::data_dir;
 pub(super) use postgres::{program as postgres_program, streaming_standbys};
+pub(super) use restate::is_installed as restate_is_installed;
 
 /// How long a contestant may take until it is ready.
 pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
@@ -58,6 +60,7 @@ impl Variant {
             Contestant::Postgres3 => postgres::start(&path, 2, &mut running).await?,
             Contestant::Pekko => pekko::start(args, self, &path, 1, &mut running).await?,
             Contestant::Pekko3 => pekko::start(args, self, &path, 3, &mut running).await?,
+            Contestant::Restate => Box::pin(restate::start(args, &path, &mut running)).await?,
             Contestant::RocksdbFloor | Contestant::Wal | Contestant::Redis | Contestant::Map => {
                 let [address] = free_addresses()?;
                 running.addresses.push(address);

@@ -43,6 +43,16 @@ pub(super) struct Features {
     pub(super) postgres: bool,
     /// Transfers by saga replace the deposits.
     pub(super) sagas: Option<Sagas>,
+    /// The account and its views are those of a module.
+    pub(super) module: Option<ModuleState>,
+}
+
+/// How much each account of the module holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ModuleState {
+    Small,
+    /// About 12 kB of JSON.
+    Large,
 }
 
 impl Features {
@@ -59,6 +69,8 @@ impl Features {
             "views=postgres" => self.postgres = true,
             "sagas" => self.sagas = Some(Sagas::Unawaited),
             "sagas=awaited" => self.sagas = Some(Sagas::Awaited),
+            "module" => self.module = Some(ModuleState::Small),
+            "module=large" => self.module = Some(ModuleState::Large),
             _ => return false,
         }
         true
@@ -80,8 +92,8 @@ pub(super) enum VariantError {
     Contestant(String),
     #[error(
         "`{0}` is none of section.key=VALUE, VARIABLE=VALUE, binary=PATH, aggregates=COUNT, \
-         query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas and \
-         sagas=awaited"
+         query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
+         sagas=awaited, module and module=large"
     )]
     Change(String),
     #[error("`{0}` names a node that the contestant does not have")]

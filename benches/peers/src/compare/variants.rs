@@ -34,7 +34,7 @@ pub(super) struct Options {
     /// Each is a contestant, then any of `+section.key=VALUE` (a setting of Phalanx),
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
     /// to those nodes only. Phalanx also takes `+keys`, `+token`, `+backup`, `+reader`, `+production` (those four),
-    /// `+sagas`, `+sagas=awaited`, `+views=postgres` and `+query-nodes=COUNT`.
+    /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+views=postgres` and `+query-nodes=COUNT`.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
     /// Clients of the variants. Four or more counts are fitted to the Universal Scalability Law.

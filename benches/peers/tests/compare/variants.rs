@@ -53,3 +53,15 @@ fn sagas_and_the_production_set_up_are_measured() {
         assert!(rate > Some(0.0), "{json}");
     }
 }
+
+#[test]
+fn the_account_is_measured_as_a_module() {
+    let arguments = "--clients 4 phalanx+module+token phalanx+module=large";
+    let Some(json) = samples("modules", arguments) else {
+        return;
+    };
+    for at in 0..2 {
+        let rate = json["variants"][at]["turns"][0]["per_second"].as_f64();
+        assert!(rate > Some(0.0), "{json}");
+    }
+}

@@ -1,4 +1,4 @@
-//! One node of Phalanx or a cluster, with the token, backup and database that its variant asks for.
+//! One node of Phalanx or a cluster, with the token, backup, database and module that its variant asks for.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,13 @@ use rustix::process::Signal;
 use super::postgres;
 use crate::compare::process::{Process, free_addresses, output_of};
 use crate::compare::running::Running;
-use crate::compare::variant::Variant;
+use crate::compare::variant::{ModuleState, Variant};
 use crate::compare::{Args, CompareError};
+
+const ACCOUNT_MODULE: &str = include_str!("../../../../../modules/examples/account.js");
+/// Adds 200 objects of 60 bytes to the state of that module's `aggregate`.
+const LARGE_STATE: &str = "aggregate.initial.payees = Array.from({ length: 200 }, \
+    (_, id) => ({ id, name: `Payee number ${id}`, limit_cents: 100000 + id }));\n";
 
 /// Starts the nodes of a variant, and first what they need.
 pub(super) async fn start(
@@ -42,11 +47,41 @@ pub(super) async fn start(
         let others = (count + 1..=variant.nodes).collect();
         variant.set_default("node.roles", "command,gateway", others);
     }
-    if variant.nodes == 1 {
-        start_one(args, &variant, path, running)
-    } else {
-        start_cluster(args, &variant, path, running)
+    if variant.features.module.is_some() {
+        variant.set_default("modules.samples", "false", Vec::new());
     }
+    if variant.nodes == 1 {
+        start_one(args, &variant, path, running)?;
+    } else {
+        start_cluster(args, &variant, path, running)?;
+    }
+    match variant.features.module {
+        Some(state) => deploy_account(args, state, path, running).await,
+        None => Ok(()),
+    }
+}
+
+async fn deploy_account(
+    args: &Args,
+    state: ModuleState,
+    path: &Path,
+    running: &mut Running,
+) -> Result<(), CompareError> {
+    let file = path.join("account.js");
+    let source = match state {
+        ModuleState::Small => ACCOUNT_MODULE.to_owned(),
+        ModuleState::Large => format!("{ACCOUNT_MODULE}{LARGE_STATE}"),
+    };
+    std::fs::write(&file, source).map_err(CompareError::system("write a module"))?;
+    running.ready().await?;
+    let mut command = tokio::process::Command::new(&args.phalanx);
+    command.arg("deploy").arg(file);
+    command.env("PHALANX_URL", format!("http://{}", running.addresses[0]));
+    if let Some(token) = &running.token {
+        command.env("PHALANX_TOKEN", token);
+        command.env_remove("PHALANX_TOKEN_FILE");
+    }
+    output_of("phalanx deploy", &mut command).await.map(drop)
 }
 
 /// The data directory of the node at this place, counted from 0.

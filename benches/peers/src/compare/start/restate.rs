@@ -1,0 +1,73 @@
+//! One Restate server, and the Node.js process that holds the account of `benches/peers/restate`.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde::de::IgnoredAny;
+
+use super::START_WITHIN;
+use crate::compare::client::{Client, Request};
+use crate::compare::process::{Process, free_addresses};
+use crate::compare::running::Running;
+use crate::compare::{Args, CompareError};
+
+const SERVER: &str = "restate-server";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Whether `.ci/restate install` has finished in this directory.
+pub(in crate::compare) fn is_installed(directory: &Path) -> bool {
+    directory.join(SERVER).is_file()
+}
+
+/// Starts both, and registers the account with the server.
+pub(super) async fn start(
+    args: &Args,
+    path: &Path,
+    running: &mut Running,
+) -> Result<(), CompareError> {
+    let [object, ingress, admin, fabric]: [SocketAddr; 4] = free_addresses()?;
+    let mut node = Command::new("node");
+    node.arg(args.restate.join("account.js"))
+        .arg(object.port().to_string())
+        .env("NODE_ENV", "production")
+        .env("RESTATE_LOGGING", "WARN");
+    let process = Process::start("restate-object", &mut node, path, Signal::TERM)?;
+    running.processes.push(process);
+
+    // Its defaults sync before a reply, but listen on every interface and send telemetry.
+    let mut server = Command::new(args.restate.join(SERVER));
+    server
+        .args(["--listen-mode", "tcp", "--bind-ip", "127.0.0.1"])
+        .args(["--advertised-host", "127.0.0.1", "--log-filter", "warn"])
+        .args(["--bind-port", &fabric.port().to_string()])
+        .arg("--base-dir")
+        .arg(path.join("data"))
+        .env("RESTATE_INGRESS__BIND_ADDRESS", ingress.to_string())
+        .env("RESTATE_ADMIN__BIND_ADDRESS", admin.to_string())
+        .env("RESTATE_DISABLE_TELEMETRY", "true");
+    let process = Process::start(SERVER, &mut server, path, Signal::TERM)?;
+    running.processes.push(process);
+    running.addresses.push(ingress);
+
+    let deployment = format!(r#"{{"uri":"http://{object}"}}"#);
+    until_success(running, admin, Request::post("/deployments", &deployment)).await?;
+    until_success(running, ingress, Request::post("/account/probe/read", "")).await
+}
+
+async fn until_success(
+    running: &mut Running,
+    address: SocketAddr,
+    request: Request<'_>,
+) -> Result<(), CompareError> {
+    let give_up = Instant::now() + START_WITHIN;
+    loop {
+        running.check_alive()?;
+        match Client::new(address, None).json::<IgnoredAny>(request).await {
+            Err(_) if Instant::now() < give_up => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result.map(drop),
+        }
+    }
+}
