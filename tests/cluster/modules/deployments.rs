@@ -93,7 +93,12 @@ fn no_command_fails_during_deployments_under_load() {
     cluster.wait_spread(&opened);
     let accounts: Vec<String> = opened.into_iter().map(|(id, _)| id).collect();
 
-    let load = Load::start(4, &cluster.addresses(), &accounts);
+    let clients = harness::number_from_env("PHALANX_DEPLOY_CLIENTS", 4);
+    let load = Load::start(
+        i64::try_from(clients).unwrap(),
+        &cluster.addresses(),
+        &accounts,
+    );
     let changes = [
         "aggregate.description = 'The same.';",
         "aggregate.stateVersion = 2;",

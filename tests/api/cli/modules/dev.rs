@@ -79,11 +79,9 @@ fn a_save_is_served_and_a_refused_one_keeps_the_old_code() {
     assert_eq!(greeting(dev.address), "hello");
 
     let logging = greeter("(console.log('knock'), 'welcome')");
-    let saved_at = Instant::now();
     project.write("doors.js", &logging);
     dev.says("version 2 is active");
     assert_eq!(greeting(dev.address), "welcome");
-    harness::measured("from save to served", format!("{:?}", saved_at.elapsed()));
     dev.says("knock");
 
     project.write("doors.js", greeter("'hello' 'world'"));
@@ -166,4 +164,41 @@ fn imported_files_are_watched_and_client_types_follow() {
         types().contains("/commands/Wave").then_some(())
     });
     dev.stop();
+}
+
+#[test]
+#[ignore = "a measurement, for an optimised build on a quiet machine"]
+fn measure_the_time_from_a_save_to_its_first_reply() {
+    let Some(project) = Project::with_packages("the time of a save") else {
+        return;
+    };
+    let zod = "import * as z from 'zod';\n";
+    for (file, head, text) in [
+        ("plain.js", "", "String"),
+        ("zod.ts", zod, "z.string().parse"),
+    ] {
+        let save = |count: u32| {
+            project.write(
+                file,
+                format!("{head}{}", greeter(&format!("{text}('{count}')"))),
+            )
+        };
+        save(0);
+        let mut dev = Dev::start(&project, &format!("{file} --reset"));
+        dev.says("version 1 is active");
+        let mut times = Vec::new();
+        for count in 1..=11 {
+            let saved_at = Instant::now();
+            save(count);
+            dev.says(&format!("version {} is active", count + 1));
+            assert_eq!(greeting(dev.address), count.to_string());
+            times.push(saved_at.elapsed());
+        }
+        times.sort();
+        harness::measured(
+            &format!("{file}: median and slowest"),
+            format!("{:?}, {:?}", times[5], times[10]),
+        );
+        dev.stop();
+    }
 }
