@@ -32,10 +32,12 @@ impl Prefetch {
             learned.other = Some(key.clone());
             return;
         };
+        let pattern = (before.to_owned(), after.to_owned());
+        learned.patterns.retain(|known| *known != pattern);
         if learned.patterns.len() == MAX_PATTERNS {
             learned.patterns.remove(0);
         }
-        learned.patterns.push((before.to_owned(), after.to_owned()));
+        learned.patterns.push(pattern);
     }
 }
 
@@ -55,7 +57,7 @@ mod tests {
             prefetch.keys("b"),
             [json!("b"), json!("share/b/x"), json!(7)]
         );
-        for key in ["1:b", "2:b"] {
+        for key in ["1:b", "2:b", "2:b"] {
             prefetch.learn("b", &json!(key));
         }
         assert_eq!(

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value as Json};
@@ -106,12 +107,14 @@ impl ViewCode {
         self.definition.clone().with_handlers(handlers.collect())
     }
 
-    /// No event stands for the aggregate's erasure.
+    /// No event stands for the aggregate's erasure. `asked` keeps the keys that the handler has lacked, so that it does
+    /// not ask for each again whenever the writer has had to load a row.
     fn run(
         &self,
         event: Option<EventRef<'_>>,
         meta: &EventMeta<'_>,
         rows: &mut Rows<'_>,
+        asked: &mut Vec<Json>,
     ) -> Handled {
         let (view, kind) = (self.name(), meta.aggregate_type);
         let is_handler = |key: &(&str, &str)| event.is_some_and(|it| *key == (kind, it.r#type));
@@ -125,7 +128,8 @@ impl ViewCode {
         };
         let predicted = prefetch.map(|it| it.keys(meta.aggregate_id));
         // Every row is asked for before the first error counts, so that those that are missing load together.
-        let known: Vec<_> = predicted.into_iter().flatten().map(&mut read).collect();
+        let keys = predicted.into_iter().flatten().chain(asked.iter().cloned());
+        let known: Vec<_> = keys.map(&mut read).collect();
         let mut known = known
             .into_iter()
             .collect::<Result<Vec<_>, HandlerError>>()?;
@@ -146,12 +150,14 @@ impl ViewCode {
                     "a handler reads other rows each time that it runs",
                 ));
             }
-            let (key, row) = read(key)?;
-            if let Some(prefetch) = prefetch {
+            asked.push(key.clone());
+            known.push(read(key)?);
+        };
+        if let Some(prefetch) = prefetch {
+            for key in asked.drain(..) {
                 prefetch.learn(meta.aggregate_id, &key);
             }
-            known.push((key, row));
-        };
+        }
         changes.iter().try_for_each(|change| match change {
             Change::Put(fields) => rows.put(view, self.layout.row(fields)?),
             Change::Delete(key) => rows.delete(view, self.layout.key(key)?),
@@ -254,10 +260,7 @@ impl Handler for ViewHandler {
             let rest = std::iter::from_fn(|| events.next_if(|it| it.sequence_number == sequence));
             let part = |event: RecordedEvent| (intern(&event.event_type), event.data);
             let parts = std::iter::once(first).chain(rest).map(part).collect();
-            let body: Box<dyn Body> = Box::new(ViewEvent {
-                code: Arc::clone(code),
-                parts,
-            });
+            let body: Box<dyn Body> = Box::new(ViewEvent::new(Arc::clone(code), parts));
             out.push(DecodedEvent::new(shard, record, sequence, origin, Ok(body)));
         }
     }
@@ -273,12 +276,7 @@ impl Handler for ViewHandler {
             .reader
             .source(aggregate_type)?
             .handles_erasure;
-        is_handled.then(|| {
-            Box::new(ViewEvent {
-                code,
-                parts: Vec::new(),
-            }) as Box<dyn Body>
-        })
+        is_handled.then(|| Box::new(ViewEvent::new(code, Vec::new())) as Box<dyn Body>)
     }
 }
 
@@ -287,17 +285,28 @@ impl Handler for ViewHandler {
 struct ViewEvent {
     code: Arc<ViewCode>,
     parts: Vec<(&'static str, Box<RawValue>)>,
+    /// By part.
+    asked: Mutex<BTreeMap<usize, Vec<Json>>>,
+}
+
+impl ViewEvent {
+    fn new(code: Arc<ViewCode>, parts: Vec<(&'static str, Box<RawValue>)>) -> Self {
+        let asked = Mutex::default();
+        Self { code, parts, asked }
+    }
 }
 
 impl Body for ViewEvent {
     fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        let mut asked = self.asked.lock();
         if self.is_erasure() {
-            return self.code.run(None, meta, rows);
+            return self.code.run(None, meta, rows, asked.entry(0).or_default());
         }
-        self.parts.iter().try_for_each(|(name, data)| {
+        (self.parts.iter().enumerate()).try_for_each(|(part, (name, data))| {
             check_exact(data).map_err(refused)?;
+            let event = Some(EventRef::current(name, data));
             self.code
-                .run(Some(EventRef::current(name, data)), meta, rows)
+                .run(event, meta, rows, asked.entry(part).or_default())
         })
     }
 
