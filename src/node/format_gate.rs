@@ -25,8 +25,8 @@ pub(super) async fn watch(
     while journal.format_version() < newest {
         rounds.next().await;
         for peer in peers.peers() {
-            if peers.is_connected(peer) {
-                spoken.insert(peer, peers.protocol(peer));
+            if let Some(protocol) = peers.last_protocol(peer) {
+                spoken.insert(peer, protocol);
             }
         }
         // Until the members are known, a joining node has heard only of those in its configuration.

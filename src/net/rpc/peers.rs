@@ -27,6 +27,11 @@ pub trait Peers: Debug + Send + Sync + 'static {
         PROTOCOL_MAX
     }
 
+    /// The version that was last negotiated with a peer, even if that connection has ended, as far as it is known.
+    fn last_protocol(&self, peer: NodeId) -> Option<u32> {
+        self.is_connected(peer).then(|| self.protocol(peer))
+    }
+
     /// For how long a peer elects nobody else after it has heard from a leader, if it has said so.
     fn lease(&self, _peer: NodeId) -> Option<Duration> {
         None
@@ -111,6 +116,10 @@ impl Peers for Transport {
 
     fn protocol(&self, peer: NodeId) -> u32 {
         self.protocol_of(peer).unwrap_or(PROTOCOL_MAX)
+    }
+
+    fn last_protocol(&self, peer: NodeId) -> Option<u32> {
+        self.protocol_of(peer)
     }
 
     fn backlog(&self, peer: NodeId, lane: Lane) -> usize {
