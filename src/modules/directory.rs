@@ -110,10 +110,7 @@ impl Directory {
                 replace_synced(&path, text.as_bytes())?;
             }
         }
-        let head = Content {
-            revision: installed.index.revision,
-            text: installed.sha256.clone(),
-        };
+        let head = Content::new(installed.index.revision, installed.sha256.clone());
         replace_synced(&self.0.join(HEAD_FILE), &serde_json::to_vec(&head)?)?;
         for entry in fs::read_dir(&self.0)? {
             let entry = entry?;

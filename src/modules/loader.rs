@@ -174,15 +174,13 @@ impl Loader {
                 engines: Arc::clone(&self.engines),
                 program: Arc::clone(&program),
             };
-            let module = Arc::new(Module::new(Activation {
-                name: name.clone(),
-                lineage: entry.lineage.clone(),
-                revision: entry.revision,
-                manifest: serde_json::from_str(&manifest)?,
-                script: Arc::new(script),
-                view_versions: index.view_versions(),
-                is_development: self.is_development,
-            })?);
+            let manifest = serde_json::from_str(&manifest)?;
+            let mut activation =
+                Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
+            activation.lineage.clone_from(&entry.lineage);
+            activation.view_versions = index.view_versions();
+            activation.is_development = self.is_development;
+            let module = Arc::new(Module::new(activation)?);
             active.insert(name.clone(), Active { module, program });
         }
         Ok(Installed {

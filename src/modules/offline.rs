@@ -107,11 +107,8 @@ impl OfflineModules {
             .collect();
         let texts = texts
             .into_iter()
-            .map(|(stream, text)| (stream, Content { revision: 0, text }));
-        let head = Content {
-            revision: index.revision,
-            text: sha256.clone(),
-        };
+            .map(|(stream, text)| (stream, Content::new(0, text)));
+        let head = Content::new(index.revision, sha256.clone());
         texts
             .chain((index.revision > 0).then(|| (modules::head_stream(), head)))
             .collect()

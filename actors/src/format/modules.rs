@@ -150,10 +150,12 @@ pub fn first_record(
 
 /// The hidden type of these streams.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct ModuleLog;
 
 /// What one of them holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct Content {
     /// Of the head or a marker. 0 for a text.
     pub revision: u64,
@@ -161,8 +163,17 @@ pub struct Content {
     pub text: String,
 }
 
+impl Content {
+    /// Of these fields.
+    #[must_use]
+    pub fn new(revision: u64, text: String) -> Self {
+        Self { revision, text }
+    }
+}
+
 /// The command of [`ModuleLog`].
 #[derive(Debug, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub enum ModuleLogCommand {
     /// Fills an empty stream, or raises its revision. Otherwise it does nothing.
     Store {
@@ -175,6 +186,7 @@ pub enum ModuleLogCommand {
 
 /// The event of [`ModuleLog`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub enum ModuleLogEvent {
     /// The stream's new [`Content`].
     Stored {
@@ -188,6 +200,7 @@ pub enum ModuleLogEvent {
 /// The rejection of [`ModuleLog`].
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum ModuleLogRejection {
     /// There is nothing to store.
     #[error("the text is empty")]

@@ -22,6 +22,7 @@ use crate::runtime::types::{
 
 /// A version of a module, as a revision makes it active.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Activation {
     /// The module's name.
     pub name: String,
@@ -37,6 +38,27 @@ pub struct Activation {
     pub view_versions: BTreeMap<String, u32>,
     /// Whether no state of another version is trusted, and each command may be repeated.
     pub is_development: bool,
+}
+
+impl Activation {
+    /// Of version 1, with its views as declared, outside development.
+    #[must_use]
+    pub fn new(
+        name: String,
+        revision: u64,
+        manifest: Arc<Manifest>,
+        script: Arc<dyn Script>,
+    ) -> Self {
+        Self {
+            name,
+            lineage: vec![1],
+            revision,
+            manifest,
+            script,
+            view_versions: BTreeMap::new(),
+            is_development: false,
+        }
+    }
 }
 
 /// What the parts of a module share.
