@@ -41,7 +41,7 @@ function dateWithoutClock() {
   const noClock = unavailable("the current time", "use `context.now` or `meta.time`");
   /** @this {unknown} */
   Date.now = function now() {
-    // lodash calls its own reference to this function while it loads, which ends when the globals are frozen.
+    // lodash calls this function unbound while it loads. The globals are frozen once loading has ended.
     return this === undefined && !Object.isFrozen(globalThis) ? NaN : noClock();
   };
   const guarded = new Proxy(Date, {

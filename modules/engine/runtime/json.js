@@ -90,7 +90,7 @@ function visitObject(object, depth) {
     if (error instanceof NotJson) error.path = `/${key}${error.path}`;
     throw error;
   }
-  // The outermost object is rarely seen again, and an entry costs more than its copy.
+  // The outermost object is rarely seen again, and caching it costs more than copying it.
   if (depth > 1) sealed.add(copy);
   return Object.freeze(copy);
 }

@@ -107,8 +107,8 @@ impl ViewCode {
         self.definition.clone().with_handlers(handlers.collect())
     }
 
-    /// No event stands for the aggregate's erasure. `asked` keeps the keys that the handler has lacked, so that it does
-    /// not ask for each again whenever the writer has had to load a row.
+    /// `event` is `None` for the aggregate's erasure. `asked` holds the keys that the handler has requested so far,
+    /// so that a rerun after a row load gets them all at once.
     fn run(
         &self,
         event: Option<EventRef<'_>>,
@@ -127,7 +127,7 @@ impl ViewCode {
             ))
         };
         let predicted = prefetch.map(|it| it.keys(meta.aggregate_id));
-        // Every row is asked for before the first error counts, so that those that are missing load together.
+        // Request every row before returning an error, so that the missing ones load together.
         let keys = predicted.into_iter().flatten().chain(asked.iter().cloned());
         let known: Vec<_> = keys.map(&mut read).collect();
         let mut known = known
@@ -285,7 +285,7 @@ impl Handler for ViewHandler {
 struct ViewEvent {
     code: Arc<ViewCode>,
     parts: Vec<(&'static str, Box<RawValue>)>,
-    /// By part.
+    /// For each part, the keys that its handler has requested so far.
     asked: Mutex<BTreeMap<usize, Vec<Json>>>,
 }
 
