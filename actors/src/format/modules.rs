@@ -164,7 +164,7 @@ pub struct Content {
 }
 
 impl Content {
-    /// Of these fields.
+    /// Creates the content of a stream.
     #[must_use]
     pub fn new(revision: u64, text: String) -> Self {
         Self { revision, text }

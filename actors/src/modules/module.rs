@@ -41,7 +41,7 @@ pub struct Activation {
 }
 
 impl Activation {
-    /// Of version 1, with its views as declared, outside development.
+    /// Activates version 1, with the declared view versions and development mode off.
     #[must_use]
     pub fn new(
         name: String,
