@@ -65,6 +65,14 @@ impl<E> Upcast<E> {
             Self::Dropped(_) => Vec::new(),
         }
     }
+
+    pub(crate) fn map<T>(self, convert: impl Fn(E) -> T) -> Upcast<T> {
+        match self {
+            Self::One(event) => Upcast::One(convert(event)),
+            Self::Parts(events) => Upcast::Parts(events.into_iter().map(convert).collect()),
+            Self::Dropped(reason) => Upcast::Dropped(reason),
+        }
+    }
 }
 
 impl<E> From<E> for Upcast<E> {

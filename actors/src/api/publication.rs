@@ -16,7 +16,7 @@ use super::projection::EventMeta;
 use crate::format::record::{Record, RecordView};
 use crate::replay::fold::{self, LoadError, Replayed, guarded};
 use crate::replay::ports::{BoxFuture, Journal};
-use crate::replay::rules::Native;
+use crate::replay::rules::{DynState, Native};
 use crate::replay::states;
 
 /// A versioned set of public events, with the mappings from internal events.
@@ -225,6 +225,7 @@ impl<A: Aggregate, E> Mapping<E> for Typed<A, E> {
                 return Ok(cached);
             }
             let folded = states::before(&Native::<A>::new(), journal, shard, record).await?;
+            let folded: Replayed<A::State> = folded.map(DynState::into_inner);
             Ok(Some(Box::new(folded) as AnyState))
         })
     }

@@ -199,22 +199,10 @@ pub(crate) struct EncodedEvents {
 }
 
 impl EncodedEvents {
-    /// Encodes each event in the version that its type has today, and replaces it by what replay will read.
+    /// Encodes each event in the version that its type has today.
     ///
     /// # Errors
     /// The index of an event that survives no encoding, and why.
-    pub(crate) fn new<A: Aggregate>(
-        schema: &EventSchema<A::Event>,
-        events: &mut [A::Event],
-    ) -> Result<Self, (usize, CodecError)> {
-        let append = |event: &mut A::Event, out: &mut Vec<u8>| {
-            *event = schema.append(out, event)?;
-            Ok(())
-        };
-        Self::of(events, |event| schema.version_of(event), append)
-    }
-
-    /// The same for any encoding.
     pub(crate) fn of<E>(
         events: &mut [E],
         version_of: impl Fn(&E) -> u16,
@@ -281,7 +269,13 @@ impl Draft {
         events: &[A::Event],
         behind: RecordTrailer<'_>,
     ) -> Result<Self, CodecError> {
-        let events = EncodedEvents::new::<A>(schema, &mut events.to_vec());
+        let append =
+            |event: &mut A::Event, out: &mut Vec<u8>| Ok(schema.append(out, event).map(drop)?);
+        let events = EncodedEvents::of(
+            &mut events.to_vec(),
+            |event| schema.version_of(event),
+            append,
+        );
         Self::build(
             head,
             &events.map_err(|(_, error)| error)?,

@@ -11,7 +11,7 @@ use super::codec::CodecError;
 use super::payload::Encoding;
 use crate::api::aggregate::Aggregate;
 use crate::replay::fold::guarded;
-use crate::replay::rules::{Native, Rules};
+use crate::replay::rules::{DynState, Native, Rules};
 
 /// Bytes of state that a record may cost, on average.
 const BYTES_PER_RECORD: usize = 256;
@@ -34,10 +34,11 @@ impl StateHash {
     /// # Errors
     /// When the state cannot be represented.
     pub fn of<A: Aggregate>(state: &A::State) -> Result<Self, CodecError> {
-        Self::by(&Native::<A>::new(), state)
+        let version = Native::<A>::new().state_version();
+        Ok(Self::of_bytes(version, &encode(state, 0)?))
     }
 
-    pub(crate) fn by<R: Rules>(rules: &R, state: &R::State) -> Result<Self, CodecError> {
+    pub(crate) fn by(rules: &dyn Rules, state: &DynState) -> Result<Self, CodecError> {
         let bytes = rules.state_bytes(state, 0)?;
         Ok(Self::of_bytes(rules.state_version(), &bytes))
     }
@@ -81,7 +82,7 @@ impl Hasher {
     }
 
     /// The hash of a state that a record led to; `None` when it is not due, or cannot be taken.
-    pub(crate) fn next<R: Rules>(&mut self, rules: &R, state: &R::State) -> Option<StateHash> {
+    pub(crate) fn next(&mut self, rules: &dyn Rules, state: &DynState) -> Option<StateHash> {
         self.saved = self.saved.saturating_add(BYTES_PER_RECORD);
         if self.saved < self.last {
             return None;
@@ -97,7 +98,7 @@ impl Hasher {
 }
 
 /// The size of a state's encoding; 0 if it has none.
-pub(crate) fn encoded_len<R: Rules>(rules: &R, state: &R::State) -> usize {
+pub(crate) fn encoded_len(rules: &dyn Rules, state: &DynState) -> usize {
     guarded(|| Ok(rules.state_bytes(state, 0).map_or(0, |bytes| bytes.len()))).unwrap_or(0)
 }
 

@@ -10,16 +10,17 @@ use serde_json::value::RawValue;
 use super::effects::{self, Effect};
 use super::request::{Invalid, Keep, NewEvent, Request, ScriptContext, ScriptError};
 use super::rules::{Scripted, read_object};
-use super::state::{Cached, Event, State, next_token, present};
+use super::state::{Cached, State, next_token, present};
 use crate::api::aggregate::Context;
 use crate::api::effects::{EffectError, Guard, GuardError};
 use crate::api::request::{Answer, Failure, FailureKind};
+use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::StoredEffect;
 use crate::format::erasure::NOT_ERASABLE;
 use crate::format::variant::{self, Mismatch};
-use crate::replay::rules::Rules as _;
-use crate::runtime::types::decider::{Decider, Declared, Refused};
-use crate::runtime::types::{CommandSchemas, SchemaError, TypeRegistry, malformed};
+use crate::replay::rules::{DynEvent, DynState, Rules as _, unbox};
+use crate::runtime::types::decider::{Decider, Decision, Declared, Refused, typed_command};
+use crate::runtime::types::{CommandSchemas, SchemaError, malformed};
 
 /// From this size on, a state stays in its engine.
 const LARGE_STATE_BYTES: usize = 1024;
@@ -32,17 +33,11 @@ pub(crate) struct Command {
     value: Value,
 }
 
+/// What the engine has computed with the events of a [`Decision`].
 #[derive(Debug)]
-pub(crate) struct Decision {
-    events: Vec<Event>,
+struct Outcome {
     effects: Vec<StoredEffect>,
     next: Next,
-}
-
-impl AsMut<[Event]> for Decision {
-    fn as_mut(&mut self) -> &mut [Event] {
-        &mut self.events
-    }
 }
 
 /// The state after a decision's events.
@@ -190,8 +185,10 @@ impl Scripted {
                 .into_iter()
                 .map(|it| self.event(it))
                 .collect(),
-            effects: effects.map_err(|(_, error)| effects::failure(&error))?,
-            next: decided.state.map_or(Next::Cached(cached), Next::Json),
+            outcome: Box::new(Outcome {
+                effects: effects.map_err(|(_, error)| effects::failure(&error))?,
+                next: decided.state.map_or(Next::Cached(cached), Next::Json),
+            }),
         }))
     }
 
@@ -207,38 +204,29 @@ impl Scripted {
 }
 
 impl Decider for Scripted {
-    type Command = Command;
-    type Decision = Decision;
-
-    const IS_MODULE: bool = true;
-
-    fn resolve(&self, types: &TypeRegistry) -> Self {
-        types.scripted(self.name()).unwrap_or(self).clone()
-    }
-
-    fn is_outdated(&self, types: &TypeRegistry) -> bool {
-        let current = types.scripted(self.name());
-        current.is_some_and(|current| current.0.code.revision != self.0.code.revision)
+    fn revision(&self) -> Option<u64> {
+        Some(self.0.code.revision)
     }
 
     fn has_command(&self, name: &str) -> bool {
         self.manifest().command(name).is_some()
     }
 
-    fn parse_command(&self, name: &str, body: &[u8]) -> Result<Command, Failure> {
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
         let value = read_object(body).map_err(malformed)?;
         // The client's own text, because parsing and writing may change the last digit of a float.
         let body = serde_json::from_slice(&variant::as_utf8(body));
         let body =
             body.map_err(|error| Failure::new(FailureKind::MalformedBody, error.to_string()))?;
-        Ok(Command {
+        Ok(Box::new(Command {
             name: name.to_owned(),
             body,
             value,
-        })
+        }))
     }
 
-    fn check_command(&self, command: &Command) -> Result<(), Failure> {
+    fn check_command(&self, command: &AnyCommand) -> Result<(), Failure> {
+        let command: &Command = command.downcast_ref().expect("`parse_command` made it");
         self.check_here(command)?;
         if self.0.commands.is_checked_here(&command.name) {
             return Ok(());
@@ -256,28 +244,35 @@ impl Decider for Scripted {
 
     fn decide(
         &self,
-        state: &State,
-        command: Command,
+        state: &DynState,
+        command: AnyCommand,
         context: &Context<'_>,
     ) -> Result<Decision, Refused> {
-        let decided = self.try_decide(state, &command, context);
+        let decided = self.try_decide(state.get(), &typed_command(command)?, context);
         let decided = decided.unwrap_or_else(|failure| Err(Answer::Failed(failure)));
         decided.map_err(|answer| Refused::Answer(Box::new(answer)))
     }
 
-    fn apply(&self, state: &mut State, decision: Decision, _: &Context<'_>) -> Declared {
-        match decision.next {
+    fn apply(&self, state: &mut DynState, decision: Decision, _: &Context<'_>) -> Declared {
+        let Outcome { effects, next } = unbox(decision.outcome);
+        let state: &mut State = state.get_mut();
+        let events = decision.events.into_iter().map(DynEvent::into_inner);
+        match next {
             Next::Json(json) => state.replace(json.into()),
-            Next::Cached(cached) => state.advance(decision.events, cached),
+            Next::Cached(cached) => state.advance(events.collect(), cached),
         }
-        Ok(decision.effects)
+        Ok(effects)
     }
 
-    fn erase(&self, state: &State, context: &Context<'_>) -> Result<Declared, Cow<'static, str>> {
+    fn erase(
+        &self,
+        state: &DynState,
+        context: &Context<'_>,
+    ) -> Result<Declared, Cow<'static, str>> {
         if !self.manifest().is_erasable {
             return Err(NOT_ERASABLE.into());
         }
-        match self.call_erase(state, context) {
+        match self.call_erase(state.get(), context) {
             Ok(Erasure {
                 refusal: Some(refusal),
                 ..

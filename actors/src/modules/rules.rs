@@ -19,7 +19,7 @@ use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
 use crate::format::variant::{self, Mismatch};
 use crate::replay::builds::Maker;
 use crate::replay::fold::{LoadError, Replayed};
-use crate::replay::rules::{RuleError, Rules};
+use crate::replay::rules::{DynEvent, DynState, RuleError, Rules};
 
 /// Adapts one aggregate type of one version of a module.
 #[derive(Debug, Clone)]
@@ -88,11 +88,11 @@ impl Scripted {
         current.copied().unwrap_or_else(|| intern(event))
     }
 
-    pub(super) fn event(&self, event: NewEvent) -> Event {
-        Event {
+    pub(super) fn event(&self, event: NewEvent) -> DynEvent {
+        DynEvent::new(Event {
             name: self.static_name(&event.r#type),
             data: event.data.into(),
-        }
+        })
     }
 
     /// Passes data through a Standard Schema.
@@ -175,9 +175,6 @@ impl Scripted {
 }
 
 impl Rules for Scripted {
-    type State = State;
-    type Event = Event;
-
     fn name(&self) -> &'static str {
         self.0.name
     }
@@ -191,15 +188,15 @@ impl Rules for Scripted {
         }
     }
 
-    fn initial(&self) -> State {
-        State::new(self.0.code.version, Arc::clone(&self.0.initial))
+    fn initial(&self) -> DynState {
+        DynState::new(State::new(self.0.code.version, Arc::clone(&self.0.initial)))
     }
 
-    fn maker_of(&self, state: &State) -> Maker {
-        self.0.code.lineage.maker(state.made_by)
+    fn maker_of(&self, state: &DynState) -> Maker {
+        self.0.code.lineage.maker(state.get::<State>().made_by)
     }
 
-    fn fold(&self, state: &mut State, records: &[Record], until: u64) -> Result<(), LoadError> {
+    fn fold(&self, state: &mut DynState, records: &[Record], until: u64) -> Result<(), LoadError> {
         let mut events = Vec::with_capacity(records.len());
         for record in records {
             let error = match self.read_record(record, until, &mut events) {
@@ -210,33 +207,39 @@ impl Rules for Scripted {
             return Err(error.into_load_error(|_| record.first_sequence));
         }
         let first = records.first().map_or(0, |record| record.first_sequence);
-        let folded = self.advance(state, &events, false);
+        let folded = self.advance(state.get_mut(), &events, false);
         folded.map_err(|error| error.into_load_error(|step| first + step as u64))
     }
 
-    fn evolve(&self, state: &mut State, events: &[Event]) -> Result<(), RuleError> {
-        let events: Vec<_> = events.iter().map(Event::as_ref).collect();
-        self.advance(state, &events, false).map_err(RuleError::new)
+    fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError> {
+        let events: Vec<_> = events.iter().map(|it| Event::as_ref(it.get())).collect();
+        self.advance(state.get_mut(), &events, false)
+            .map_err(RuleError::new)
     }
 
-    fn evolve_reconsidered(&self, state: &mut State, events: &[Event]) -> Result<(), RuleError> {
-        let events: Vec<_> = events.iter().map(Event::as_ref).collect();
-        self.advance(state, &events, true).map_err(RuleError::new)
+    fn evolve_reconsidered(
+        &self,
+        state: &mut DynState,
+        events: &[DynEvent],
+    ) -> Result<(), RuleError> {
+        let events: Vec<_> = events.iter().map(|it| Event::as_ref(it.get())).collect();
+        self.advance(state.get_mut(), &events, true)
+            .map_err(RuleError::new)
     }
 
-    fn state_json(&self, state: &State) -> Result<Box<RawValue>, RuleError> {
+    fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {
         Ok(RawValue::to_owned(
-            &*self.json(state).map_err(RuleError::new)?,
+            &*self.json(state.get()).map_err(RuleError::new)?,
         ))
     }
 
-    fn state_value(&self, state: &State) -> Result<Value, RuleError> {
-        let json = self.json(state).map_err(RuleError::new)?;
+    fn state_value(&self, state: &DynState) -> Result<Value, RuleError> {
+        let json = self.json(state.get()).map_err(RuleError::new)?;
         serde_json::from_str(json.get()).map_err(RuleError::new)
     }
 
     /// The keys are sorted, because their order is no part of a state.
-    fn state_bytes(&self, state: &State, capacity: usize) -> Result<Vec<u8>, CodecError> {
+    fn state_bytes(&self, state: &DynState, capacity: usize) -> Result<Vec<u8>, CodecError> {
         let mut value = self.state_value(state).map_err(CodecError::encoding)?;
         value.sort_all_objects();
         let mut bytes = Vec::with_capacity(capacity);
@@ -244,35 +247,24 @@ impl Rules for Scripted {
         Ok(bytes)
     }
 
-    fn has_same_entries(&self, one: &State, other: &State) -> bool {
+    fn has_same_entries(&self, one: &DynState, other: &DynState) -> bool {
         matches!((self.state_value(one), self.state_value(other)), (Ok(one), Ok(other)) if one == other)
     }
 
-    fn append_snapshot(
-        &self,
-        out: &mut Vec<u8>,
-        snapshot: &Replayed<&State>,
-    ) -> Result<(), CodecError> {
-        let json = self.json(snapshot.state).map_err(CodecError::encoding)?;
-        let stored = Replayed {
-            sequence: snapshot.sequence,
-            position: snapshot.position,
-            last_time_us: snapshot.last_time_us,
-            state: (self.0.code.version, json.get()),
-        };
+    fn append_snapshot(&self, out: &mut Vec<u8>, snapshot: &Replayed) -> Result<(), CodecError> {
+        let json = self
+            .json(snapshot.state.get())
+            .map_err(CodecError::encoding)?;
+        let stored = snapshot.with_state((self.0.code.version, json.get()));
         codec::append(out, &stored)
     }
 
-    fn read_snapshot(&self, content: &[u8]) -> Result<Replayed<State>, CodecError> {
+    fn read_snapshot(&self, content: &[u8]) -> Result<Replayed, CodecError> {
         let stored: Replayed<(u64, String)> = codec::from_bytes(content)?;
+        let place = stored.with_state(());
         let (made_by, json) = stored.state;
         let json = RawValue::from_string(json).map_err(CodecError::decoding)?;
-        Ok(Replayed {
-            sequence: stored.sequence,
-            position: stored.position,
-            last_time_us: stored.last_time_us,
-            state: State::new(made_by, json.into()),
-        })
+        Ok(place.with_state(DynState::new(State::new(made_by, json.into()))))
     }
 
     fn event_names(&self) -> &[&'static str] {
@@ -283,15 +275,15 @@ impl Rules for Scripted {
         self.manifest().event(name).map_or(1, |event| event.version)
     }
 
-    fn event_name(&self, event: &Event) -> Option<&'static str> {
-        Some(event.name)
+    fn event_name(&self, event: &DynEvent) -> Option<&'static str> {
+        Some(event.get::<Event>().name)
     }
 
-    fn event_data(&self, event: &Event, _: &str) -> Result<Box<RawValue>, RuleError> {
-        Ok(RawValue::to_owned(&event.data))
+    fn event_data(&self, event: &DynEvent, _: &str) -> Result<Box<RawValue>, RuleError> {
+        Ok(RawValue::to_owned(&event.get::<Event>().data))
     }
 
-    fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<Event, Failure> {
+    fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<DynEvent, Failure> {
         let malformed = |mismatch: Mismatch| Failure {
             pointer: Some(format!("{pointer}{}", mismatch.pointer)),
             ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
@@ -301,18 +293,19 @@ impl Rules for Scripted {
         // Also without a Standard Schema, so that the data is written as JavaScript writes it.
         let Checked { invalid, data } = self.check("events", name, data)?;
         match (invalid, data) {
-            (None, Some(data)) => Ok(Event {
+            (None, Some(data)) => Ok(DynEvent::new(Event {
                 name: self.static_name(name),
                 data: data.into(),
-            }),
+            })),
             (Some(invalid), _) => Err(malformed(invalid.into())),
             (None, None) => Err(Failure::module_failed("the event's schema gives no data")),
         }
     }
 
-    fn encode(&self, events: &mut [Event]) -> Result<EncodedEvents, (usize, CodecError)> {
+    fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)> {
         let revision = self.0.code.revision;
-        let append = |event: &mut Event, out: &mut Vec<u8>| {
+        let append = |event: &mut DynEvent, out: &mut Vec<u8>| {
+            let event: &Event = event.get();
             ModuleEvent {
                 revision,
                 name: event.name,
@@ -320,14 +313,18 @@ impl Rules for Scripted {
             }
             .append(out)
         };
-        EncodedEvents::of(events, |event| self.event_version(event.name), append)
+        EncodedEvents::of(
+            events,
+            |event| self.event_version(event.get::<Event>().name),
+            append,
+        )
     }
 
-    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<Event>, CodecError> {
+    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<DynEvent>, CodecError> {
         let (event, declared) = self.read(stored).map_err(CodecError::decoding)?;
         if event.version.is_none() && !declared.is_retired {
             let (name, data) = (self.static_name(event.r#type), event.data.to_owned().into());
-            return Ok(Upcast::One(Event { name, data }));
+            return Ok(Upcast::One(DynEvent::new(Event { name, data })));
         }
         let upcasted = Request::Upcast {
             r#type: self.0.name,
@@ -336,7 +333,7 @@ impl Rules for Scripted {
         .send(&*self.0.code.script);
         let Upcasted { events } = upcasted.map_err(CodecError::decoding)?;
         let events: Vec<_> = events.into_iter().map(|it| self.event(it)).collect();
-        Ok(match <[Event; 1]>::try_from(events) {
+        Ok(match <[DynEvent; 1]>::try_from(events) {
             Ok([event]) => Upcast::One(event),
             Err(none) if none.is_empty() => Upcast::Dropped("its `replace` returns no event"),
             Err(parts) => Upcast::Parts(parts),

@@ -13,7 +13,7 @@ use std::vec::IntoIter;
 use super::fold::{self, Bound, CHUNK, LoadError, Replayed};
 use super::history::Compared;
 use super::ports::{self, Journal};
-use super::rules::{RuleError, Rules};
+use super::rules::{DynEvent, DynState, RuleError, Rules};
 use crate::api::evolution::Upcast;
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::api::request::{EventView, Failure, FailureKind, StateView};
@@ -28,20 +28,19 @@ pub(crate) use self::request::{parse, parse_event, parse_variant};
 pub const MAX_EVENTS_BETWEEN: usize = 1000;
 
 /// An event that did not happen.
-#[derive(Debug, Clone)]
-pub(crate) struct Inserted<E> {
+pub(crate) struct Inserted {
     /// Behind this many recorded events.
     pub(crate) after_sequence: u64,
-    pub(crate) event: E,
+    pub(crate) event: DynEvent,
     /// Its place in the request.
     pub(crate) place: usize,
 }
 
 /// A history with insertions, folded beside the recorded one.
-pub(crate) struct Line<R: Rules> {
-    rules: R,
-    pub(crate) state: R::State,
-    waiting: Peekable<IntoIter<Inserted<R::Event>>>,
+pub(crate) struct Line<'a> {
+    rules: &'a dyn Rules,
+    pub(crate) state: DynState,
+    waiting: Peekable<IntoIter<Inserted>>,
     added: u64,
 }
 
@@ -53,14 +52,14 @@ pub(crate) struct Broken {
     reason: String,
 }
 
-impl<R: Rules> Line<R> {
+impl<'a> Line<'a> {
     /// A line that leaves the recorded one after `sequence` events in this state, before the first of
     /// the insertions. Those at one place stay in their order.
     pub(crate) fn new(
-        rules: R,
-        state: R::State,
+        rules: &'a dyn Rules,
+        state: DynState,
         sequence: u64,
-        mut inserted: Vec<Inserted<R::Event>>,
+        mut inserted: Vec<Inserted>,
     ) -> Result<Self, Broken> {
         inserted.sort_by_key(|insertion| insertion.after_sequence);
         let mut line = Self {
@@ -74,7 +73,7 @@ impl<R: Rules> Line<R> {
     }
 
     /// Folds what is recorded at a place, derived again, and what was inserted behind it.
-    pub(crate) fn step(&mut self, sequence: u64, recorded: &[R::Event]) -> Result<(), Broken> {
+    pub(crate) fn step(&mut self, sequence: u64, recorded: &[DynEvent]) -> Result<(), Broken> {
         fold::guarded(|| Ok(self.rules.evolve_reconsidered(&mut self.state, recorded)?)).map_err(
             |reason| Broken {
                 at: Err(sequence),
@@ -99,7 +98,7 @@ impl<R: Rules> Line<R> {
     }
 
     /// An insertion that no recorded event came before.
-    pub(crate) fn left_over(&mut self) -> Option<&Inserted<R::Event>> {
+    pub(crate) fn left_over(&mut self) -> Option<&Inserted> {
         self.waiting.peek()
     }
 }
@@ -123,12 +122,12 @@ impl From<Broken> for Failure {
 
 /// The state as it is, and as it would be with these events; `None` when nothing has happened to the
 /// aggregate.
-pub(crate) async fn what_if<R: Rules>(
-    rules: &R,
+pub(crate) async fn what_if(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    inserted: Vec<Inserted<R::Event>>,
+    inserted: Vec<Inserted>,
 ) -> Result<Option<Compared>, Failure> {
     let first = inserted.iter().map(|insertion| insertion.after_sequence);
     let bound = Bound {
@@ -137,12 +136,7 @@ pub(crate) async fn what_if<R: Rules>(
     };
     let loaded = fold::replay(rules, journal, shard, stream, bound).await;
     let (mut actual, _) = loaded.map_err(|error| error.into_failure(stream))?;
-    let mut line = Line::new(
-        rules.clone(),
-        actual.state.clone(),
-        actual.sequence,
-        inserted,
-    )?;
+    let mut line = Line::new(rules, actual.state.clone(), actual.sequence, inserted)?;
     walk(
         rules,
         journal,
@@ -187,8 +181,8 @@ pub(crate) async fn what_if<R: Rules>(
 
 /// The states after `from` and after `to` events, or the newest where the history ends before; `None`
 /// when nothing has happened to the aggregate.
-pub(crate) async fn between<R: Rules>(
-    rules: &R,
+pub(crate) async fn between(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
@@ -210,7 +204,7 @@ pub(crate) async fn between<R: Rules>(
     // Upcasters may drop events, so one stretch need not fill the list.
     while folded.sequence == reached && reached < to && events.len() < MAX_EVENTS_BETWEEN {
         reached = to.min(reached.saturating_add(MAX_EVENTS_BETWEEN as u64));
-        let name = |sequence_number, recorded: &[R::Event]| {
+        let name = |sequence_number, recorded: &[DynEvent]| {
             if events.len() < MAX_EVENTS_BETWEEN {
                 events.extend(recorded.iter().map(|event| EventView {
                     event_type: rules.event_name(event).unwrap_or_default().into(),
@@ -241,14 +235,14 @@ pub(crate) async fn between<R: Rules>(
 
 /// Folds on from `folded` to `until` events, and shows what is at each place to `see` before: one
 /// event, unless upcasters made several of it or none.
-async fn walk<R: Rules>(
-    rules: &R,
+async fn walk(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    folded: &mut Replayed<R::State>,
+    folded: &mut Replayed,
     until: u64,
-    mut see: impl FnMut(u64, &[R::Event]) -> Result<(), Failure>,
+    mut see: impl FnMut(u64, &[DynEvent]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     while folded.sequence < until {
         let records = journal
@@ -284,15 +278,11 @@ async fn walk<R: Rules>(
 }
 
 /// What is recorded at a sequence number.
-type Place<R> = (u64, Upcast<<R as Rules>::Event>);
+type Place = (u64, Upcast<DynEvent>);
 
 /// The events of a record that are not folded yet, with their sequence numbers. The fold may stand
 /// within the record.
-fn rest_of<R: Rules>(
-    rules: &R,
-    record: &Record,
-    folded: &Replayed<R::State>,
-) -> Result<Vec<Place<R>>, LoadError> {
+fn rest_of(rules: &dyn Rules, record: &Record, folded: &Replayed) -> Result<Vec<Place>, LoadError> {
     fold::check_not_erased(record)?;
     let broken = |reason: String| LoadError::Fold {
         sequence: record.first_sequence,
@@ -310,11 +300,11 @@ fn rest_of<R: Rules>(
     Ok(numbered.filter(|(at, _)| *at >= expected).collect())
 }
 
-fn view<R: Rules>(
-    rules: &R,
+fn view(
+    rules: &dyn Rules,
     shard: ShardId,
     stream: &StreamName,
-    folded: &Replayed<R::State>,
+    folded: &Replayed,
 ) -> Result<StateView, Failure> {
     let sequence = folded.sequence;
     let state = rules

@@ -5,7 +5,6 @@
 mod typed;
 
 use std::any::Any;
-use std::borrow::{Borrow, BorrowMut};
 use std::cmp::Ordering;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -15,7 +14,7 @@ use serde_json::value::RawValue;
 pub use self::typed::{Folded, decode_events, load};
 use super::metrics::REPLAYED_EVENTS_TOTAL;
 use super::ports::{self, Journal, JournalError};
-use super::rules::Rules;
+use super::rules::{DynState, Rules};
 use super::{builds, snapshots};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind};
@@ -92,7 +91,7 @@ pub(crate) fn check_not_erased(record: &Record) -> Result<(), LoadError> {
 
 /// A state and how far it was folded. Serialized, it is the content of a snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Replayed<S> {
+pub(crate) struct Replayed<S = DynState> {
     /// Number of events folded.
     pub(crate) sequence: u64,
     /// Position number of the last one; 0 before the first.
@@ -113,25 +112,32 @@ impl<S> Replayed<S> {
         }
     }
 
-    /// The stored form. Fails for a state that would not be read back as it is.
-    pub(crate) fn to_snapshot<R: Rules>(&self, rules: &R) -> Result<Vec<u8>, CodecError>
-    where
-        S: Borrow<R::State>,
-    {
-        let snapshot = Replayed {
+    /// Another state at the same place.
+    pub(crate) fn with_state<T>(&self, state: T) -> Replayed<T> {
+        Replayed {
             sequence: self.sequence,
             position: self.position,
             last_time_us: self.last_time_us,
-            state: self.state.borrow(),
-        };
-        let append = |out: &mut Vec<u8>| rules.append_snapshot(out, &snapshot);
+            state,
+        }
+    }
+
+    pub(crate) fn map<T>(self, convert: impl FnOnce(S) -> T) -> Replayed<T> {
+        self.with_state(()).with_state(convert(self.state))
+    }
+}
+
+impl Replayed {
+    /// The stored form. Fails for a state that would not be read back as it is.
+    pub(crate) fn to_snapshot(&self, rules: &dyn Rules) -> Result<Vec<u8>, CodecError> {
+        let append = |out: &mut Vec<u8>| rules.append_snapshot(out, self);
         let mut sealed = codec::draft(ValueType::Snapshot, rules.state_version(), 64, append)?;
         codec::finish(&mut sealed);
         Ok(sealed)
     }
 
     /// `None` when the snapshot is damaged, of another version or shape, or the domain's code fails on it.
-    pub(crate) fn from_snapshot(rules: &impl Rules<State = S>, bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_snapshot(rules: &dyn Rules, bytes: &[u8]) -> Option<Self> {
         let (envelope, _) = builds::split(bytes);
         let (version, content) = codec::open(ValueType::Snapshot, envelope).ok()?;
         if version != rules.state_version() {
@@ -142,21 +148,18 @@ impl<S> Replayed<S> {
 
     /// Folds records that begin where the last one ended, up to `until` events in all. After an error the state
     /// is unusable.
-    pub(crate) fn fold<R: Rules>(
+    pub(crate) fn fold(
         &mut self,
-        rules: &R,
+        rules: &dyn Rules,
         records: &[Record],
         until: u64,
-    ) -> Result<(), LoadError>
-    where
-        S: BorrowMut<R::State>,
-    {
+    ) -> Result<(), LoadError> {
         let mut reached = self.sequence;
         for record in records {
             check_follows(record, reached)?;
             reached += u64::from(record.event_count);
         }
-        rules.fold(self.state.borrow_mut(), records, until)?;
+        rules.fold(&mut self.state, records, until)?;
         for record in records {
             let count = u64::from(record.event_count).min(until.saturating_sub(self.sequence));
             if count > 0 {
@@ -203,13 +206,13 @@ impl Bound {
 
 /// Loads a stream's state at a bound, from the last snapshot that is not beyond it; also gives the
 /// sequence number of that snapshot.
-pub(crate) async fn replay<R: Rules>(
-    rules: &R,
+pub(crate) async fn replay(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
     bound: Bound,
-) -> Result<(Replayed<R::State>, u64), LoadError> {
+) -> Result<(Replayed, u64), LoadError> {
     let start = snapshots::nearest(rules, journal, shard, stream, bound).await?;
     if let Some(start) = start {
         let at = start.sequence;
@@ -233,14 +236,14 @@ pub(crate) async fn replay<R: Rules>(
     Ok((folded, 0))
 }
 
-async fn resume<R: Rules>(
-    rules: &R,
+async fn resume(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    mut start: Replayed<R::State>,
+    mut start: Replayed,
     bound: Bound,
-) -> Result<Option<Replayed<R::State>>, LoadError> {
+) -> Result<Option<Replayed>, LoadError> {
     let at = start.sequence;
     let covering = journal.fetch_stream(shard, stream, at, 1).await?;
     covering.iter().try_for_each(check_not_erased)?;
@@ -254,12 +257,12 @@ async fn resume<R: Rules>(
 }
 
 /// Folds what the journal has beyond `folded`, up to `bound`.
-async fn fold_from_journal<R: Rules>(
-    rules: &R,
+async fn fold_from_journal(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
-    folded: &mut Replayed<R::State>,
+    folded: &mut Replayed,
     bound: Bound,
 ) -> Result<(), LoadError> {
     loop {

@@ -1,8 +1,10 @@
 //! Turns events from another store into records, and folds them as a check.
 
+use std::sync::Arc;
+
 use serde_json::value::RawValue;
 
-use super::rules::Rules;
+use super::rules::{DynEvent, DynState, Rules};
 use super::{compare, fold};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Failure, FailureKind};
@@ -61,15 +63,15 @@ pub trait StreamImport {
     }
 }
 
-pub(crate) struct Importing<R: Rules> {
-    rules: R,
-    state: R::State,
+pub(crate) struct Importing {
+    rules: Arc<dyn Rules>,
+    state: DynState,
     sequence: u64,
     hasher: Hasher,
 }
 
-impl<R: Rules> Importing<R> {
-    pub(crate) fn new(rules: R) -> Self {
+impl Importing {
+    pub(crate) fn new(rules: Arc<dyn Rules>) -> Self {
         Self {
             state: rules.initial(),
             rules,
@@ -79,7 +81,7 @@ impl<R: Rules> Importing<R> {
     }
 }
 
-impl<R: Rules> StreamImport for Importing<R> {
+impl StreamImport for Importing {
     fn append(&mut self, foreign: &ForeignEvent<'_>) -> Result<Draft, Failure> {
         self.append_correlated(foreign, None)
     }
@@ -89,14 +91,14 @@ impl<R: Rules> StreamImport for Importing<R> {
         foreign: &ForeignEvent<'_>,
         correlation_id: Option<&str>,
     ) -> Result<Draft, Failure> {
-        let mut events = [parse(&self.rules, foreign)?];
+        let mut events = [parse(&*self.rules, foreign)?];
         self.sequence += 1;
         let draft = fold::guarded(|| {
             self.rules.evolve(&mut self.state, &events)?;
             let trailer = RecordTrailer {
                 circumstances: foreign.metadata,
                 request_id: None,
-                state: self.hasher.next(&self.rules, &self.state),
+                state: self.hasher.next(&*self.rules, &self.state),
             };
             let created = flag_if(self.sequence == 1, FLAG_CREATED);
             let mut head = RecordHead {
@@ -147,7 +149,7 @@ fn correlated(foreign: &ForeignEvent<'_>, correlation_id: &str) -> Section {
     }
 }
 
-fn parse<R: Rules>(rules: &R, foreign: &ForeignEvent<'_>) -> Result<R::Event, Failure> {
+fn parse(rules: &dyn Rules, foreign: &ForeignEvent<'_>) -> Result<DynEvent, Failure> {
     let name = foreign.event_type;
     let names = rules.event_names();
     let malformed = |detail: String| Failure::new(FailureKind::MalformedBody, detail);

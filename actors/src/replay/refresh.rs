@@ -5,6 +5,7 @@
 //! nothing is saved after a state that differs from the hash which the leader recorded.
 
 use std::fmt::{self, Debug};
+use std::sync::Arc;
 
 use super::fold::{CHUNK, LoadError, Replayed, check_not_erased, guarded};
 use super::metrics::REFRESHED_EVENTS_TOTAL;
@@ -87,12 +88,12 @@ impl Target {
     }
 }
 
-pub(crate) struct Refresh<R: Rules> {
-    rules: R,
+pub(crate) struct Refresh {
+    rules: Arc<dyn Rules>,
     target: Target,
     /// While the last usable past snapshot is searched: it is not behind this sequence number.
     search: Option<u64>,
-    folded: Replayed<R::State>,
+    folded: Replayed,
     /// Sequence number of the newest snapshot; 0 without a usable one.
     newest: u64,
     /// Sequence number from which the next past snapshot is due.
@@ -101,7 +102,7 @@ pub(crate) struct Refresh<R: Rules> {
     compares_hashes: bool,
 }
 
-impl<R: Rules> Debug for Refresh<R> {
+impl Debug for Refresh {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Refresh")
             .field("target", &self.target)
@@ -110,7 +111,7 @@ impl<R: Rules> Debug for Refresh<R> {
     }
 }
 
-impl<R: Rules> SnapshotRefresh for Refresh<R> {
+impl SnapshotRefresh for Refresh {
     fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
         match self.advance(journal) {
             Err(RefreshError::Load(error)) if error.is_erased() => Ok(false),
@@ -119,8 +120,8 @@ impl<R: Rules> SnapshotRefresh for Refresh<R> {
     }
 }
 
-impl<R: Rules> Refresh<R> {
-    pub(crate) fn new(rules: R, target: Target) -> Self {
+impl Refresh {
+    pub(crate) fn new(rules: Arc<dyn Rules>, target: Target) -> Self {
         Self {
             search: Some(u64::MAX),
             folded: Replayed::new(rules.initial()),
@@ -186,15 +187,15 @@ impl<R: Rules> Refresh<R> {
         &self,
         journal: &dyn Journal,
         snapshot: &[u8],
-    ) -> Result<Option<Replayed<R::State>>, LoadError> {
-        let Some(folded) = Replayed::from_snapshot(&self.rules, snapshot) else {
+    ) -> Result<Option<Replayed>, LoadError> {
+        let Some(folded) = Replayed::from_snapshot(&*self.rules, snapshot) else {
             return Ok(None);
         };
         let Target { shard, stream, .. } = &self.target;
         let covering = journal.peek_stream(*shard, stream, folded.sequence, 1)?;
         covering.iter().try_for_each(check_not_erased)?;
         let maker = journal.builds().maker_of(snapshot);
-        let fits = |last| ends_in(&folded, last) && is_trusted(&self.rules, &folded, maker, last);
+        let fits = |last| ends_in(&folded, last) && is_trusted(&*self.rules, &folded, maker, last);
         let fits = covering.first().is_some_and(fits);
         Ok(fits.then_some(folded))
     }
@@ -211,7 +212,7 @@ impl<R: Rules> Refresh<R> {
         let records = journal.peek_stream(*shard, stream, before + 1, limit)?;
         for record in &records {
             self.folded
-                .fold(&self.rules, std::slice::from_ref(record), u64::MAX)?;
+                .fold(&*self.rules, std::slice::from_ref(record), u64::MAX)?;
             self.check_hash(record)?;
             self.save_past_if_due(journal)?;
         }
@@ -227,7 +228,7 @@ impl<R: Rules> Refresh<R> {
             return Ok(());
         };
         let sequence = self.folded.sequence;
-        match guarded(|| Ok(has_hash(&self.rules, &self.folded, recorded))) {
+        match guarded(|| Ok(has_hash(&*self.rules, &self.folded, recorded))) {
             Ok(Some(true)) => {}
             Ok(None) => self.compares_hashes = false,
             Ok(Some(false)) => return Err(RefreshError::Diverged { sequence }),
@@ -260,7 +261,7 @@ impl<R: Rules> Refresh<R> {
         let sequence = self.folded.sequence;
         guarded(|| {
             self.folded
-                .to_snapshot(&self.rules)
+                .to_snapshot(&*self.rules)
                 .map_err(|error| error.to_string())
         })
         .map(|snapshot| journal.builds().sign(snapshot))

@@ -13,13 +13,13 @@ use crate::format::record::Record;
 use crate::format::state_hash::StateHash;
 
 /// The last usable snapshot within a bound. It has yet to be [matched](ends_in) with its stream.
-pub(super) async fn nearest<R: Rules>(
-    rules: &R,
+pub(super) async fn nearest(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
     bound: Bound,
-) -> Result<Option<Replayed<R::State>>, JournalError> {
+) -> Result<Option<Replayed>, JournalError> {
     let Some(newest) = journal.fetch_snapshot(shard, stream).await? else {
         return Ok(None);
     };
@@ -31,13 +31,13 @@ pub(super) async fn nearest<R: Rules>(
 }
 
 /// Bisects by sequence number, which also orders the times. An unusable snapshot counts as too late.
-async fn nearest_past<R: Rules>(
-    rules: &R,
+async fn nearest_past(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
     bound: Bound,
-) -> Result<Option<Replayed<R::State>>, JournalError> {
+) -> Result<Option<Replayed>, JournalError> {
     let mut best = None;
     // A better one lies in `after < sequence <= until`. The first probe settles a bound without a time.
     let (mut after, mut until) = (0, bound.sequence);
@@ -59,14 +59,14 @@ async fn nearest_past<R: Rules>(
 }
 
 /// Reads a snapshot, if it lies within the bound and this build may use it.
-async fn usable<R: Rules>(
-    rules: &R,
+async fn usable(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
     bytes: Vec<u8>,
     bound: Bound,
-) -> Result<Option<Replayed<R::State>>, JournalError> {
+) -> Result<Option<Replayed>, JournalError> {
     let maker = journal.builds().maker_of(&bytes);
     let start = Replayed::from_snapshot(rules, &bytes)
         .filter(|start| start.sequence <= bound.sequence && start.last_time_us <= bound.time_us);
@@ -84,9 +84,9 @@ async fn usable<R: Rules>(
 }
 
 /// Whether this build may use a snapshot that ends in this record; see [`super::builds`].
-pub(super) fn is_trusted<R: Rules>(
-    rules: &R,
-    snapshot: &Replayed<R::State>,
+pub(super) fn is_trusted(
+    rules: &dyn Rules,
+    snapshot: &Replayed,
     maker: Maker,
     last: &Record,
 ) -> bool {

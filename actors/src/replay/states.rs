@@ -9,12 +9,12 @@ use crate::api::names::ShardId;
 use crate::format::record::{Record, RecordView};
 
 /// The state before a record, from the journal.
-pub(crate) async fn before<R: Rules>(
-    rules: &R,
+pub(crate) async fn before(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     record: &Record,
-) -> Result<Replayed<R::State>, LoadError> {
+) -> Result<Replayed, LoadError> {
     let sequence = record.first_sequence.saturating_sub(1);
     let bound = Bound {
         sequence,
@@ -36,9 +36,9 @@ pub(crate) async fn before<R: Rules>(
 }
 
 /// Folds the next record, and returns the state after each of its events as they are today.
-pub(crate) fn after_each<R: Rules>(
-    rules: &R,
-    folded: &mut Replayed<R::State>,
+pub(crate) fn after_each(
+    rules: &dyn Rules,
+    folded: &mut Replayed,
     record: &Record,
 ) -> Result<Vec<Box<RawValue>>, LoadError> {
     let states = guarded(|| {

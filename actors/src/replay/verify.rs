@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::builds::Maker;
 use super::fold::{LoadError, Replayed, guarded};
 use super::ports::{self, Journal, JournalError};
-use super::rules::Rules;
+use super::rules::{DynState, Rules};
 use crate::api::evolution::Upcast;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::{Record, RecordView};
@@ -109,8 +109,8 @@ pub struct StreamCheck {
 ///
 /// # Errors
 /// When the journal cannot be read.
-pub(crate) fn check<R: Rules>(
-    rules: &R,
+pub(crate) fn check(
+    rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,
@@ -138,19 +138,19 @@ pub(crate) fn check<R: Rules>(
     }
 }
 
-struct Checker<'a, R: Rules> {
-    rules: &'a R,
-    folded: Replayed<R::State>,
-    snapshot: Option<Replayed<R::State>>,
+struct Checker<'a> {
+    rules: &'a dyn Rules,
+    folded: Replayed,
+    snapshot: Option<Replayed>,
     found: StreamCheck,
     /// The last sequence number at which a recorded state agreed, and the state there.
-    agreed: (u64, R::State),
+    agreed: (u64, DynState),
     /// Records since then, for the report.
     since: Vec<Record>,
 }
 
-impl<'a, R: Rules> Checker<'a, R> {
-    fn new(rules: &'a R, snapshot: Option<&[u8]>) -> Self {
+impl<'a> Checker<'a> {
+    fn new(rules: &'a dyn Rules, snapshot: Option<&[u8]>) -> Self {
         let mut found = StreamCheck::default();
         let readable = (snapshot.and_then(|bytes| Replayed::from_snapshot(rules, bytes)))
             .filter(|it| rules.maker_of(&it.state) != Maker::RolledBack);
@@ -203,7 +203,7 @@ impl<'a, R: Rules> Checker<'a, R> {
     }
 
     /// The snapshot, if it is of this moment.
-    fn snapshot_here(&self) -> Option<&Replayed<R::State>> {
+    fn snapshot_here(&self) -> Option<&Replayed> {
         let (sequence, position) = (self.folded.sequence, self.folded.position);
         let snapshot = self.snapshot.as_ref();
         snapshot.filter(|s| s.sequence == sequence && s.position == position)
@@ -282,11 +282,7 @@ pub(super) fn recorded_hash(record: &Record) -> Option<StateHash> {
 
 /// Whether a state has the recorded hash; `None` when the hash is of another schema version, or when equal
 /// states have different hashes, as those with a `HashMap` do.
-pub(super) fn has_hash<R: Rules>(
-    rules: &R,
-    folded: &Replayed<R::State>,
-    recorded: StateHash,
-) -> Option<bool> {
+pub(super) fn has_hash(rules: &dyn Rules, folded: &Replayed, recorded: StateHash) -> Option<bool> {
     if recorded.state_version != rules.state_version() {
         return None;
     }
@@ -295,8 +291,8 @@ pub(super) fn has_hash<R: Rules>(
 }
 
 /// Whether copies of the state list their entries in the same order.
-fn has_stable_order<R: Rules>(rules: &R, folded: &Replayed<R::State>) -> bool {
-    let hash = |of: &Replayed<R::State>| StateHash::by(rules, &of.state).ok();
+fn has_stable_order(rules: &dyn Rules, folded: &Replayed) -> bool {
+    let hash = |of: &Replayed| StateHash::by(rules, &of.state).ok();
     let original = hash(folded);
     let snapshot = guarded(|| folded.to_snapshot(rules).map_err(|error| error.to_string()));
     let copies = std::iter::from_fn(|| Replayed::from_snapshot(rules, snapshot.as_ref().ok()?));
@@ -307,7 +303,7 @@ fn has_stable_order<R: Rules>(rules: &R, folded: &Replayed<R::State>) -> bool {
 
 /// By their stored form; where that differs, by what they hold, for the order of the entries of a hash map
 /// or set says nothing.
-fn is_same<R: Rules>(rules: &R, recorded: &R::State, replayed: &Replayed<R::State>) -> bool {
+fn is_same(rules: &dyn Rules, recorded: &DynState, replayed: &Replayed) -> bool {
     let same_bytes = match (
         rules.state_bytes(recorded, 0),
         rules.state_bytes(&replayed.state, 0),
@@ -320,13 +316,13 @@ fn is_same<R: Rules>(rules: &R, recorded: &R::State, replayed: &Replayed<R::Stat
         || (rules.has_same_entries(recorded, &replayed.state) && !has_stable_order(rules, replayed))
 }
 
-fn as_json<R: Rules>(rules: &R, state: &R::State) -> Value {
+fn as_json(rules: &dyn Rules, state: &DynState) -> Value {
     let json = guarded(|| Ok(rules.state_value(state)?));
     json.unwrap_or_else(|reason| Value::String(format!("not representable: {reason}")))
 }
 
 /// Today's names and fields of a record's events.
-fn shown_events<R: Rules>(rules: &R, record: &Record) -> Vec<(String, Value)> {
+fn shown_events(rules: &dyn Rules, record: &Record) -> Vec<(String, Value)> {
     let view = RecordView::open(&record.bytes).ok();
     let upcasts = view.and_then(|view| rules.decode_all(&view).ok());
     let events = upcasts.into_iter().flatten().flat_map(Upcast::into_events);

@@ -21,7 +21,6 @@ pub(super) mod room;
 mod size;
 mod timers;
 
-use std::any::TypeId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,17 +44,11 @@ use crate::replay::fold::LoadError;
 
 /// The behaviour; the data lives in [`AggregateState`].
 #[derive(Debug)]
-pub(crate) struct AggregateActor<R>(std::marker::PhantomData<fn() -> R>);
-
-impl<R> AggregateActor<R> {
-    pub(crate) fn new() -> Self {
-        Self(std::marker::PhantomData)
-    }
-}
+pub(crate) struct AggregateActor;
 
 /// What an actor is started with.
-pub(crate) struct AggregateArguments<R> {
-    pub(crate) rules: R,
+pub(crate) struct AggregateArguments {
+    pub(crate) rules: Arc<dyn Decider>,
     pub(crate) stream: StreamName,
     pub(crate) shard_term: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
@@ -64,19 +57,19 @@ pub(crate) struct AggregateArguments<R> {
 }
 
 /// What an actor holds.
-pub(crate) struct AggregateState<R: Decider> {
-    rules: R,
+pub(crate) struct AggregateState {
+    rules: Arc<dyn Decider>,
     pub(crate) stream: StreamName,
     pub(crate) shard_term: Arc<ShardTerm>,
     pub(crate) metrics: Arc<CommandMetrics>,
     pub(crate) occupancy: Arc<Occupancy>,
-    pub(crate) phase: Phase<R>,
+    pub(crate) phase: Phase,
     /// For the first activation only.
     cached: Option<CachedState>,
 }
 
-impl<R: Decider> From<AggregateArguments<R>> for AggregateState<R> {
-    fn from(arguments: AggregateArguments<R>) -> Self {
+impl From<AggregateArguments> for AggregateState {
+    fn from(arguments: AggregateArguments) -> Self {
         Self {
             rules: arguments.rules,
             stream: arguments.stream,
@@ -89,18 +82,18 @@ impl<R: Decider> From<AggregateArguments<R>> for AggregateState<R> {
     }
 }
 
-impl<R: Decider> Drop for AggregateState<R> {
+impl Drop for AggregateState {
     fn drop(&mut self) {
         self.shard_term.services().resize(&self.occupancy, 0);
     }
 }
 
 /// How far an actor is.
-pub(crate) enum Phase<R: Decider> {
+pub(crate) enum Phase {
     /// Nothing is loaded yet; the first message does it.
     Cold,
     /// Serving.
-    Live(Box<Live<R>>),
+    Live(Box<Live>),
     /// Its code or its stream failed; the text says how. What was answered before stays true. The last is the
     /// ticket of the newest record that the state had which it failed over.
     Quarantined(String, Keys, u64),
@@ -108,10 +101,10 @@ pub(crate) enum Phase<R: Decider> {
     Erased(Box<Erased>),
 }
 
-impl<R: Decider> Actor for AggregateActor<R> {
-    type Msg = AggregateMessage<R>;
-    type State = AggregateState<R>;
-    type Arguments = AggregateArguments<R>;
+impl Actor for AggregateActor {
+    type Msg = AggregateMessage;
+    type State = AggregateState;
+    type Arguments = AggregateArguments;
 
     async fn pre_start(
         &self,
@@ -130,7 +123,7 @@ impl<R: Decider> Actor for AggregateActor<R> {
         let message = match message {
             AggregateMessage::Passivate => {
                 state.passivate();
-                (state.shard_term).offer_spare(TypeId::of::<R>(), myself.get_cell());
+                (state.shard_term).offer_spare(myself.get_cell());
                 return Ok(());
             }
             AggregateMessage::Assign(arguments) => {
@@ -168,7 +161,7 @@ impl<R: Decider> Actor for AggregateActor<R> {
             (Ok(stored), AggregateMessage::Lend(lend)) => {
                 Box::pin(state.lend(lend, stored)).await?;
             }
-            (Ok(stored), message) if R::IS_MODULE => {
+            (Ok(stored), message) if state.rules.is_module() => {
                 let term = Arc::clone(&state.shard_term);
                 let _turn = term.services().revisions.turn().await;
                 state.handle(message, &stored);
@@ -183,11 +176,12 @@ impl<R: Decider> Actor for AggregateActor<R> {
     }
 }
 
-impl<R: Decider> AggregateState<R> {
+impl AggregateState {
     /// If the aggregate must be loaded again for this message, the ticket that must be committed first.
-    fn reloads_after(&self, message: &AggregateMessage<R>) -> Option<u64> {
-        let types = || self.shard_term.services().types();
-        let is_outdated = R::IS_MODULE && types().is_some_and(|it| self.rules.is_outdated(it));
+    fn reloads_after(&self, message: &AggregateMessage) -> Option<u64> {
+        let is_newer = |current: &Arc<dyn Decider>| current.revision() != self.rules.revision();
+        let is_outdated = (self.rules.is_module() || self.is_stand_in())
+            && self.current_rules().is_some_and(is_newer);
         match &self.phase {
             Phase::Live(live) if live.is_stale || is_outdated => Some(live.ticket),
             // The hook needs a state, and the stored events may well fold.
@@ -200,15 +194,27 @@ impl<R: Decider> AggregateState<R> {
         }
     }
 
+    /// The code that the stream's type has now, if this node has the type.
+    fn current_rules(&self) -> Option<&Arc<dyn Decider>> {
+        let types = self.shard_term.services().types()?;
+        Some(&types.erased(self.stream.aggregate_type())?.rules)
+    }
+
+    fn is_stand_in(&self) -> bool {
+        self.rules.name() != self.stream.aggregate_type()
+    }
+
     async fn activate(&mut self) -> Result<(), Failure> {
-        if self.rules.name() != self.stream.aggregate_type() {
+        if let Some((rules, types)) = self.current_rules().zip(self.shard_term.services().types()) {
+            self.rules = rules
+                .with_reactors(types)
+                .unwrap_or_else(|| Arc::clone(rules));
+        }
+        if self.is_stand_in() {
             return self.stand_in().await;
         }
-        if let Some(types) = self.shard_term.services().types() {
-            self.rules = self.rules.resolve(types);
-        }
         match Live::activate(
-            &self.rules,
+            Arc::clone(&self.rules),
             &self.stream,
             &self.shard_term,
             self.cached.take(),
@@ -251,14 +257,14 @@ impl<R: Decider> AggregateState<R> {
         Lookup::of(key, keys.hashes_to_look_up(&self.shard_term, key))
     }
 
-    fn handle(&mut self, message: AggregateMessage<R>, stored: &Stored) {
+    fn handle(&mut self, message: AggregateMessage, stored: &Stored) {
         let live = match &mut self.phase {
             Phase::Live(live) => live,
             Phase::Quarantined(reason, keys, ticket) => {
                 let (stream, term) = (&self.stream, &self.shard_term);
                 if let AggregateMessage::Command(command) = message {
                     let again = keys.answer_again(
-                        &self.rules,
+                        &*self.rules,
                         stream,
                         term,
                         &self.metrics,
@@ -277,7 +283,7 @@ impl<R: Decider> AggregateState<R> {
             Phase::Erased(erased) => {
                 let (stream, term) = (&self.stream, &self.shard_term);
                 return erased.handle(
-                    &self.rules,
+                    &*self.rules,
                     stream,
                     term,
                     &self.metrics,

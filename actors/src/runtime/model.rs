@@ -60,7 +60,7 @@ struct Inner {
 /// A request that may enter its aggregate's mailbox.
 struct Admitted<'a> {
     shard_term: Arc<ShardTerm>,
-    erased: &'a Arc<dyn ErasedType>,
+    erased: &'a Arc<ErasedType>,
     reply: Reply,
     receiver: AnswerReceiver,
     /// Kept until it has entered: later requests for the stream come after it.
@@ -69,7 +69,7 @@ struct Admitted<'a> {
 
 impl Admitted<'_> {
     /// Gives what the answer comes through.
-    fn enter(self, enter: impl FnOnce(&dyn ErasedType, &Arc<ShardTerm>, Reply)) -> AnswerReceiver {
+    fn enter(self, enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply)) -> AnswerReceiver {
         enter(&**self.erased, &self.shard_term, self.reply);
         self.receiver
     }
@@ -452,7 +452,7 @@ impl CommandModel {
     }
 
     /// The code of a type for a request to this stream, unless its events may not be read yet.
-    fn erased(&self, name: &str, stream: &StreamName) -> Result<&Arc<dyn ErasedType>, Failure> {
+    fn erased(&self, name: &str, stream: &StreamName) -> Result<&Arc<ErasedType>, Failure> {
         let erased = match self.0.types.erased(name) {
             Some(erased) => erased,
             None => self.deployed(name, stream)?,
@@ -464,7 +464,7 @@ impl CommandModel {
     }
 
     /// The same for a module's type. Only the shard's leader knows which revision it needs.
-    fn deployed(&self, name: &str, stream: &StreamName) -> Result<&Arc<dyn ErasedType>, Failure> {
+    fn deployed(&self, name: &str, stream: &StreamName) -> Result<&Arc<ErasedType>, Failure> {
         let serving = self.serving(stream);
         if let Ok((_, term)) = &serving {
             term.check_revision()?;

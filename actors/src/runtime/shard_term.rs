@@ -3,7 +3,6 @@
 //! All speculative state belongs to a `ShardTerm` and never outlives the term. On retirement its
 //! actors stop and pending requests are answered; the next one starts from the log.
 
-use std::any::TypeId;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -202,15 +201,6 @@ impl Services {
 pub(crate) struct Resident {
     cell: ActorCell,
     pub(crate) occupancy: Arc<Occupancy>,
-    /// Sends [`AggregateMessage::Passivate`] in the actor's own message type.
-    passivate: fn(&ActorCell),
-}
-
-/// The actor of a transaction's participant, which stays while the transaction has its permit.
-pub(crate) struct Lender {
-    cell: ActorCell,
-    /// Sends [`AggregateMessage::Lend`] in the actor's own message type.
-    send: fn(&ActorCell, Lend),
 }
 
 /// A shard's sequencer and resident aggregates for one term of leadership.
@@ -316,13 +306,13 @@ impl ShardTerm {
     }
 
     /// Puts a message into the mailbox of the stream's actor, starting it if need be.
-    pub(crate) fn deliver<R: Decider>(
+    pub(crate) fn deliver(
         self: &Arc<Self>,
-        rules: &R,
+        rules: &Arc<dyn Decider>,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         mut reply: Reply,
-        message: impl FnOnce(Reply) -> AggregateMessage<R>,
+        message: impl FnOnce(Reply) -> AggregateMessage,
     ) {
         let cell = match self.actor(rules, stream, metrics, &mut reply) {
             Ok(cell) => cell,
@@ -334,36 +324,20 @@ impl ShardTerm {
         }
     }
 
-    /// Adds a participant to the permit of a transaction, starting its actor if need be.
-    pub(crate) fn lender<R: Decider>(
-        self: &Arc<Self>,
-        rules: &R,
-        stream: &StreamName,
-        metrics: &Arc<CommandMetrics>,
-        reply: &mut Reply,
-    ) -> Result<Lender, Failure> {
-        Ok(Lender {
-            cell: self.actor(rules, stream, metrics, reply)?,
-            send: |cell, lend| {
-                // A message that is dropped tells its transaction so.
-                let _stopped = cell.send_message(AggregateMessage::<R>::Lend(lend));
-            },
-        })
-    }
-
     /// Puts a transaction into the mailboxes of all its participants. Transactions have one order in all
     /// mailboxes, so the oldest never waits for a younger one.
-    pub(crate) fn request_loans(&self, lenders: &[Lender], messages: Vec<Lend>) {
+    pub(crate) fn request_loans(&self, lenders: &[ActorCell], messages: Vec<Lend>) {
         let _in_order = self.lending.lock();
         for (lender, message) in lenders.iter().zip(messages) {
-            (lender.send)(&lender.cell, message);
+            // A message that is dropped tells its transaction so.
+            let _stopped = lender.send_message(AggregateMessage::Lend(message));
         }
     }
 
     /// Finds or starts the stream's actor, and adds its share to the permit.
-    fn actor<R: Decider>(
+    pub(crate) fn actor(
         self: &Arc<Self>,
-        rules: &R,
+        rules: &Arc<dyn Decider>,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         reply: &mut Reply,
@@ -397,9 +371,9 @@ impl ShardTerm {
 
     /// Call it while the registry entry is locked: [`ShardTerm::retire`] closes the sequencer and
     /// then visits every entry, so that nothing can be started behind its back.
-    fn start<R: Decider>(
+    fn start(
         self: &Arc<Self>,
-        rules: &R,
+        rules: &Arc<dyn Decider>,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
     ) -> Result<Resident, Failure> {
@@ -418,26 +392,19 @@ impl ShardTerm {
         Ok(Resident {
             cell: self.actor_for(arguments)?,
             occupancy,
-            passivate: |cell| {
-                // An actor that is gone already needs no farewell.
-                let _gone = cell.send_message(AggregateMessage::<R>::Passivate);
-            },
         })
     }
 
-    fn actor_for<R: Decider>(
-        &self,
-        arguments: AggregateArguments<R>,
-    ) -> Result<ActorCell, Failure> {
-        if let Some(spare) = self.spares.take(TypeId::of::<R>()) {
-            let assign = AggregateMessage::<R>::Assign(Box::new(arguments));
+    fn actor_for(&self, arguments: AggregateArguments) -> Result<ActorCell, Failure> {
+        if let Some(spare) = self.spares.take() {
+            let assign = AggregateMessage::Assign(Box::new(arguments));
             // A spare stops only with its shard.
             spare.send_message(assign).map_err(|_| closed())?;
             return Ok(spare);
         }
         let (actor, _started) = ActorRuntime::spawn_linked_instant(
             None,
-            AggregateActor::<R>::new(),
+            AggregateActor,
             arguments,
             self.supervisor.clone(),
         )
@@ -455,9 +422,9 @@ impl ShardTerm {
         self.services.cache.fill(&self.cached, stream, actor, state);
     }
 
-    /// Keeps a passivated actor for another aggregate of its type, or stops it.
-    pub(crate) fn offer_spare(&self, kind: TypeId, actor: ActorCell) {
-        self.spares.offer(kind, actor, &self.sequencer);
+    /// Keeps a passivated actor for another aggregate, or stops it.
+    pub(crate) fn offer_spare(&self, actor: ActorCell) {
+        self.spares.offer(actor, &self.sequencer);
     }
 
     /// Lets an aggregate go if nothing is in flight there.
@@ -471,7 +438,8 @@ impl ShardTerm {
         });
         match removed {
             Some((_, resident)) => {
-                (resident.passivate)(&resident.cell);
+                // An actor that is gone already needs no farewell.
+                let _gone = resident.cell.send_message(AggregateMessage::Passivate);
                 self.services.left(1);
                 self.services.metrics.passivations.increment(1);
                 true

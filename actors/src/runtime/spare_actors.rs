@@ -1,8 +1,6 @@
-//! Keeps a few passivated actors running for the next activations of their type. Starting and stopping an
+//! Keeps a few passivated actors running for the next activations. Starting and stopping an
 //! actor costs two tasks, four channels and a process-wide lock; reassigning one costs a message.
 
-use std::any::TypeId;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,7 +12,7 @@ use super::sequencer::Sequencer;
 /// The spare actors of one shard and term.
 #[derive(Debug)]
 pub(crate) struct SpareActors {
-    by_type: Mutex<BTreeMap<TypeId, Vec<ActorCell>>>,
+    actors: Mutex<Vec<ActorCell>>,
     /// How many more the whole node may keep.
     room: Arc<AtomicUsize>,
 }
@@ -22,35 +20,35 @@ pub(crate) struct SpareActors {
 impl SpareActors {
     pub(crate) fn new(room: Arc<AtomicUsize>) -> Self {
         Self {
-            by_type: Mutex::default(),
+            actors: Mutex::default(),
             room,
         }
     }
 
     /// Keeps an actor that holds no aggregate, or stops it.
-    pub(crate) fn offer(&self, kind: TypeId, actor: ActorCell, sequencer: &Sequencer) {
-        let mut by_type = self.by_type.lock();
+    pub(crate) fn offer(&self, actor: ActorCell, sequencer: &Sequencer) {
+        let mut actors = self.actors.lock();
         let take_room = || {
             let less = |room: usize| room.checked_sub(1);
             (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
         };
         // Under the lock: a term that ends closes its sequencer first, and then stops the spares.
         if !sequencer.is_closed() && take_room().is_ok() {
-            by_type.entry(kind).or_default().push(actor);
+            actors.push(actor);
         } else {
             actor.stop(None);
         }
     }
 
-    pub(crate) fn take(&self, kind: TypeId) -> Option<ActorCell> {
-        let actor = self.by_type.lock().get_mut(&kind)?.pop()?;
+    pub(crate) fn take(&self) -> Option<ActorCell> {
+        let actor = self.actors.lock().pop()?;
         self.room.fetch_add(1, Ordering::Relaxed);
         Some(actor)
     }
 
     pub(crate) fn stop_all(&self) {
-        let by_type = std::mem::take(&mut *self.by_type.lock());
-        for actor in by_type.into_values().flatten() {
+        let actors = std::mem::take(&mut *self.actors.lock());
+        for actor in actors {
             actor.stop(None);
             self.room.fetch_add(1, Ordering::Relaxed);
         }

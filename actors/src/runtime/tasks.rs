@@ -9,6 +9,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::replay::ports::BoxFuture;
+
 tokio::task_local! {
     static CURRENT: Tasks;
 }
@@ -46,6 +48,8 @@ impl Tasks {
     where
         F: Future<Output: Send> + Send + 'static,
     {
+        // Tokio compiles its machinery for each type of future.
+        let future: BoxFuture<'static, F::Output> = Box::pin(future);
         tokio::spawn(self.supervise(name, future))
     }
 
@@ -90,12 +94,16 @@ impl Tasks {
 
     fn record_panic<T>(&self, task: &'static str, work: impl FnOnce() -> T) -> T {
         catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|payload| {
-            self.0.send_modify(|first| {
-                first.get_or_insert(TaskPanic { task });
-            });
-            tracing::error!(task, "a background task panicked");
+            self.note_panic(task);
             resume_unwind(payload)
         })
+    }
+
+    fn note_panic(&self, task: &'static str) {
+        self.0.send_modify(|first| {
+            first.get_or_insert(TaskPanic { task });
+        });
+        tracing::error!(task, "a background task panicked");
     }
 }
 

@@ -16,7 +16,6 @@ use schemars::JsonSchema;
 use serde_json::{Map, Value, json};
 
 pub use self::calls::{CallHandler, CallSetupError};
-use self::erased::Typed;
 pub(crate) use self::erased::{AnswerReceiver, ErasedType, malformed};
 pub(crate) use self::transactions::Prepared;
 pub use self::transactions::{ListItem, TransactionDescription, TransactionSetupError, list_items};
@@ -77,11 +76,9 @@ pub struct VariantDescription {
 /// Every type that this node knows.
 #[derive(Debug, Default)]
 pub struct TypeRegistry {
-    types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<dyn ErasedType>)>,
-    /// Those of them that modules have.
-    scripted: BTreeMap<&'static str, Scripted>,
+    types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<ErasedType>)>,
     /// Types of the runtime's own, which have no description.
-    hidden: BTreeMap<&'static str, Arc<dyn ErasedType>>,
+    hidden: BTreeMap<&'static str, Arc<ErasedType>>,
     /// For each type `A` that has any, its `Vec<Reactor<A>>`.
     reactors: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
     calls: BTreeMap<&'static str, CallHandler>,
@@ -93,16 +90,14 @@ pub struct TypeRegistry {
 #[derive(Debug)]
 pub(crate) struct DeployedType {
     description: Arc<TypeDescription>,
-    rules: Scripted,
-    erased: Arc<dyn ErasedType>,
+    erased: Arc<ErasedType>,
 }
 
 impl DeployedType {
     pub(crate) fn new(description: TypeDescription, rules: Scripted) -> Self {
         Self {
-            erased: Arc::new(Typed::new(rules.clone(), &description)),
+            erased: Arc::new(ErasedType::new(Arc::new(rules), &description)),
             description: Arc::new(description),
-            rules,
         }
     }
 }
@@ -123,7 +118,7 @@ impl TypeRegistry {
             return Err(RegistrationError::Taken { name });
         }
         let description = describe::<A>()?;
-        let typed = Typed::new(Native::<A>::new(), &description);
+        let typed = ErasedType::new(Arc::new(Native::<A>::new()), &description);
         self.types
             .insert(name, (Arc::new(description), Arc::new(typed)));
         // Only `with_modules` shares them, and nothing is registered after that.
@@ -138,10 +133,9 @@ impl TypeRegistry {
         &self,
         deployed: impl Iterator<Item = &'a DeployedType>,
     ) -> Self {
-        let (mut types, mut scripted) = (self.types.clone(), BTreeMap::new());
+        let mut types = self.types.clone();
         for DeployedType {
             description,
-            rules,
             erased,
         } in deployed
         {
@@ -149,21 +143,15 @@ impl TypeRegistry {
                 description.name,
                 (Arc::clone(description), Arc::clone(erased)),
             );
-            scripted.insert(description.name, rules.clone());
         }
         Self {
             types,
-            scripted,
             hidden: self.hidden.clone(),
             reactors: self.reactors.clone(),
             calls: self.calls.clone(),
             transactions: self.transactions.clone(),
             shapes: Arc::clone(&self.shapes),
         }
-    }
-
-    pub(crate) fn scripted(&self, name: &str) -> Option<&Scripted> {
-        self.scripted.get(name)
     }
 
     /// Adds a type that serves the runtime itself: nobody finds it by its name but who knows it. Its
@@ -179,7 +167,7 @@ impl TypeRegistry {
         if self.hidden.contains_key(name) {
             return Err(RegistrationError::Taken { name });
         }
-        let typed = Typed::new(Native::<A>::new(), &describe::<A>()?);
+        let typed = ErasedType::new(Arc::new(Native::<A>::new()), &describe::<A>()?);
         self.hidden.insert(name, Arc::new(typed));
         Ok(())
     }
@@ -313,7 +301,7 @@ impl TypeRegistry {
         known.map_or(0, |known| known.event_version(event))
     }
 
-    pub(crate) fn erased(&self, name: &str) -> Option<&Arc<dyn ErasedType>> {
+    pub(crate) fn erased(&self, name: &str) -> Option<&Arc<ErasedType>> {
         let public = self.types.get(name).map(|(_, erased)| erased);
         public.or_else(|| self.hidden.get(name))
     }

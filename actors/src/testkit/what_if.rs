@@ -3,7 +3,7 @@
 use crate::api::aggregate::Aggregate;
 use crate::format::json_patch::{Operation, diff};
 use crate::replay::compare::{Inserted, Line};
-use crate::replay::rules::Native;
+use crate::replay::rules::{DynEvent, DynState, Native};
 use crate::testkit::given;
 
 /// Folds a history twice: as recorded, and with events inserted. Each insertion pairs an event with the
@@ -24,7 +24,7 @@ pub fn what_if<A: Aggregate>(
     let inserted = insert.into_iter().enumerate();
     let inserted = inserted.map(|(place, (after_sequence, event))| Inserted {
         after_sequence,
-        event,
+        event: DynEvent::new(event),
         place,
     });
     let inserted: Vec<_> = inserted.collect();
@@ -36,21 +36,23 @@ pub fn what_if<A: Aggregate>(
         .min(history.len());
     let before = given::<A>(history[..shared].iter().cloned());
     let fork = u64::try_from(shared).unwrap_or(u64::MAX);
-    let mut line = Line::new(Native::<A>::new(), before.state().clone(), fork, inserted)
-        .unwrap_or_else(|broken| panic!("{broken:?}"));
+    let (rules, state) = (Native::<A>::new(), DynState::new(before.state().clone()));
+    let mut line =
+        Line::new(&rules, state, fork, inserted).unwrap_or_else(|broken| panic!("{broken:?}"));
     for (sequence, event) in (fork + 1..).zip(&history[shared..]) {
-        line.step(sequence, std::slice::from_ref(event))
+        line.step(sequence, &[DynEvent::new(event.clone())])
             .unwrap_or_else(|broken| panic!("{broken:?}"));
     }
-    assert!(
-        line.left_over().is_none(),
-        "the history has {} events: {:?}",
-        history.len(),
-        line.left_over()
-    );
+    if let Some(beyond) = line.left_over() {
+        let (count, event) = (history.len(), beyond.event.get::<A::Event>());
+        panic!(
+            "the history has {count} events: {event:?} cannot follow event {}",
+            beyond.after_sequence
+        );
+    }
     WhatIf {
         actual: given::<A>(history).state().clone(),
-        hypothetical: line.state,
+        hypothetical: line.state.into_inner(),
     }
 }
 

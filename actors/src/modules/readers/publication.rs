@@ -139,7 +139,7 @@ fn outcome(
 
 struct Mapping {
     code: Arc<PublicationCode>,
-    source: Arc<dyn ErasedType>,
+    source: Arc<ErasedType>,
 }
 
 impl JsonMapping for Mapping {

@@ -13,7 +13,7 @@ use crate::api::aggregate::Aggregate;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::variant;
 use crate::replay::fold;
-use crate::replay::rules::Rules;
+use crate::replay::rules::{DynEvent, Rules};
 
 /// The most events in one question.
 pub(crate) const MAX_INSERTS: usize = 1000;
@@ -37,11 +37,11 @@ struct Insertion {
 }
 
 /// Reads a question about an aggregate whose events have these names.
-pub(crate) fn parse<R: Rules>(
-    rules: &R,
+pub(crate) fn parse(
+    rules: &dyn Rules,
     body: &[u8],
     names: &[String],
-) -> Result<Vec<Inserted<R::Event>>, Failure> {
+) -> Result<Vec<Inserted>, Failure> {
     const FORM: &str = "expected {\"insert\": [{\"after_sequence\": 4, \"type\": \"<an event>\", \
                         \"data\": {<its fields>}}]}";
     let Body { insert } = variant::parse_object(body)
@@ -77,12 +77,12 @@ pub(crate) fn parse<R: Rules>(
 }
 
 /// Reads an event by its own type. `pointer` is where its data stands, for errors.
-pub(crate) fn parse_event<R: Rules>(
-    rules: &R,
+pub(crate) fn parse_event(
+    rules: &dyn Rules,
     name: &str,
     data: &RawValue,
     pointer: &str,
-) -> Result<R::Event, Failure> {
+) -> Result<DynEvent, Failure> {
     if !data.get().starts_with('{') {
         let detail = "an event's data must be a JSON object; `{}` for one without fields";
         return Err(malformed(pointer.to_owned(), detail));

@@ -7,7 +7,7 @@ use crate::api::names::{ShardId, StreamName};
 use crate::format::codec::CodecError;
 use crate::format::record::{Record, RecordView};
 use crate::replay::ports::Journal;
-use crate::replay::rules::{Native, Rules as _};
+use crate::replay::rules::{DynState, Native};
 
 /// A state and how far it was folded.
 #[derive(Debug)]
@@ -24,17 +24,26 @@ pub struct Folded<A: Aggregate> {
 
 impl<A: Aggregate> Default for Folded<A> {
     fn default() -> Self {
-        Self::of(Replayed::new(A::State::default()))
+        Self::of(Replayed::new(DynState::new(A::State::default())))
     }
 }
 
 impl<A: Aggregate> Folded<A> {
-    fn of(replayed: Replayed<A::State>) -> Self {
+    fn of(replayed: Replayed) -> Self {
         Self {
-            state: replayed.state,
+            state: replayed.state.into_inner(),
             sequence: replayed.sequence,
             position: replayed.position,
             last_time_us: replayed.last_time_us,
+        }
+    }
+
+    fn replayed(&self, state: A::State) -> Replayed {
+        Replayed {
+            sequence: self.sequence,
+            position: self.position,
+            last_time_us: self.last_time_us,
+            state: DynState::new(state),
         }
     }
 
@@ -43,12 +52,7 @@ impl<A: Aggregate> Folded<A> {
     /// # Errors
     /// When the state would not be read back as it is.
     pub fn to_snapshot(&self) -> Result<Vec<u8>, CodecError> {
-        let replayed = Replayed {
-            sequence: self.sequence,
-            position: self.position,
-            last_time_us: self.last_time_us,
-            state: &self.state,
-        };
+        let replayed = self.replayed(self.state.clone());
         replayed.to_snapshot(&Native::<A>::new())
     }
 
@@ -65,17 +69,11 @@ impl<A: Aggregate> Folded<A> {
     /// A gap or an overlap, an event of an unknown shape, a panic in the domain's code, or an
     /// [erased](LoadError::is_erased) stream. The state is unusable then.
     pub fn fold(&mut self, record: &Record, until: u64) -> Result<(), LoadError> {
-        let mut replayed = Replayed {
-            sequence: self.sequence,
-            position: self.position,
-            last_time_us: self.last_time_us,
-            state: &mut self.state,
-        };
-        replayed.fold(&Native::<A>::new(), std::slice::from_ref(record), until)?;
-        self.sequence = replayed.sequence;
-        self.position = replayed.position;
-        self.last_time_us = replayed.last_time_us;
-        Ok(())
+        let state = std::mem::take(&mut self.state);
+        let mut replayed = self.replayed(state);
+        let folded = replayed.fold(&Native::<A>::new(), std::slice::from_ref(record), until);
+        *self = Self::of(replayed);
+        folded
     }
 }
 
@@ -101,5 +99,5 @@ pub async fn load<A: Aggregate>(
 pub fn decode_events<A: Aggregate>(
     view: &RecordView<'_>,
 ) -> Result<Vec<Upcast<A::Event>>, CodecError> {
-    Native::<A>::new().decode_all(view)
+    Native::<A>::new().decode_typed(view)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{RuleError, Rules};
+use super::{DynEvent, DynState, RuleError, Rules, decode_each};
 use crate::api::aggregate::Aggregate;
 use crate::api::effects::Reactor;
 use crate::api::evolution::{self, EventSchema, Upcast};
@@ -34,28 +34,27 @@ impl<A: Aggregate> Native<A> {
         }
     }
 
+    /// Like [`Rules::decode_all`], without boxing the events.
+    pub(crate) fn decode_typed(
+        &self,
+        view: &RecordView<'_>,
+    ) -> Result<Vec<Upcast<A::Event>>, CodecError> {
+        decode_each(view, |event| self.schema.decode(event))
+    }
+
     fn fold_record(
         &self,
         state: &mut A::State,
         record: &Record,
         until: u64,
     ) -> Result<(), CodecError> {
-        let events = self.decode_all(&RecordView::open(&record.bytes)?)?;
+        let events = self.decode_typed(&RecordView::open(&record.bytes)?)?;
         for (_, upcast) in (record.first_sequence..=until).zip(&events) {
             for event in upcast.events() {
                 A::evolve(state, event);
             }
         }
         Ok(())
-    }
-}
-
-impl<A: Aggregate> Clone for Native<A> {
-    fn clone(&self) -> Self {
-        Self {
-            schema: self.schema,
-            reactors: self.reactors.clone(),
-        }
     }
 }
 
@@ -66,9 +65,6 @@ impl<A: Aggregate> fmt::Debug for Native<A> {
 }
 
 impl<A: Aggregate> Rules for Native<A> {
-    type State = A::State;
-    type Event = A::Event;
-
     fn name(&self) -> &'static str {
         A::TYPE
     }
@@ -79,14 +75,14 @@ impl<A: Aggregate> Rules for Native<A> {
         translated.unwrap_or(A::STATE_SCHEMA_VERSION)
     }
 
-    fn initial(&self) -> A::State {
-        A::State::default()
+    fn initial(&self) -> DynState {
+        DynState::new(A::State::default())
     }
 
-    fn fold(&self, state: &mut A::State, records: &[Record], until: u64) -> Result<(), LoadError> {
+    fn fold(&self, state: &mut DynState, records: &[Record], until: u64) -> Result<(), LoadError> {
         records.iter().try_for_each(|record| {
             let fold = || {
-                self.fold_record(state, record, until)
+                self.fold_record(state.get_mut(), record, until)
                     .map_err(|error| error.to_string())
             };
             fold::guarded(fold).map_err(|reason| LoadError::Fold {
@@ -96,54 +92,51 @@ impl<A: Aggregate> Rules for Native<A> {
         })
     }
 
-    fn evolve(&self, state: &mut A::State, events: &[A::Event]) -> Result<(), RuleError> {
+    fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError> {
         for event in events {
-            A::evolve(state, event);
+            A::evolve(state.get_mut(), event.get());
         }
         Ok(())
     }
 
     fn evolve_reconsidered(
         &self,
-        state: &mut A::State,
-        events: &[A::Event],
+        state: &mut DynState,
+        events: &[DynEvent],
     ) -> Result<(), RuleError> {
         for event in events {
-            let event = A::reconsider(state, event);
-            A::evolve(state, &event);
+            let event = A::reconsider(state.get(), event.get());
+            A::evolve(state.get_mut(), &event);
         }
         Ok(())
     }
 
-    fn state_json(&self, state: &A::State) -> Result<Box<RawValue>, RuleError> {
-        fold::to_json(state).map_err(RuleError)
+    fn state_json(&self, state: &DynState) -> Result<Box<RawValue>, RuleError> {
+        fold::to_json(state.get::<A::State>()).map_err(RuleError)
     }
 
-    fn state_value(&self, state: &A::State) -> Result<Value, RuleError> {
-        serde_json::to_value(state).map_err(RuleError::new)
+    fn state_value(&self, state: &DynState) -> Result<Value, RuleError> {
+        serde_json::to_value(state.get::<A::State>()).map_err(RuleError::new)
     }
 
-    fn state_bytes(&self, state: &A::State, capacity: usize) -> Result<Vec<u8>, CodecError> {
-        state_hash::encode(state, capacity)
+    fn state_bytes(&self, state: &DynState, capacity: usize) -> Result<Vec<u8>, CodecError> {
+        state_hash::encode(state.get::<A::State>(), capacity)
     }
 
-    fn has_same_entries(&self, one: &A::State, other: &A::State) -> bool {
-        payload::debug_eq(one, other)
+    fn has_same_entries(&self, one: &DynState, other: &DynState) -> bool {
+        payload::debug_eq::<A::State>(one.get(), other.get())
     }
 
-    fn append_snapshot(
-        &self,
-        out: &mut Vec<u8>,
-        snapshot: &Replayed<&A::State>,
-    ) -> Result<(), CodecError> {
+    fn append_snapshot(&self, out: &mut Vec<u8>, snapshot: &Replayed) -> Result<(), CodecError> {
+        let snapshot = &snapshot.with_state(snapshot.state.get::<A::State>());
         let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, snapshot);
-        let read = |bytes: &[u8]| Ok(self.read_snapshot(bytes)?.state);
+        let read = |bytes: &[u8]| Ok(payload::decode::<Replayed<A::State>>(bytes)?.state);
         payload::append_checked(out, snapshot.state, write, read, payload::debug_eq)?;
         Ok(())
     }
 
-    fn read_snapshot(&self, content: &[u8]) -> Result<Replayed<A::State>, CodecError> {
-        payload::decode(content)
+    fn read_snapshot(&self, content: &[u8]) -> Result<Replayed, CodecError> {
+        Ok(payload::decode::<Replayed<A::State>>(content)?.map(DynState::new))
     }
 
     fn event_names(&self) -> &[&'static str] {
@@ -154,24 +147,28 @@ impl<A: Aggregate> Rules for Native<A> {
         self.schema.version(name)
     }
 
-    fn event_name(&self, event: &A::Event) -> Option<&'static str> {
-        variant::variant_name(event)
+    fn event_name(&self, event: &DynEvent) -> Option<&'static str> {
+        variant::variant_name(event.get::<A::Event>())
     }
 
-    fn event_data(&self, event: &A::Event, name: &str) -> Result<Box<RawValue>, RuleError> {
-        variant::variant_fields(event, name).map_err(RuleError::new)
+    fn event_data(&self, event: &DynEvent, name: &str) -> Result<Box<RawValue>, RuleError> {
+        variant::variant_fields(event.get::<A::Event>(), name).map_err(RuleError::new)
     }
 
-    fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<A::Event, Failure> {
-        compare::parse_variant::<A>(name, data, pointer)
+    fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<DynEvent, Failure> {
+        compare::parse_variant::<A>(name, data, pointer).map(DynEvent::new)
     }
 
-    fn encode(&self, events: &mut [A::Event]) -> Result<EncodedEvents, (usize, CodecError)> {
-        EncodedEvents::new::<A>(self.schema, events)
+    fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)> {
+        let append = |event: &mut DynEvent, out: &mut Vec<u8>| {
+            *event.get_mut() = self.schema.append(out, event.get())?;
+            Ok(())
+        };
+        EncodedEvents::of(events, |event| self.schema.version_of(event.get()), append)
     }
 
-    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<A::Event>, CodecError> {
-        self.schema.decode(stored)
+    fn decode(&self, stored: &StoredEvent<'_>) -> Result<Upcast<DynEvent>, CodecError> {
+        Ok(self.schema.decode(stored)?.map(DynEvent::new))
     }
 
     fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {

@@ -32,7 +32,7 @@ struct Decision<'a> {
     /// The same key for the members, which the journal does not index.
     member_key: Key,
     /// In the order of the participants; never empty.
-    loans: &'a mut [Box<dyn Loan>],
+    loans: &'a mut [Box<Loan>],
     home: StreamName,
     /// The first participant's sequence number before the transaction.
     home_sequence: u64,
@@ -63,7 +63,7 @@ pub(super) fn decide(
     term: &ShardTerm,
     request: &TransactionRequest,
     prepared: Prepared,
-    loans: &mut [Box<dyn Loan>],
+    loans: &mut [Box<Loan>],
     reply: TransactionReply,
 ) {
     // From before the clock is read until the group is in line, as for a command.
@@ -85,7 +85,7 @@ impl<'a> Decision<'a> {
     fn new(
         term: &'a ShardTerm,
         request: &'a TransactionRequest,
-        loans: &'a mut [Box<dyn Loan>],
+        loans: &'a mut [Box<Loan>],
     ) -> Self {
         let mut time_us = term.services().clock.now().as_microsecond();
         let (mut ticket, mut number) = (0_u64, 0_u64);

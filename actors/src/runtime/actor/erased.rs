@@ -57,13 +57,13 @@ impl Erased {
     }
 
     /// Answers a command or a read. `stored` is what the journal has under the key of an effect.
-    pub(super) fn handle<R: Decider>(
+    pub(super) fn handle(
         &mut self,
-        rules: &R,
+        rules: &dyn Decider,
         stream: &StreamName,
         term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: AggregateMessage<R>,
+        message: AggregateMessage,
         stored: &[Record],
     ) {
         match message {
@@ -94,12 +94,7 @@ impl Erased {
     }
 
     /// Gives an effect its outcome: an erasure is done, and anything else is rejected.
-    fn answer_effect<R: Decider>(
-        &mut self,
-        stream: &StreamName,
-        term: &ShardTerm,
-        message: CommandMessage<R>,
-    ) {
+    fn answer_effect(&mut self, stream: &StreamName, term: &ShardTerm, message: CommandMessage) {
         // The tombstone has cancelled every timer, so one that is on its way is dropped.
         let is_timer = message.key.timer().is_some();
         let is_accepted = is_timer || matches!(message.command, Instruction::Erase);

@@ -73,15 +73,15 @@ impl Keys {
 
     /// Answers a command that was answered before, or gives it back. `stored` is what the journal has
     /// under its key.
-    pub(crate) fn answer_again<R: Decider>(
+    pub(crate) fn answer_again(
         &self,
-        rules: &R,
+        rules: &dyn Decider,
         stream: &StreamName,
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: Box<CommandMessage<R>>,
+        message: Box<CommandMessage>,
         stored: &[Record],
-    ) -> Option<Box<CommandMessage<R>>> {
+    ) -> Option<Box<CommandMessage>> {
         match self.earlier_reply(rules, stream, shard_term, &message, stored) {
             Ok(None) => return Some(message),
             Ok(Some((ticket, answer))) => {
@@ -105,12 +105,12 @@ impl Keys {
     }
 
     /// What an earlier command with the same key was answered, and the ticket it depends on.
-    fn earlier_reply<R: Decider>(
+    fn earlier_reply(
         &self,
-        rules: &R,
+        rules: &dyn Decider,
         stream: &StreamName,
         shard_term: &ShardTerm,
-        message: &CommandMessage<R>,
+        message: &CommandMessage,
         stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
         if self.pending.is_empty() && stored.is_empty() {
@@ -137,13 +137,13 @@ impl Keys {
     }
 
     /// The same for one spelling of the key.
-    fn reply_under<R: Decider>(
+    fn reply_under(
         &self,
-        rules: &R,
+        rules: &dyn Decider,
         (text, hash): (&str, u128),
         stream: &StreamName,
         shard_term: &ShardTerm,
-        message: &CommandMessage<R>,
+        message: &CommandMessage,
         stored: &[Record],
     ) -> Result<Option<(u64, Answer)>, Failure> {
         let key = &message.key;
@@ -194,9 +194,9 @@ pub(super) fn principal_hash(principal: &str) -> u128 {
 }
 
 /// Whether a command repeats the earlier one under its key, and may be given its reply.
-fn is_retry<R: Decider>(
+fn is_retry(
     term: &ShardTerm,
-    message: &CommandMessage<R>,
+    message: &CommandMessage,
     fingerprint: &Fingerprint,
     principal: u128,
 ) -> bool {
@@ -217,13 +217,13 @@ fn is_foreign(term: &ShardTerm, key: &Key, origin: Option<&Origin>, principal: u
 }
 
 /// Renders the stored reply of a record; `None` when another key happens to have the same hash.
-fn replay_answer<R: Decider>(
-    rules: &R,
+fn replay_answer(
+    rules: &dyn Decider,
     stream: &StreamName,
     shard_term: &ShardTerm,
     record: &Record,
     key: &str,
-    message: &CommandMessage<R>,
+    message: &CommandMessage,
 ) -> Result<Option<Answer>, String> {
     let view = RecordView::open(&record.bytes).map_err(|error| error.to_string())?;
     if view.head.key != key {
@@ -278,7 +278,7 @@ fn nameless_views(record: &Record) -> Vec<EventView> {
 
 /// The events of a stored record as the first reply showed them, whatever became of their types since.
 pub(crate) fn stored_views(
-    rules: &impl Rules,
+    rules: &dyn Rules,
     view: &RecordView<'_>,
     representation: bool,
 ) -> Result<Vec<EventView>, String> {

@@ -59,7 +59,7 @@ struct Waiting {
 }
 
 enum Arrival {
-    Lent(Box<dyn Loan>),
+    Lent(Box<Loan>),
     /// The participant has no state to lend. The failure waits for this ticket.
     Declined(u64, Failure),
     /// The participant has the reply, or is the first and knows the key from another request.
@@ -105,7 +105,7 @@ impl Lend {
         self.place == 0 || earlier.reply.is_some()
     }
 
-    pub(super) fn grant(mut self, loan: Box<dyn Loan>) {
+    pub(super) fn grant(mut self, loan: Box<Loan>) {
         self.arrive(Arrival::Lent(loan));
     }
 

@@ -27,6 +27,7 @@ use crate::api::names::{Position, StreamName};
 use crate::api::request::{
     Accepted, Answer, EventView, Failure, FailureKind, Precondition, StateView,
 };
+use crate::api::transaction::members::AnyCommand;
 use crate::format::codec::CodecError;
 use crate::format::effects::{Action, Section, StoredEffect};
 use crate::format::lasting::Receipt;
@@ -34,7 +35,7 @@ use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::state_hash::Hasher;
 use crate::modules::check_targets;
 use crate::replay::fold::{self, Replayed};
-use crate::replay::rules::{RuleError, Rules};
+use crate::replay::rules::{DynEvent, RuleError};
 use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::{NewRecord, Reply};
@@ -42,9 +43,9 @@ use crate::runtime::shard_term::{ShardTerm, overloaded};
 use crate::runtime::types::decider::{Decider, Declared, Refused};
 
 /// A serving aggregate.
-pub(crate) struct Live<R: Decider> {
-    rules: R,
-    folded: Replayed<R::State>,
+pub(crate) struct Live {
+    rules: Arc<dyn Decider>,
+    folded: Replayed,
     hasher: Hasher,
     size: StateSize,
     /// Ticket of the newest record in the state; 0 when all of it was loaded.
@@ -76,7 +77,7 @@ impl Plan {
     }
 }
 
-impl<R: Decider> Live<R> {
+impl Live {
     /// Answers the state, once it is committed and this node is known to lead.
     pub(crate) fn read(
         &mut self,
@@ -116,7 +117,7 @@ impl<R: Decider> Live<R> {
             // Only large states are charged; keeping those would double their memory. A module's state may
             // change with a deployment.
             if view.charge.is_none()
-                && !R::IS_MODULE
+                && !self.rules.is_module()
                 && shard_term.sequencer().has_committed(self.ticket)
             {
                 occupancy.keep_rendered(&view);
@@ -136,11 +137,11 @@ impl<R: Decider> Live<R> {
         stream: &StreamName,
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: Box<CommandMessage<R>>,
+        message: Box<CommandMessage>,
         stored: &Stored,
     ) -> Result<Option<Tombstone>, String> {
         let again = self.keys.answer_again(
-            &self.rules,
+            &*self.rules,
             stream,
             shard_term,
             metrics,
@@ -173,7 +174,7 @@ impl<R: Decider> Live<R> {
         stream: &StreamName,
         shard_term: &ShardTerm,
         metrics: &CommandMetrics,
-        message: CommandMessage<R>,
+        message: CommandMessage,
     ) -> Result<Option<Tombstone>, String> {
         let CommandMessage {
             command,
@@ -271,7 +272,7 @@ impl<R: Decider> Live<R> {
         &mut self,
         stream: &StreamName,
         shard_term: &ShardTerm,
-        command: R::Command,
+        command: AnyCommand,
         request: &Request<'_>,
     ) -> Result<Plan, String> {
         let services = shard_term.services();
@@ -283,7 +284,7 @@ impl<R: Decider> Live<R> {
             Err(Refused::Answer(answer)) => return Ok(Plan::Answer(*answer)),
             Err(Refused::Broken(error)) => return Err(error.into()),
         };
-        let events = decision.as_mut();
+        let events = &mut decision.events;
         let encoded = match self.rules.encode(events) {
             Ok(encoded) => encoded,
             Err((index, error)) => {
@@ -301,7 +302,7 @@ impl<R: Decider> Live<R> {
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         let views = event_views(
-            &self.rules,
+            &*self.rules,
             events,
             self.folded.sequence + 1,
             request.representation,
@@ -312,7 +313,7 @@ impl<R: Decider> Live<R> {
         }
         accepted.created = self.folded.sequence == 0;
         let declared = self.rules.apply(&mut self.folded.state, decision, &context);
-        let effects = match checked_effects::<R>(shard_term, stream, declared) {
+        let effects = match checked_effects(&*self.rules, shard_term, stream, declared) {
             Ok(effects) => effects,
             Err(failure) => {
                 self.is_stale = true;
@@ -344,7 +345,7 @@ impl<R: Decider> Live<R> {
             ));
         }
         self.size
-            .note_record(weight, &self.rules, &self.folded.state);
+            .note_record(weight, &*self.rules, &self.folded.state);
         self.folded.sequence = accepted.sequence_number;
         self.folded.last_time_us = now_us;
         Ok(Plan::Store(record, accepted, section.effects))
@@ -437,12 +438,13 @@ impl<R: Decider> Live<R> {
 }
 
 /// The effects that a hook has declared, if they can be stored.
-fn checked_effects<R: Decider>(
+fn checked_effects(
+    rules: &dyn Decider,
     term: &ShardTerm,
     source: &StreamName,
     effects: Declared,
 ) -> Result<Vec<StoredEffect>, Failure> {
-    let types = term.services().types().filter(|_| R::IS_MODULE);
+    let types = term.services().types().filter(|_| rules.is_module());
     let effects = match effects {
         effects if let Some(types) = types => {
             let list = effects.and_then(|list| deliverable(term, list));
@@ -493,13 +495,13 @@ fn deliverable(
     Ok(effects)
 }
 
-fn event_views<R: Rules>(
-    rules: &R,
-    events: &[R::Event],
+fn event_views(
+    rules: &dyn Decider,
+    events: &[DynEvent],
     first_sequence: u64,
     representation: bool,
 ) -> Result<Arc<[EventView]>, String> {
-    let view = |sequence_number: u64, event: &R::Event| -> Result<EventView, String> {
+    let view = |sequence_number: u64, event: &DynEvent| -> Result<EventView, String> {
         let event_type = rules.event_name(event).ok_or("an event must be an enum")?;
         let data = if representation {
             Some(rules.event_data(event, event_type)?)

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use super::AggregateArguments;
 use super::lending::Lend;
 use crate::api::request::{Answer, CommandRequest, Failure, Origin, Precondition};
+use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::EffectId;
 use crate::format::idempotency::{self, Fingerprint};
 use crate::format::lasting::Refusal;
 use crate::format::record::hash_key;
 use crate::runtime::envelope::Lasting;
 use crate::runtime::sequencer::Reply;
-use crate::runtime::types::decider::Decider;
 
 /// One message.
-pub(crate) enum AggregateMessage<R: Decider> {
+pub(crate) enum AggregateMessage {
     /// Decide a command.
-    Command(Box<CommandMessage<R>>),
+    Command(Box<CommandMessage>),
     /// Answer the state.
     Read(Reply),
     /// Lend the state to a transaction, and wait until it is back.
@@ -24,13 +24,13 @@ pub(crate) enum AggregateMessage<R: Decider> {
     /// Nothing is in flight and nothing more will come for this aggregate: save what helps and drop it.
     Passivate,
     /// To a spare actor: take on this aggregate.
-    Assign(Box<AggregateArguments<R>>),
+    Assign(Box<AggregateArguments>),
 }
 
 /// What a command asks for. A stored reply comes before it.
-pub(crate) enum Instruction<R: Decider> {
+pub(crate) enum Instruction {
     /// One of the aggregate's own commands.
-    Decide(R::Command),
+    Decide(AnyCommand),
     /// The built-in erasure.
     Erase,
     /// Nothing is to be decided: this is the answer.
@@ -38,8 +38,8 @@ pub(crate) enum Instruction<R: Decider> {
 }
 
 /// A parsed command with everything that its decision depends on.
-pub(crate) struct CommandMessage<R: Decider> {
-    pub(crate) command: Instruction<R>,
+pub(crate) struct CommandMessage {
+    pub(crate) command: Instruction,
     pub(crate) name: String,
     pub(crate) key: Key,
     pub(crate) fingerprint: Fingerprint,
@@ -133,7 +133,7 @@ impl Key {
     }
 }
 
-impl<R: Decider> AggregateMessage<R> {
+impl AggregateMessage {
     /// The idempotency key, if this is a command, or a transaction whose key this aggregate may have.
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {

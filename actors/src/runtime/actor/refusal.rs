@@ -12,15 +12,14 @@ use crate::api::request::Answer;
 use crate::format::lasting::Receipt;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
-use crate::runtime::types::decider::Decider;
 
 /// Answers a command whose key has no outcome, for an aggregate that is quarantined for this reason. `ticket`
 /// is that of the aggregate's newest record.
-pub(super) fn store_or_fail<R: Decider>(
+pub(super) fn store_or_fail(
     stream: &StreamName,
     term: &ShardTerm,
     (reason, keys, ticket): (&str, &mut Keys, &mut u64),
-    message: CommandMessage<R>,
+    message: CommandMessage,
 ) {
     let sequencer = term.sequencer();
     let receipt = match &message.command {

@@ -1,7 +1,7 @@
 //! Follows the encoded size of a resident state, at a cost that is proportional to its new events.
 
 use crate::format::state_hash::encoded_len;
-use crate::replay::rules::Rules;
+use crate::replay::rules::{DynState, Rules};
 
 /// Smaller states weigh less than their actors, whose number is bounded.
 const LARGE_STATE_BYTES: usize = 4096;
@@ -21,17 +21,12 @@ impl StateSize {
         }
     }
 
-    pub(super) fn of<R: Rules>(rules: &R, state: &R::State) -> Self {
+    pub(super) fn of(rules: &dyn Rules, state: &DynState) -> Self {
         Self::new(encoded_len(rules, state))
     }
 
     /// Measures again once the records since the last time could have added a quarter.
-    pub(super) fn note_record<R: Rules>(
-        &mut self,
-        record_bytes: usize,
-        rules: &R,
-        state: &R::State,
-    ) {
+    pub(super) fn note_record(&mut self, record_bytes: usize, rules: &dyn Rules, state: &DynState) {
         self.appended += record_bytes;
         if self.appended >= LARGE_STATE_BYTES.max(self.measured / 4) {
             *self = Self::of(rules, state);

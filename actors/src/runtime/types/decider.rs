@@ -1,17 +1,19 @@
 //! What an actor needs of an aggregate type's code, besides the [`Rules`] of replay.
 
+use std::any::Any;
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use super::erased::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};
 use crate::api::request::{Answer, Failure, FailureKind};
-use crate::api::transaction::members::rejected;
+use crate::api::transaction::members::{AnyCommand, rejected};
 use crate::format::effects::StoredEffect;
 use crate::format::variant;
 use crate::replay::fold;
-use crate::replay::rules::{Native, RuleError, Rules};
+use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
 
 /// The effects that a hook has declared, or the index of the first event with a mistake, and the mistake.
 pub(crate) type Declared = Result<Vec<StoredEffect>, (u32, EffectError)>;
@@ -24,33 +26,44 @@ pub(crate) enum Refused {
     Broken(RuleError),
 }
 
+/// An accepted command.
+pub(crate) struct Decision {
+    pub(crate) events: Vec<DynEvent>,
+    /// Whatever else [`Decider::decide`] has computed for [`Decider::apply`].
+    pub(crate) outcome: Box<dyn Any>,
+}
+
+/// Fails where a transaction sends the command of another Rust type with the same type name.
+pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
+    let other_type = |_| Refused::Broken(RuleError::new("the command is of another type"));
+    Ok(*command.downcast().map_err(other_type)?)
+}
+
 /// The commands of one aggregate type.
 pub(crate) trait Decider: Rules {
-    type Command: Send + 'static;
-
-    /// The events of an accepted command. It may also hold their state and effects, so that [`Self::apply`]
-    /// has nothing left to compute.
-    type Decision: AsMut<[Self::Event]>;
+    /// The revision of the modules that the code belongs to; `None` for a type in Rust.
+    fn revision(&self) -> Option<u64> {
+        None
+    }
 
     /// Whether its code can change while the node runs, and its calls wait for an engine.
-    const IS_MODULE: bool = false;
+    fn is_module(&self) -> bool {
+        self.revision().is_some()
+    }
 
-    /// The code with which an actor is activated.
-    fn resolve(&self, types: &TypeRegistry) -> Self;
-
-    /// Whether another version of the code has been deployed.
-    fn is_outdated(&self, _types: &TypeRegistry) -> bool {
-        false
+    /// The same code with the type's reactors, if it has any.
+    fn with_reactors(&self, _types: &TypeRegistry) -> Option<Arc<dyn Decider>> {
+        None
     }
 
     /// Whether there is such a command, also among those that only effects may send.
     fn has_command(&self, name: &str) -> bool;
 
     /// It does not panic.
-    fn parse_command(&self, name: &str, body: &[u8]) -> Result<Self::Command, Failure>;
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
 
     /// Makes those checks of a command's form that [`Self::decide`] would make.
-    fn check_command(&self, _command: &Self::Command) -> Result<(), Failure> {
+    fn check_command(&self, _command: &AnyCommand) -> Result<(), Failure> {
         Ok(())
     }
 
@@ -59,48 +72,39 @@ pub(crate) trait Decider: Rules {
 
     fn decide(
         &self,
-        state: &Self::State,
-        command: Self::Command,
+        state: &DynState,
+        command: AnyCommand,
         context: &Context<'_>,
-    ) -> Result<Self::Decision, Refused>;
+    ) -> Result<Decision, Refused>;
 
     /// Folds a decision's events and collects their effects. The events are in the state even on an error.
-    fn apply(
-        &self,
-        state: &mut Self::State,
-        decision: Self::Decision,
-        context: &Context<'_>,
-    ) -> Declared;
+    fn apply(&self, state: &mut DynState, decision: Decision, context: &Context<'_>) -> Declared;
 
     /// What the aggregate's erasure sets off, or why it must stay.
-    fn erase(
-        &self,
-        state: &Self::State,
-        context: &Context<'_>,
-    ) -> Result<Declared, Cow<'static, str>>;
+    fn erase(&self, state: &DynState, context: &Context<'_>)
+    -> Result<Declared, Cow<'static, str>>;
 
     /// Checks a command that an aggregate of this type has sent.
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 }
 
 impl<A: Aggregate> Decider for Native<A> {
-    type Command = A::Command;
-    type Decision = Vec<A::Event>;
-
-    fn resolve(&self, types: &TypeRegistry) -> Self {
-        let mut resolved = self.clone();
-        resolved.reactors = types.reactors::<A>();
-        resolved
+    fn with_reactors(&self, types: &TypeRegistry) -> Option<Arc<dyn Decider>> {
+        let reactors = types.reactors::<A>()?;
+        let mut rules = Self::new();
+        rules.reactors = Some(reactors);
+        Some(Arc::new(rules))
     }
 
     fn has_command(&self, name: &str) -> bool {
         variant::variant_names::<A::Command>().is_some_and(|names| names.contains(&name))
     }
 
-    fn parse_command(&self, name: &str, body: &[u8]) -> Result<A::Command, Failure> {
-        fold::guarded(|| Ok(variant::parse_variant(name, body)))
+    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
+        let command: A::Command = fold::guarded(|| Ok(variant::parse_variant(name, body)))
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))?
-            .map_err(malformed)
+            .map_err(malformed)?;
+        Ok(Box::new(command))
     }
 
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {
@@ -109,25 +113,26 @@ impl<A: Aggregate> Decider for Native<A> {
 
     fn decide(
         &self,
-        state: &A::State,
-        command: A::Command,
+        state: &DynState,
+        command: AnyCommand,
         context: &Context<'_>,
-    ) -> Result<Vec<A::Event>, Refused> {
-        A::decide(state, command, context).map_err(|rejection| match rejected(&rejection) {
+    ) -> Result<Decision, Refused> {
+        let decided = A::decide(state.get(), typed_command(command)?, context);
+        let events = decided.map_err(|rejection| match rejected(&rejection) {
             Ok(answer) => Refused::Answer(Box::new(answer)),
             Err(error) => Refused::Broken(RuleError::new(error)),
+        })?;
+        Ok(Decision {
+            events: events.into_iter().map(DynEvent::new).collect(),
+            outcome: Box::new(()),
         })
     }
 
-    fn apply(
-        &self,
-        state: &mut A::State,
-        events: Vec<A::Event>,
-        context: &Context<'_>,
-    ) -> Declared {
+    fn apply(&self, state: &mut DynState, decision: Decision, context: &Context<'_>) -> Declared {
         let reactors = self.reactors.as_deref().map_or(&[][..], Vec::as_slice);
         let mut effects = Effects::<A>::new(context);
-        for event in &events {
+        let state = state.get_mut();
+        for event in decision.events.iter().map(DynEvent::get) {
             A::evolve(state, event);
             effects.collect(reactors, state, event);
         }
@@ -136,10 +141,10 @@ impl<A: Aggregate> Decider for Native<A> {
 
     fn erase(
         &self,
-        state: &A::State,
+        state: &DynState,
         context: &Context<'_>,
     ) -> Result<Declared, Cow<'static, str>> {
-        Ok(Effects::<A>::of_erasure(state, context)?.finish())
+        Ok(Effects::<A>::of_erasure(state.get(), context)?.finish())
     }
 
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {

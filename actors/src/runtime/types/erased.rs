@@ -1,8 +1,9 @@
-//! Wraps the typed code of a registered aggregate type in an object-safe trait.
+//! A registered aggregate type: what the model asks of it without knowing it statically.
 
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
+use ractor::ActorCell;
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
@@ -33,115 +34,12 @@ use crate::runtime::actor::room::check_format_3_gate;
 use crate::runtime::actor::{AggregateMessage, CommandMessage, Instruction, Key, stored_views};
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::sequencer::Reply;
-use crate::runtime::shard_term::{Lender, ShardTerm};
+use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
 
-/// What the model asks of a type that it does not know statically.
-pub(crate) trait ErasedType: std::fmt::Debug + Send + Sync {
-    /// Parses a command and sends it to its aggregate.
-    fn command(
-        &self,
-        shard_term: &Arc<ShardTerm>,
-        stream: &StreamName,
-        request: CommandRequest,
-        key: Key,
-        reply: Reply,
-    );
-
-    /// Parses a command and drops it.
-    fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure>;
-
-    /// Parses a client's command for a transaction, without regard to its schema.
-    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
-
-    /// Whether the command has a schema that is enforced.
-    fn enforces_schema(&self, name: &str) -> bool;
-
-    /// Checks a client's command against its schema, if that is enforced.
-    fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure>;
-
-    /// From now on, the commands of clients must fit their schemas.
-    fn validate_commands(&self) -> Result<(), SchemaError>;
-
-    /// Runs the guard over a command that an aggregate of this type has sent.
-    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
-
-    /// Asks the aggregate for its state.
-    fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply);
-
-    /// Makes the aggregate a participant of the transaction that has this reply.
-    fn lender(
-        &self,
-        shard_term: &Arc<ShardTerm>,
-        stream: &StreamName,
-        reply: &mut Reply,
-    ) -> Result<Lender, Failure>;
-
-    /// The events of a stored record as the first reply showed them, or why they cannot be read.
-    fn replayed_events(
-        &self,
-        view: &RecordView<'_>,
-        representation: bool,
-    ) -> Result<Vec<EventView>, Failure>;
-
-    /// The events of a stored record, from sequence number `from` on.
-    fn events(
-        &self,
-        shard: ShardId,
-        record: &crate::format::record::Record,
-        from: u64,
-    ) -> Result<Vec<RecordedEvent>, String>;
-
-    /// The state as it was.
-    fn state_at<'a>(
-        &'a self,
-        journal: &'a dyn Journal,
-        shard: ShardId,
-        stream: &'a StreamName,
-        at: At,
-    ) -> BoxFuture<'a, Result<Option<StateView>, LoadError>>;
-
-    /// Whether the stream is understood as it was when it was stored.
-    fn verify(
-        &self,
-        journal: &dyn Journal,
-        shard: ShardId,
-        stream: &StreamName,
-        is_late: &dyn Fn() -> bool,
-    ) -> Result<StreamCheck, JournalError>;
-
-    /// The state after each of a record's [`Self::events`]. `cache` holds the state from one record of the stream
-    /// to the next.
-    fn states_after<'a>(
-        &'a self,
-        journal: &'a dyn Journal,
-        shard: ShardId,
-        record: &'a crate::format::record::Record,
-        cache: &'a mut Option<AnyState>,
-    ) -> BoxFuture<'a, Result<Vec<Box<RawValue>>, LoadError>>;
-
-    /// The steps that bring a stream's snapshots up to date.
-    fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh>;
-
-    /// An aggregate without events, to import its history into.
-    fn import(&self) -> Box<dyn StreamImport>;
-
-    /// The version in which events of this type are stored now.
-    fn event_version(&self, event: &str) -> u16;
-
-    /// Two states of the past or of a hypothetical history.
-    fn compare<'a>(
-        &'a self,
-        journal: &'a dyn Journal,
-        shard: ShardId,
-        stream: &'a StreamName,
-        comparison: &'a Comparison,
-    ) -> BoxFuture<'a, Result<Option<Compared>, Failure>>;
-}
-
 #[derive(Debug)]
-pub(crate) struct Typed<R> {
-    rules: R,
+pub(crate) struct ErasedType {
+    pub(crate) rules: Arc<dyn Decider>,
     commands: Vec<String>,
     events: Vec<String>,
     /// Set if they are enforced.
@@ -149,8 +47,8 @@ pub(crate) struct Typed<R> {
     metrics: Arc<CommandMetrics>,
 }
 
-impl<R: Decider> Typed<R> {
-    pub(crate) fn new(rules: R, description: &TypeDescription) -> Self {
+impl ErasedType {
+    pub(crate) fn new(rules: Arc<dyn Decider>, description: &TypeDescription) -> Self {
         let names = |variants: &[VariantDescription]| {
             variants
                 .iter()
@@ -167,7 +65,7 @@ impl<R: Decider> Typed<R> {
     }
 
     /// Commands without a schema are for effects and the in-process client only.
-    fn parse(&self, name: &str, body: &[u8], is_effect: bool) -> Result<R::Command, Failure> {
+    fn parse(&self, name: &str, body: &[u8], is_effect: bool) -> Result<AnyCommand, Failure> {
         if !(self.commands.iter().any(|known| known == name)
             || (is_effect && self.rules.has_command(name)))
         {
@@ -195,7 +93,7 @@ impl<R: Decider> Typed<R> {
         shard_term: &ShardTerm,
         request: &CommandRequest,
         key: &Key,
-    ) -> Result<Instruction<R>, Failure> {
+    ) -> Result<Instruction, Failure> {
         let (name, body) = (&*request.command, &*request.body);
         let is_trusted = key.is_of_effect() || key.is_internal;
         if let Some(rejection) = key.refusal(request) {
@@ -226,17 +124,9 @@ impl<R: Decider> Typed<R> {
             Err(failure) => Ok(Instruction::Answer(Box::new(Answer::Failed(failure)))),
         }
     }
-}
 
-pub(crate) fn malformed(mismatch: Mismatch) -> Failure {
-    Failure {
-        pointer: Some(mismatch.pointer),
-        ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
-    }
-}
-
-impl<R: Decider> ErasedType for Typed<R> {
-    fn command(
+    /// Parses a command and sends it to its aggregate.
+    pub(crate) fn command(
         &self,
         shard_term: &Arc<ShardTerm>,
         stream: &StreamName,
@@ -270,7 +160,13 @@ impl<R: Decider> ErasedType for Typed<R> {
         });
     }
 
-    fn check_command(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
+    /// Parses a command and drops it.
+    pub(crate) fn check_command(
+        &self,
+        name: &str,
+        body: &[u8],
+        is_effect: bool,
+    ) -> Result<(), Failure> {
         if is_effect && name == ERASE_COMMAND {
             return Ok(());
         }
@@ -278,30 +174,36 @@ impl<R: Decider> ErasedType for Typed<R> {
         self.validate(name, body, is_effect)
     }
 
-    fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
-        Ok(Box::new(self.parse(name, body, false)?))
+    /// Parses a client's command for a transaction, without regard to its schema.
+    pub(crate) fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
+        self.parse(name, body, false)
     }
 
-    fn enforces_schema(&self, name: &str) -> bool {
+    /// Whether the command has a schema that is enforced.
+    pub(crate) fn enforces_schema(&self, name: &str) -> bool {
         self.schemas.get().is_some_and(|schemas| schemas.has(name))
     }
 
-    fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
+    /// Checks a client's command against its schema, if that is enforced.
+    pub(crate) fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
         self.validate(name, body, false)
     }
 
-    fn validate_commands(&self) -> Result<(), SchemaError> {
+    /// From now on, the commands of clients must fit their schemas.
+    pub(crate) fn validate_commands(&self) -> Result<(), SchemaError> {
         let schemas = self.rules.command_schemas()?;
         self.schemas.get_or_init(|| schemas);
         Ok(())
     }
 
-    fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
+    /// Runs the guard over a command that an aggregate of this type has sent.
+    pub(crate) fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
         fold::guarded(|| Ok(self.rules.guard(guard)))
             .unwrap_or_else(|panic| Err(GuardError(Stop::Failed(panic))))
     }
 
-    fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
+    /// Asks the aggregate for its state.
+    pub(crate) fn read(&self, shard_term: &Arc<ShardTerm>, stream: &StreamName, reply: Reply) {
         shard_term.deliver(
             &self.rules,
             stream,
@@ -311,44 +213,50 @@ impl<R: Decider> ErasedType for Typed<R> {
         );
     }
 
-    fn lender(
+    /// Makes the aggregate a participant of the transaction that has this reply.
+    pub(crate) fn lender(
         &self,
         shard_term: &Arc<ShardTerm>,
         stream: &StreamName,
         reply: &mut Reply,
-    ) -> Result<Lender, Failure> {
-        shard_term.lender(&self.rules, stream, &self.metrics, reply)
+    ) -> Result<ActorCell, Failure> {
+        shard_term.actor(&self.rules, stream, &self.metrics, reply)
     }
 
-    fn replayed_events(
+    /// The events of a stored record as the first reply showed them, or why they cannot be read.
+    pub(crate) fn replayed_events(
         &self,
         view: &RecordView<'_>,
         representation: bool,
     ) -> Result<Vec<EventView>, Failure> {
-        fold::guarded(|| stored_views(&self.rules, view, representation))
+        fold::guarded(|| stored_views(&*self.rules, view, representation))
             .map_err(|reason| Failure::new(FailureKind::Internal, reason))
     }
 
-    fn events(
+    /// The events of a stored record, from sequence number `from` on.
+    pub(crate) fn events(
         &self,
         shard: ShardId,
         record: &crate::format::record::Record,
         from: u64,
     ) -> Result<Vec<RecordedEvent>, String> {
-        fold::guarded(|| recorded_events(&self.rules, shard, record, from))
+        fold::guarded(|| recorded_events(&*self.rules, shard, record, from))
     }
 
-    fn verify(
+    /// Whether the stream is understood as it was when it was stored.
+    pub(crate) fn verify(
         &self,
         journal: &dyn Journal,
         shard: ShardId,
         stream: &StreamName,
         is_late: &dyn Fn() -> bool,
     ) -> Result<StreamCheck, JournalError> {
-        verify::check(&self.rules, journal, shard, stream, is_late)
+        verify::check(&*self.rules, journal, shard, stream, is_late)
     }
 
-    fn states_after<'a>(
+    /// The state after each of a record's [`Self::events`]. `cache` holds the state from one record of the stream
+    /// to the next.
+    pub(crate) fn states_after<'a>(
         &'a self,
         journal: &'a dyn Journal,
         shard: ShardId,
@@ -356,32 +264,34 @@ impl<R: Decider> ErasedType for Typed<R> {
         cache: &'a mut Option<AnyState>,
     ) -> BoxFuture<'a, Result<Vec<Box<RawValue>>, LoadError>> {
         Box::pin(async move {
-            let cached = cache
-                .take()
-                .and_then(|it| it.downcast::<Replayed<R::State>>().ok());
+            let cached = cache.take().and_then(|it| it.downcast::<Replayed>().ok());
             let mut folded = match cached.filter(|it| it.sequence + 1 == record.first_sequence) {
                 Some(folded) => folded,
-                None => Box::new(states::before(&self.rules, journal, shard, record).await?),
+                None => Box::new(states::before(&*self.rules, journal, shard, record).await?),
             };
-            let states = states::after_each(&self.rules, &mut folded, record)?;
+            let states = states::after_each(&*self.rules, &mut folded, record)?;
             *cache = Some(folded);
             Ok(states)
         })
     }
 
-    fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh> {
+    /// The steps that bring a stream's snapshots up to date.
+    pub(crate) fn refresh_snapshots(&self, target: Target) -> Box<dyn SnapshotRefresh> {
         Box::new(Refresh::new(self.rules.clone(), target))
     }
 
-    fn import(&self) -> Box<dyn StreamImport> {
+    /// An aggregate without events, to import its history into.
+    pub(crate) fn import(&self) -> Box<dyn StreamImport> {
         Box::new(Importing::new(self.rules.clone()))
     }
 
-    fn event_version(&self, event: &str) -> u16 {
+    /// The version in which events of this type are stored now.
+    pub(crate) fn event_version(&self, event: &str) -> u16 {
         self.rules.event_version(event)
     }
 
-    fn state_at<'a>(
+    /// The state as it was.
+    pub(crate) fn state_at<'a>(
         &'a self,
         journal: &'a dyn Journal,
         shard: ShardId,
@@ -399,7 +309,7 @@ impl<R: Decider> ErasedType for Typed<R> {
                     ..Bound::NEWEST
                 },
             };
-            let (folded, _) = fold::replay(&self.rules, journal, shard, stream, bound).await?;
+            let (folded, _) = fold::replay(&*self.rules, journal, shard, stream, bound).await?;
             if folded.sequence == 0 {
                 return Ok(None);
             }
@@ -424,7 +334,8 @@ impl<R: Decider> ErasedType for Typed<R> {
         })
     }
 
-    fn compare<'a>(
+    /// Two states of the past or of a hypothetical history.
+    pub(crate) fn compare<'a>(
         &'a self,
         journal: &'a dyn Journal,
         shard: ShardId,
@@ -434,19 +345,26 @@ impl<R: Decider> ErasedType for Typed<R> {
         Box::pin(async move {
             match comparison {
                 Comparison::Between { from, to } => {
-                    compare::between(&self.rules, journal, shard, stream, *from, *to).await
+                    compare::between(&*self.rules, journal, shard, stream, *from, *to).await
                 }
                 Comparison::WhatIf(body) => {
-                    let inserted = compare::parse(&self.rules, body, &self.events)?;
-                    compare::what_if(&self.rules, journal, shard, stream, inserted).await
+                    let inserted = compare::parse(&*self.rules, body, &self.events)?;
+                    compare::what_if(&*self.rules, journal, shard, stream, inserted).await
                 }
             }
         })
     }
 }
 
-fn recorded_events<R: Rules>(
-    rules: &R,
+pub(crate) fn malformed(mismatch: Mismatch) -> Failure {
+    Failure {
+        pointer: Some(mismatch.pointer),
+        ..Failure::new(FailureKind::MalformedBody, mismatch.detail)
+    }
+}
+
+fn recorded_events(
+    rules: &dyn Rules,
     shard: ShardId,
     record: &crate::format::record::Record,
     from: u64,

@@ -103,7 +103,7 @@ impl Registered {
 }
 
 /// The type of each participant, in their order.
-struct ParticipantTypes(Vec<Arc<dyn ErasedType>>);
+struct ParticipantTypes(Vec<Arc<ErasedType>>);
 
 impl Schemas for ParticipantTypes {
     fn has(&self, participant: usize, name: &str) -> bool {

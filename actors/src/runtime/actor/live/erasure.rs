@@ -11,9 +11,8 @@ use crate::runtime::actor::message::Key;
 use crate::runtime::actor::request::{Content, Request};
 use crate::runtime::actor::room::check_room;
 use crate::runtime::shard_term::ShardTerm;
-use crate::runtime::types::decider::Decider;
 
-impl<R: Decider> Live<R> {
+impl Live {
     /// Runs the aggregate's hook, and drafts the tombstone. The state stays as it is.
     pub(super) fn plan_erasure(
         &self,
@@ -26,7 +25,7 @@ impl<R: Decider> Live<R> {
             Ok(effects) => effects,
             Err(reason) => return Plan::Answer(refused(stream, request, &reason)),
         };
-        let planned = checked_effects::<R>(term, stream, effects).and_then(|effects| {
+        let planned = checked_effects(&*self.rules, term, stream, effects).and_then(|effects| {
             let sequence = self.folded.sequence + 1;
             let accepted = self.accepted(stream, term, [tombstone_event(sequence)].into());
             if request.dry_run {

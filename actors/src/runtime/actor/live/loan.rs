@@ -21,41 +21,6 @@ use crate::runtime::actor::size::StateSize;
 use crate::runtime::admission::Occupancy;
 use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
-use crate::runtime::types::decider::Decider;
-
-/// What a transaction asks of a participant whose type it does not know statically.
-pub(in crate::runtime::actor) trait Loan: Send {
-    fn stream(&self) -> &StreamName;
-
-    fn occupancy(&self) -> &Arc<Occupancy>;
-
-    fn metrics(&self) -> &CommandMetrics;
-
-    fn keys(&mut self) -> &mut Keys;
-
-    /// The state, with the events of the commands so far.
-    fn state(&self) -> &dyn Any;
-
-    fn progress(&self) -> Progress;
-
-    /// Decides a command and folds its events.
-    fn plan(&mut self, term: &ShardTerm, command: AnyCommand, request: &Request<'_>) -> Plan;
-
-    /// Notes that one of its records was appended, and ends at `position`.
-    fn note_appended(
-        &mut self,
-        term: &ShardTerm,
-        effects: Vec<StoredEffect>,
-        first_sequence: u64,
-        position: u64,
-    );
-
-    /// Keeps the changes: the group was appended, and `ticket` is that of its last record.
-    fn keep(&mut self, term: &ShardTerm, ticket: u64);
-
-    /// Undoes what was not kept, and lets the actor go on.
-    fn hand_back(self: Box<Self>);
-}
 
 /// How far a state is.
 #[derive(Clone, Copy)]
@@ -66,33 +31,34 @@ pub(in crate::runtime::actor) struct Progress {
     pub(in crate::runtime::actor) ticket: u64,
 }
 
-struct Lent<R: Decider> {
-    live: Box<Live<R>>,
+/// A participant of a transaction.
+pub(in crate::runtime::actor) struct Loan {
+    live: Box<Live>,
     stream: StreamName,
     metrics: Arc<CommandMetrics>,
     occupancy: Arc<Occupancy>,
-    before: Option<Before<R>>,
-    owner: oneshot::Sender<Box<Live<R>>>,
+    before: Option<Before>,
+    owner: oneshot::Sender<Box<Live>>,
 }
 
 /// Everything that [`Live::plan`] changes.
-struct Before<R: Decider> {
-    folded: Replayed<R::State>,
+struct Before {
+    folded: Replayed,
     hasher: Hasher,
     size: StateSize,
     is_stale: bool,
 }
 
-impl<R: Decider> Live<R> {
+impl Live {
     /// Returns the loan, and where the aggregate comes back.
     pub(in crate::runtime::actor) fn lend(
         self: Box<Self>,
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         occupancy: &Arc<Occupancy>,
-    ) -> (Box<dyn Loan>, oneshot::Receiver<Box<Self>>) {
+    ) -> (Box<Loan>, oneshot::Receiver<Box<Self>>) {
         let (owner, returned) = oneshot::channel();
-        let loan: Box<dyn Loan> = Box::new(Lent {
+        let loan = Box::new(Loan {
             live: self,
             stream: stream.clone(),
             metrics: Arc::clone(metrics),
@@ -103,7 +69,7 @@ impl<R: Decider> Live<R> {
         (loan, returned)
     }
 
-    fn save(&self) -> Before<R> {
+    fn save(&self) -> Before {
         Before {
             folded: self.folded.clone(),
             hasher: self.hasher.clone(),
@@ -113,28 +79,29 @@ impl<R: Decider> Live<R> {
     }
 }
 
-impl<R: Decider> Loan for Lent<R> {
-    fn stream(&self) -> &StreamName {
+impl Loan {
+    pub(in crate::runtime::actor) fn stream(&self) -> &StreamName {
         &self.stream
     }
 
-    fn occupancy(&self) -> &Arc<Occupancy> {
+    pub(in crate::runtime::actor) fn occupancy(&self) -> &Arc<Occupancy> {
         &self.occupancy
     }
 
-    fn metrics(&self) -> &CommandMetrics {
+    pub(in crate::runtime::actor) fn metrics(&self) -> &CommandMetrics {
         &self.metrics
     }
 
-    fn keys(&mut self) -> &mut Keys {
+    pub(in crate::runtime::actor) fn keys(&mut self) -> &mut Keys {
         &mut self.live.keys
     }
 
-    fn state(&self) -> &dyn Any {
-        &self.live.folded.state
+    /// The state, with the events of the commands so far.
+    pub(in crate::runtime::actor) fn state(&self) -> &dyn Any {
+        self.live.folded.state.as_any()
     }
 
-    fn progress(&self) -> Progress {
+    pub(in crate::runtime::actor) fn progress(&self) -> Progress {
         let folded = &self.live.folded;
         Progress {
             sequence: folded.sequence,
@@ -144,20 +111,24 @@ impl<R: Decider> Loan for Lent<R> {
         }
     }
 
-    fn plan(&mut self, term: &ShardTerm, command: AnyCommand, request: &Request<'_>) -> Plan {
-        let Ok(command) = command.downcast::<R::Command>() else {
-            return failed(&self.stream, "the command is of another type");
-        };
+    /// Decides a command and folds its events.
+    pub(in crate::runtime::actor) fn plan(
+        &mut self,
+        term: &ShardTerm,
+        command: AnyCommand,
+        request: &Request<'_>,
+    ) -> Plan {
         let plan = fold::guarded(|| {
             if self.before.is_none() {
                 self.before = Some(self.live.save());
             }
-            self.live.plan(&self.stream, term, *command, request)
+            self.live.plan(&self.stream, term, command, request)
         });
         plan.unwrap_or_else(|reason| failed(&self.stream, &reason))
     }
 
-    fn note_appended(
+    /// Notes that one of its records was appended, and ends at `position`.
+    pub(in crate::runtime::actor) fn note_appended(
         &mut self,
         term: &ShardTerm,
         effects: Vec<StoredEffect>,
@@ -168,13 +139,15 @@ impl<R: Decider> Loan for Lent<R> {
             .note_appended(term, effects, first_sequence, position);
     }
 
-    fn keep(&mut self, term: &ShardTerm, ticket: u64) {
+    /// Keeps the changes: the group was appended, and `ticket` is that of its last record.
+    pub(in crate::runtime::actor) fn keep(&mut self, term: &ShardTerm, ticket: u64) {
         self.before = None;
         self.live.ticket = ticket;
         self.live.snapshot_if_due(&self.stream, term);
     }
 
-    fn hand_back(self: Box<Self>) {
+    /// Undoes what was not kept, and lets the actor go on.
+    pub(in crate::runtime::actor) fn hand_back(self: Box<Self>) {
         let Self {
             mut live,
             before,

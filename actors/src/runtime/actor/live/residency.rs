@@ -1,5 +1,7 @@
 //! How an aggregate enters and leaves memory: the state cache, the journal and snapshots.
 
+use std::sync::Arc;
+
 use super::Live;
 use crate::api::names::StreamName;
 use crate::api::request::Failure;
@@ -13,17 +15,16 @@ use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::state_cache::CachedState;
 use crate::runtime::types::decider::Decider;
 
-impl<R: Decider> Live<R> {
+impl Live {
     /// Starts from a cached state, or else loads the newest snapshot and the events after it.
     pub(crate) async fn activate(
-        rules: &R,
+        rules: Arc<dyn Decider>,
         stream: &StreamName,
         term: &ShardTerm,
         cached: Option<CachedState>,
     ) -> Result<Self, Failure> {
-        let rules = rules.clone();
         let decoded = cached
-            .and_then(|it| Some((Replayed::from_snapshot(&rules, &it.snapshot)?, it)))
+            .and_then(|it| Some((Replayed::from_snapshot(&*rules, &it.snapshot)?, it)))
             .filter(|(folded, _)| rules.maker_of(&folded.state) == Maker::Running);
         let Some((folded, cached)) = decoded else {
             return Box::pin(Self::load(rules, stream, term)).await;
@@ -38,7 +39,11 @@ impl<R: Decider> Live<R> {
         Ok(Self::new(rules, folded, cached.saved_sequence, size))
     }
 
-    async fn load(rules: R, stream: &StreamName, term: &ShardTerm) -> Result<Self, Failure> {
+    async fn load(
+        rules: Arc<dyn Decider>,
+        stream: &StreamName,
+        term: &ShardTerm,
+    ) -> Result<Self, Failure> {
         let services = term.services();
         let asked_ns = services.clock.monotonic_ns();
         // Everything that anybody was told about this stream must be visible. Nothing new is told of it
@@ -50,7 +55,7 @@ impl<R: Decider> Live<R> {
             .map_err(|error| LoadError::from(error).into_failure(stream))?;
         let _slot = services.activations.slot().await;
         let (folded, snapshot_sequence) = fold::replay(
-            &rules,
+            &*rules,
             &*services.journal,
             term.shard(),
             stream,
@@ -60,14 +65,19 @@ impl<R: Decider> Live<R> {
         .map_err(|error| error.into_failure(stream))?;
         let waited_ns = services.clock.monotonic_ns().saturating_sub(asked_ns);
         services.activations.loaded(waited_ns as f64 / 1e9);
-        let size = StateSize::of(&rules, &folded.state);
+        let size = StateSize::of(&*rules, &folded.state);
         let mut live = Self::new(rules, folded, snapshot_sequence, size);
         // This node may not have led the shard before. The next time it need not replay everything again.
         live.snapshot_if_due(stream, term);
         Ok(live)
     }
 
-    fn new(rules: R, folded: Replayed<R::State>, snapshot_sequence: u64, size: StateSize) -> Self {
+    fn new(
+        rules: Arc<dyn Decider>,
+        folded: Replayed,
+        snapshot_sequence: u64,
+        size: StateSize,
+    ) -> Self {
         Self {
             keys: Keys::default(),
             folded,
@@ -94,7 +104,7 @@ impl<R: Decider> Live<R> {
         if passes_multiple || sequence - self.snapshot_sequence >= every {
             self.hasher.make_due();
         }
-        self.hasher.next(&self.rules, &self.folded.state)
+        self.hasher.next(&*self.rules, &self.folded.state)
     }
 
     pub(super) fn snapshot_if_due(&mut self, stream: &StreamName, term: &ShardTerm) {
@@ -108,7 +118,7 @@ impl<R: Decider> Live<R> {
     fn encode(&self) -> Result<Vec<u8>, String> {
         fold::guarded(|| {
             self.folded
-                .to_snapshot(&self.rules)
+                .to_snapshot(&*self.rules)
                 .map_err(|e| e.to_string())
         })
     }

@@ -161,7 +161,7 @@ impl TypeRegistry {
         &self,
         index: usize,
         stream: &StreamName,
-    ) -> Result<&dyn ErasedType, InvalidTransaction> {
+    ) -> Result<&ErasedType, InvalidTransaction> {
         let name = stream.aggregate_type();
         match self.types.get(name) {
             Some((_, known)) => Ok(&**known),

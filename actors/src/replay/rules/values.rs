@@ -1,0 +1,74 @@
+//! States and events whose types only the [`Rules`](super::Rules) that made them know.
+//!
+//! Asking for another type than the one inside is a bug, and panics.
+
+use std::any::Any;
+
+const OTHER_TYPE: &str = "a value reaches only the rules of its own aggregate type";
+
+trait CloneAny: Any + Send + Sync {
+    fn clone_box(&self) -> Box<dyn CloneAny>;
+}
+
+impl<T: Any + Clone + Send + Sync> CloneAny for T {
+    fn clone_box(&self) -> Box<dyn CloneAny> {
+        Box::new(self.clone())
+    }
+}
+
+/// The state of an aggregate of any type.
+pub(crate) struct DynState(Box<dyn CloneAny>);
+
+impl DynState {
+    pub(crate) fn new(state: impl Any + Clone + Send + Sync) -> Self {
+        Self(Box::new(state))
+    }
+
+    pub(crate) fn as_any(&self) -> &dyn Any {
+        &*self.0
+    }
+
+    pub(crate) fn get<T: Any>(&self) -> &T {
+        self.as_any().downcast_ref().expect(OTHER_TYPE)
+    }
+
+    pub(crate) fn get_mut<T: Any>(&mut self) -> &mut T {
+        let state: &mut dyn Any = &mut *self.0;
+        state.downcast_mut().expect(OTHER_TYPE)
+    }
+
+    pub(crate) fn into_inner<T: Any>(self) -> T {
+        unbox(self.0)
+    }
+}
+
+impl Clone for DynState {
+    fn clone(&self) -> Self {
+        Self((*self.0).clone_box())
+    }
+}
+
+/// An event of an aggregate of any type.
+pub(crate) struct DynEvent(Box<dyn Any + Send + Sync>);
+
+impl DynEvent {
+    pub(crate) fn new(event: impl Any + Send + Sync) -> Self {
+        Self(Box::new(event))
+    }
+
+    pub(crate) fn get<T: Any>(&self) -> &T {
+        self.0.downcast_ref().expect(OTHER_TYPE)
+    }
+
+    pub(crate) fn get_mut<T: Any>(&mut self) -> &mut T {
+        self.0.downcast_mut().expect(OTHER_TYPE)
+    }
+
+    pub(crate) fn into_inner<T: Any>(self) -> T {
+        unbox(self.0)
+    }
+}
+
+pub(crate) fn unbox<T: Any>(value: Box<dyn Any>) -> T {
+    *value.downcast().expect(OTHER_TYPE)
+}
