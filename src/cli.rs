@@ -37,11 +37,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use phalanx_base::settings::Settings;
 use phalanx_engine::Host;
 
 use self::client::ClientOptions;
 use crate::node::NodeBuilder;
-use crate::settings::Settings;
 
 /// Exit code for arguments or settings that cannot be used.
 const EXIT_UNUSABLE: u8 = 2;
@@ -221,14 +221,14 @@ mod tests {
     fn serve_gets_the_settings_and_decides_the_exit_code() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("node.toml");
-        std::fs::write(&file, "[node]\nid = 7\n[actors]\ntest_limit = 3\n").unwrap();
+        std::fs::write(&file, "[node]\nid = 7\n[modules]\nengines = 3\n").unwrap();
         let mut seen = None;
 
         let code = run_with(
             ["phalanx", "serve", "--config", file.to_str().unwrap()],
             NodeBuilder::default,
             |node, settings| {
-                seen = Some((settings.node.id, node.extra.actors.test_limit));
+                seen = Some((settings.node.id, node.extra.modules.engines));
                 ExitCode::from(9)
             },
         );

@@ -35,8 +35,8 @@ pub use self::sql::{Parameter, Sql};
 pub use self::state::ReadState;
 pub use self::transact::{ParticipantRejection, SendTransaction, TransactError, Transacted};
 pub use self::view::{Page, ViewQuery};
-use crate::http::{App, LocalApi};
-use crate::settings::{AppSettings, AppSettingsError};
+use phalanx_base::settings::{AppSettings, AppSettingsError};
+use phalanx_http::{App, LocalApi};
 
 /// Sends commands and transactions, and reads states and views, wherever in the cluster they are. Cheap to clone.
 ///

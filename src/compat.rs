@@ -11,83 +11,85 @@
 pub use crate::cli::bench;
 
 pub(crate) mod cluster {
-    pub use crate::cluster::remote::streams;
-    pub use crate::net::rpc::{peers, transport};
-    pub use crate::net::{NodeId, handshake, metrics, tls};
-    pub use crate::settings::values::roles;
+    pub use phalanx_base::settings::values::roles;
+    pub use phalanx_cluster::remote::streams;
+    pub use phalanx_net::rpc::{peers, transport};
+    pub use phalanx_net::{NodeId, handshake, metrics, tls};
 
     pub mod feed {
-        pub use crate::cluster::remote::feed::*;
-        pub use crate::cluster::remote::feed::{LocalReplicas as Copies, ReplicaState as Copy};
+        pub use phalanx_cluster::remote::feed::*;
+        pub use phalanx_cluster::remote::feed::{LocalReplicas as Copies, ReplicaState as Copy};
     }
 
     pub mod leaders {
-        pub use crate::net::leader_cache::*;
-        pub use crate::net::leader_cache::{LeaderCache as Leaders, LeaderInfo as Known};
+        pub use phalanx_net::leader_cache::*;
+        pub use phalanx_net::leader_cache::{LeaderCache as Leaders, LeaderInfo as Known};
     }
 
     pub mod members {
-        pub use crate::cluster::membership::members::InitialMember as Founder;
-        pub use crate::cluster::membership::members::*;
-        pub use crate::net::status::MembershipStatus as Standing;
+        pub use phalanx_cluster::membership::members::InitialMember as Founder;
+        pub use phalanx_cluster::membership::members::*;
+        pub use phalanx_net::status::MembershipStatus as Standing;
     }
 
     pub mod placement {
-        pub use crate::cluster::membership::placement::*;
-        pub use crate::cluster::membership::placement::{
+        pub use phalanx_cluster::membership::placement::*;
+        pub use phalanx_cluster::membership::placement::{
             MAX_CONCURRENT_MOVES as MOVES_AT_ONCE, ReplicaSet as Copies,
         };
     }
 
     pub mod queries {
-        pub use crate::cluster::remote::queries::*;
-        pub use crate::cluster::remote::queries::{QueryHandler as Desk, QueryTarget as Whom};
+        pub use phalanx_cluster::remote::queries::*;
+        pub use phalanx_cluster::remote::queries::{QueryHandler as Desk, QueryTarget as Whom};
     }
 
     pub mod roster {
-        pub use crate::cluster::membership::cache::*;
-        pub use crate::cluster::membership::cache::{
+        pub use phalanx_cluster::membership::cache::*;
+        pub use phalanx_cluster::membership::cache::{
             MembershipCache as Roster, MembershipSnapshot as Heard,
         };
-        pub use crate::net::handshake::peer_addresses::{
+        pub use phalanx_net::handshake::peer_addresses::{
             PeerAddress as Contact, PeerAddresses as Contacts,
         };
     }
 
     pub mod router {
-        pub use crate::cluster::dispatch::Receiver;
-        pub use crate::cluster::routing::*;
+        pub use phalanx_cluster::dispatch::Receiver;
+        pub use phalanx_cluster::routing::*;
     }
 
     pub mod status {
-        pub use crate::net::status::*;
-        pub use crate::net::status::{MembershipChangeOutcome as Reshaped, UndrainedShard as Kept};
+        pub use phalanx_net::status::*;
+        pub use phalanx_net::status::{
+            MembershipChangeOutcome as Reshaped, UndrainedShard as Kept,
+        };
     }
 
     pub mod steward {
-        pub use crate::cluster::manager::ClusterManager as Steward;
-        pub use crate::cluster::manager::*;
+        pub use phalanx_cluster::manager::ClusterManager as Steward;
+        pub use phalanx_cluster::manager::*;
     }
 
     pub mod wire {
-        pub use crate::cluster::protocol::*;
-        pub use crate::cluster::protocol::{
+        pub use phalanx_cluster::protocol::*;
+        pub use phalanx_cluster::protocol::{
             QueryRequest as QueryQuestion, QueryResponse as QueryAnswer,
             RecordsRequest as RecordsQuestion, RecordsResponse as RecordsAnswer,
             ReplicasRequest as CopiesQuestion, ReplicasResponse as CopiesAnswer, Request as Asked,
             RequestHeader as Heading, RequestRef as Question, Response as Said,
             StreamRequest as StreamQuestion,
         };
-        pub use crate::net::leader_cache::LeaderHint as Led;
+        pub use phalanx_net::leader_cache::LeaderHint as Led;
     }
 }
 
 pub(crate) mod http {
-    pub use crate::settings::PublicUrl;
+    pub use phalanx_base::settings::PublicUrl;
 }
 
 pub(crate) mod journal {
-    pub use crate::journal::RetainedState as Kept;
+    pub use phalanx_journal::RetainedState as Kept;
 }
 
 pub(crate) mod node {
@@ -97,108 +99,36 @@ pub(crate) mod node {
 }
 
 pub(crate) mod projection {
-    pub use crate::projection::{
+    pub use phalanx_projection::{
         ChangeNotification as Told, ChangeSubscription as Follower,
         ProjectionDeps as ProjectionGround, StoreRole as Part, StoreStatus as Stand,
     };
 }
 
 pub(crate) mod replication {
-    pub use crate::replication::group::service;
-    pub use crate::replication::storage::{fence, log_store, responder, state_machine, types};
+    pub use phalanx_replication::group::service;
+    pub use phalanx_replication::storage::{fence, log_store, responder, state_machine, types};
 
     pub mod heartbeat {
-        pub use crate::replication::group::heartbeat::send_heartbeats as beat;
-        pub use crate::replication::group::heartbeat::*;
+        pub use phalanx_replication::group::heartbeat::send_heartbeats as beat;
+        pub use phalanx_replication::group::heartbeat::*;
     }
 
     pub mod pace {
-        pub use crate::replication::network::follower_batching::FollowerBatching as Pace;
-        pub use crate::replication::network::follower_batching::*;
+        pub use phalanx_replication::network::follower_batching::FollowerBatching as Pace;
+        pub use phalanx_replication::network::follower_batching::*;
     }
 
     pub mod seat {
-        pub use crate::replication::group::handle::GroupHandle as Seat;
-        pub use crate::replication::group::handle::*;
+        pub use phalanx_replication::group::handle::GroupHandle as Seat;
+        pub use phalanx_replication::group::handle::*;
     }
 }
 
-/// Released methods that have been renamed.
-mod methods {
-    use std::collections::BTreeSet;
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use phalanx_actors::names::ShardId;
-    use tokio::sync::watch;
-
-    use crate::cluster::manager::ClusterManager;
-    use crate::cluster::membership::members::MembersState;
-    use crate::cluster::remote::feed::ReplicaState;
-    use crate::cluster::routing::Router;
-    use crate::net::NodeId;
-    use crate::net::leader_cache::LeaderHint;
-    use crate::net::status::{LogEnd, MembershipChangeOutcome};
-    use crate::node::Node;
-    use crate::replication::group::Group;
-
-    #[doc(hidden)]
-    impl Node {
-        #[must_use]
-        pub fn steward(&self) -> &Arc<ClusterManager> {
-            self.manager()
-        }
-    }
-
-    #[doc(hidden)]
-    impl ClusterManager {
-        pub async fn agree_to_found(
-            self: Arc<Self>,
-            placed: Vec<Vec<NodeId>>,
-            consent: watch::Sender<bool>,
-        ) {
-            self.bootstrap(placed, consent).await;
-        }
-
-        pub async fn follow(self: Arc<Self>, router: Router, interval: Duration) {
-            self.sync_membership(router, interval).await;
-        }
-
-        pub async fn make_room(self: Arc<Self>, interval: Duration) {
-            self.monitor_disk_space(interval).await;
-        }
-
-        pub async fn released(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
-            self.discardable(shards).await
-        }
-
-        #[must_use]
-        pub fn copies(&self) -> Vec<ReplicaState> {
-            self.replicas()
-        }
-    }
-
-    #[doc(hidden)]
-    impl MembersState {
-        #[must_use]
-        pub fn holds_copies(&self, id: NodeId) -> bool {
-            self.holds_replicas(id)
-        }
-    }
-
-    #[doc(hidden)]
-    impl Group {
-        #[must_use]
-        pub fn has_copy(&self) -> bool {
-            self.has_replica()
-        }
-
-        pub async fn reshape(
-            &self,
-            voters: &BTreeSet<NodeId>,
-            reachable: &BTreeSet<NodeId>,
-        ) -> Result<MembershipChangeOutcome, String> {
-            self.change_membership(voters, reachable).await
-        }
+#[doc(hidden)]
+impl crate::node::Node {
+    #[must_use]
+    pub fn steward(&self) -> &std::sync::Arc<phalanx_cluster::manager::ClusterManager> {
+        self.manager()
     }
 }

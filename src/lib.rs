@@ -64,40 +64,23 @@
 //! imports, and [`testkit`] a node for its HTTP tests. The domain API is the `phalanx-actors`
 //! crate, which compiles without RocksDB.
 
-mod auth;
-mod backup;
 pub mod cli;
 pub mod client;
-pub mod cluster;
 mod compat;
-pub mod domain;
-#[doc(hidden)]
-pub mod erasure;
-#[doc(hidden)]
-pub mod http;
-#[doc(hidden)]
-pub mod journal;
-mod modules;
-#[doc(hidden)]
-pub mod net;
+mod facade;
 pub mod node;
-mod outbox;
-pub mod projection;
-#[doc(hidden)]
-pub mod replication;
-pub mod settings;
-pub mod telemetry;
 pub mod testkit;
-mod timeline;
-mod util;
 pub mod verify;
 
 pub use axum;
 pub use phalanx_actors::{jiff, schemars};
+#[doc(inline)]
+pub use phalanx_domain as domain;
 
 pub use crate::client::Client;
 #[doc(hidden)]
 pub use crate::compat::bench;
+pub use crate::facade::*;
 #[doc(inline)]
 pub use crate::http::Caller;
 

@@ -44,17 +44,18 @@ pub use self::builder::task::Stop;
 pub use self::error::NodeError;
 pub(crate) use self::error::NodeFailure;
 pub(crate) use self::process::reload::SettingsFile;
+use phalanx_backup::Backup;
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_outbox::Outbox;
+use phalanx_projection::Views;
+use phalanx_replication::group::service::RaftCalls;
+
 use self::read_side::runner::ReadSide;
 use self::shapes::{Held, ShapeCheck};
-use crate::backup::Backup;
 use crate::client::Client;
-use crate::cluster::manager::ClusterManager;
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::net::rpc::peers::Peers;
-use crate::outbox::Outbox;
-use crate::projection::Views;
-use crate::replication::group::service::RaftCalls;
 
 /// What is kept of the grace period for its end: for the last answers, and to close and flush. Of a short
 /// one, a quarter.

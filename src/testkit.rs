@@ -25,10 +25,10 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 pub use self::request::{TestRequest, TestResponse};
+use phalanx_base::settings::Settings;
+
 use crate::client::Client;
-use crate::erasure;
 use crate::node::{Node, NodeBuilder, NodeFailure};
-use crate::settings::Settings;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -179,10 +179,11 @@ impl TestNode {
     pub fn purge(&self) {
         let router = self.running().1.router().clone();
         let deadline = Instant::now() + PURGE_TIMEOUT;
-        let started = self.block_on(Box::pin(erasure::purge_now(&router, PURGE_TIMEOUT)));
+        let started = self.block_on(Box::pin(phalanx_erasure::purge_now(&router, PURGE_TIMEOUT)));
         or_panic(started, "failed to start the purge");
         loop {
-            let progress = self.block_on(Box::pin(erasure::progress(&router, PURGE_TIMEOUT)));
+            let progress =
+                self.block_on(Box::pin(phalanx_erasure::progress(&router, PURGE_TIMEOUT)));
             let waiting_for = or_panic(progress, "failed to follow the purge").waiting_for;
             if waiting_for.is_empty() {
                 return;

@@ -25,11 +25,11 @@ use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::replay::verify::{Divergence, EventCount, StreamCheck};
 use phalanx_actors::runtime::shapes::ShapeError;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::timeline;
+use phalanx_journal::{Identity, Journal, OpenError};
 use serde::Serialize;
 
-use crate::journal::{Identity, Journal, OpenError};
 use crate::node::shapes::{self, ShapeFailure};
-use crate::timeline;
 
 /// Streams that a worker takes at once.
 const BATCH: usize = 64;
@@ -436,3 +436,6 @@ impl Total {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -10,11 +10,10 @@ use std::time::Duration;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::{Aggregate, Context};
+use phalanx_cluster::routing::Router;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-
-use crate::cluster::routing::Router;
 
 /// Part of the stored format.
 const SEGMENT_ENTRIES: u64 = 10_000;
@@ -22,41 +21,41 @@ const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// One operator action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// When the request arrived, in RFC 3339.
-    pub(crate) time: String,
-    pub(crate) principal: String,
+    pub time: String,
+    pub principal: String,
     /// The node that received it.
-    pub(crate) node: u64,
-    pub(crate) method: String,
+    pub node: u64,
+    pub method: String,
     /// With the query, unless the request was refused.
-    pub(crate) path: String,
+    pub path: String,
     /// The request's JSON, if it had a small one and was not refused.
-    pub(crate) body: Option<String>,
+    pub body: Option<String>,
     /// `None` when the client left before the answer.
-    pub(crate) status: Option<u16>,
+    pub status: Option<u16>,
 }
 
 /// One segment of the trail.
 #[derive(Debug)]
-pub(crate) struct Audit;
+pub struct Audit;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AuditState {}
+pub struct AuditState {}
 
 #[derive(Debug, Deserialize, JsonSchema)]
-pub(crate) enum AuditCommand {
+pub enum AuditCommand {
     RecordAction { entry: Entry },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum AuditEvent {
+pub enum AuditEvent {
     ActionRecorded { entry: Entry },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum AuditRejection {
+pub enum AuditRejection {
     #[error("the segment is full")]
     SegmentFull,
 }
@@ -87,14 +86,14 @@ impl Aggregate for Audit {
 
 /// Appends to the trail.
 #[derive(Debug, Default)]
-pub(crate) struct AuditWriter {
+pub struct AuditWriter {
     /// All segments before this one are known to be full.
     segment: AtomicU64,
 }
 
 impl AuditWriter {
     /// Stores an entry at most once per `key`.
-    pub(crate) async fn append(
+    pub async fn append(
         &self,
         router: &Router,
         entry: &Entry,
@@ -129,7 +128,7 @@ impl AuditWriter {
 
 /// Up to `limit` entries behind the one numbered `after`, each with its number, and whether more
 /// may follow.
-pub(crate) async fn read(
+pub async fn read(
     router: &Router,
     after: u64,
     limit: usize,

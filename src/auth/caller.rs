@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_base::util::rate_limit::now_ns;
 use serde_json::Value;
 
 use super::fields::Fields;
@@ -14,7 +15,6 @@ use super::permission::{Condition, Grant, Need};
 use super::policy::{Digest, Role};
 use super::scope::{Match, Scope};
 use super::usage::{Holder, Usage};
-use crate::util::rate_limit::now_ns;
 
 /// The longest principal, in bytes.
 const MAX_PRINCIPAL_BYTES: usize = 255;
@@ -82,7 +82,7 @@ pub(super) fn named_claims(roles: &[Arc<Role>], payload: &Value) -> Claims {
 
 /// Who sends a request, and what they may do under one version of the policy.
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub struct Caller {
     pub(super) principal: String,
     pub(super) roles: Vec<Arc<Role>>,
     claims: Claims,
@@ -91,7 +91,7 @@ pub(crate) struct Caller {
     pub(super) expires: Option<Timestamp>,
     pub(super) credential: Credential,
     /// The issuer's roles claim, if the token lacks it. It explains a 403.
-    pub(crate) missing_roles_claim: Option<String>,
+    pub missing_roles_claim: Option<String>,
     usage: Arc<Usage>,
 }
 
@@ -117,27 +117,27 @@ impl Caller {
         })
     }
 
-    pub(crate) fn principal(&self) -> &str {
+    pub fn principal(&self) -> &str {
         &self.principal
     }
 
     /// Its roles that the policy defines.
-    pub(crate) fn role_names(&self) -> Vec<&str> {
+    pub fn role_names(&self) -> Vec<&str> {
         self.roles.iter().map(|role| role.name.as_str()).collect()
     }
 
     /// What its roles allow, as the policy has it.
-    pub(crate) fn permissions(&self) -> Vec<String> {
+    pub fn permissions(&self) -> Vec<String> {
         self.grants().map(Grant::to_string).collect()
     }
 
     /// The claims of its token; of a JWT, those that its roles name.
-    pub(crate) fn claims(&self) -> &Claims {
+    pub fn claims(&self) -> &Claims {
         &self.claims
     }
 
     /// The permissions of its roles that allow it nothing, each with the reason.
-    pub(crate) fn unbound(&self) -> impl Iterator<Item = (&str, String)> {
+    pub fn unbound(&self) -> impl Iterator<Item = (&str, String)> {
         let unbound = self.binding.unbound.iter();
         unbound.map(|(permission, reason)| (permission.as_str(), reason.to_string()))
     }
@@ -153,12 +153,12 @@ impl Caller {
     }
 
     /// Whether one of its roles allows this.
-    pub(crate) fn may(&self, need: Need<'_>) -> bool {
+    pub fn may(&self, need: Need<'_>) -> bool {
         self.binding.grants.iter().any(|grant| grant.allows(need))
     }
 
     /// Whether one of its roles allows a command or a transaction with these fields.
-    pub(crate) fn may_send(&self, need: Need<'_>, fields: &Fields) -> bool {
+    pub fn may_send(&self, need: Need<'_>, fields: &Fields) -> bool {
         let holds = |condition: &Condition<Scope>| {
             let text = fields.get(&condition.name);
             text.is_some_and(|text| condition.value.contains(text))
@@ -169,25 +169,25 @@ impl Caller {
     }
 
     /// Whether it may read the state of some aggregate.
-    pub(crate) fn may_read_any(&self) -> bool {
+    pub fn may_read_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Read(_)))
     }
 
     /// Whether it may erase some aggregate.
-    pub(crate) fn may_erase_any(&self) -> bool {
+    pub fn may_erase_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Erase(_)))
     }
 
     /// Whether it may deploy some module.
-    pub(crate) fn may_deploy_any(&self) -> bool {
+    pub fn may_deploy_any(&self) -> bool {
         let mut grants = self.binding.grants.iter();
         grants.any(|grant| matches!(grant, Grant::Everything | Grant::Deploy(_)))
     }
 
     /// The fields of a command or a transaction on which its roles have conditions.
-    pub(crate) fn restricted_fields(&self, need: Need<'_>) -> Vec<&str> {
+    pub fn restricted_fields(&self, need: Need<'_>) -> Vec<&str> {
         let grants = self.binding.grants.iter();
         let alternatives = grants.filter_map(|grant| grant.conditions(need));
         let mut names: Vec<&str> = alternatives.flatten().map(|it| it.name.as_str()).collect();
@@ -197,7 +197,7 @@ impl Caller {
     }
 
     /// The aggregates of a type whose history it may read.
-    pub(crate) fn history_ids(&self, kind: &str) -> Scope {
+    pub fn history_ids(&self, kind: &str) -> Scope {
         self.ids(kind, |grant| match grant {
             Grant::History(parts) => Some(parts),
             _ => None,
@@ -205,7 +205,7 @@ impl Caller {
     }
 
     /// The aggregates of a type whose events it may follow.
-    pub(crate) fn event_ids(&self, kind: &str) -> Scope {
+    pub fn event_ids(&self, kind: &str) -> Scope {
         self.ids(kind, |grant| match grant {
             Grant::Events(parts) => Some(parts),
             _ => None,
@@ -226,7 +226,7 @@ impl Caller {
     }
 
     /// Whether it may list aggregates of a type. A permission for a single id gives no list.
-    pub(crate) fn may_list(&self, kind: &str) -> bool {
+    pub fn may_list(&self, kind: &str) -> bool {
         self.grants().any(|grant| match grant {
             Grant::Everything => true,
             Grant::History([_, id]) if !id.is_single() => {
@@ -238,7 +238,7 @@ impl Caller {
     }
 
     /// Columns of a view, each once, with the values that mark a row which the caller may read.
-    pub(crate) fn row_filters(&self, view: &str) -> Vec<(&str, Scope)> {
+    pub fn row_filters(&self, view: &str) -> Vec<(&str, Scope)> {
         let mut columns: BTreeMap<&str, Vec<Match>> = BTreeMap::new();
         let grants = self.binding.grants.iter();
         for filter in grants.filter_map(|grant| grant.row_filter(view)) {
@@ -261,7 +261,7 @@ impl Caller {
 
     /// Counts a request against the highest rate limit that one of its roles sets. The error is that
     /// limit and the time to wait.
-    pub(crate) fn admit(&self) -> Result<(), (u32, Duration)> {
+    pub fn admit(&self) -> Result<(), (u32, Duration)> {
         let Some(rate) = self.rate_limit() else {
             return Ok(());
         };
@@ -270,25 +270,25 @@ impl Caller {
     }
 
     /// Counts more requests, also beyond the limit: later ones wait for them.
-    pub(crate) fn charge(&self, count: usize) {
+    pub fn charge(&self, count: usize) {
         if let Some(rate) = self.rate_limit() {
             self.usage.charge(rate, count, now_ns());
         }
     }
 
     /// Takes back the count of a request that was a replay, and says whether it did.
-    pub(crate) fn refund_replay(&self) -> bool {
+    pub fn refund_replay(&self) -> bool {
         let refund = |rate| self.usage.refund(rate, now_ns());
         self.rate_limit().is_some_and(refund)
     }
 
     /// The highest rate limit that one of its roles sets.
-    pub(crate) fn rate_limit(&self) -> Option<u32> {
+    pub fn rate_limit(&self) -> Option<u32> {
         self.roles.iter().filter_map(|role| role.rate_limit).max()
     }
 
     /// What decides its share of the node.
-    pub(crate) fn holder(&self) -> Holder<'_> {
+    pub fn holder(&self) -> Holder<'_> {
         Holder {
             principal: &self.principal,
             usage: &self.usage,
@@ -307,7 +307,7 @@ impl Caller {
 }
 
 /// Whether a text can be stored with events and shown as a CloudEvents attribute.
-pub(crate) fn is_fit_for_principal(text: &str) -> bool {
+pub fn is_fit_for_principal(text: &str) -> bool {
     let is_fit = |character: char| {
         let code = u32::from(character);
         let noncharacter = (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe;

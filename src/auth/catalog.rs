@@ -18,7 +18,7 @@ type Names = BTreeMap<&'static str, Vec<String>>;
 /// The aggregate types with their commands, the transactions, the views with their visible columns, the inboxes, and
 /// the prefixes of own routes.
 #[derive(Debug)]
-pub(crate) struct Catalog {
+pub struct Catalog {
     commands: Names,
     transactions: Names,
     bodies: Vec<Body>,
@@ -58,7 +58,7 @@ impl Body {
 }
 
 impl Catalog {
-    pub(crate) fn new(
+    pub fn new(
         types: &TypeRegistry,
         projections: &ProjectionRegistry,
         inboxes: &InboxRegistry,

@@ -5,7 +5,7 @@ use super::pattern::TooManyValues;
 
 /// Why a request is not authenticated. No variant holds any part of the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Denial {
+pub enum Denial {
     #[error("the request needs the header `Authorization: Bearer <token>`")]
     NoToken,
     #[error("the token is not known to this node: it is no API token of the policy, and no JWT")]

@@ -14,11 +14,11 @@ use serde_json::{Map, Value};
 
 /// The fields that a body has, each with its text if it is a string, a whole number or a boolean.
 #[derive(Debug)]
-pub(crate) struct Fields(Vec<(String, Option<String>)>);
+pub struct Fields(Vec<(String, Option<String>)>);
 
 impl Fields {
     /// `schema` is that of the command. `None` unless the body is a JSON object with each field at most once.
-    pub(crate) fn read(schema: &Value, body: &[u8]) -> Option<Self> {
+    pub fn read(schema: &Value, body: &[u8]) -> Option<Self> {
         let text = variant::as_utf8(body);
         let mut json = serde_json::Deserializer::from_slice(&text);
         let fields = json.deserialize_map(Reader(declared(schema))).ok()?;

@@ -23,14 +23,15 @@ use self::cache::KeyCache;
 use self::fetch::{FETCH_TIMEOUT, Fetcher};
 use self::key_set::KeySet;
 pub(super) use self::key_set::{Key, KeyDefect};
+use phalanx_base::settings::IssuerSettings;
+use phalanx_base::util::file_watch::FileWatch;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_base::util::secret::SecretError;
+use phalanx_net::http_client::{self, HttpClientError};
+
 use super::denial::Denial;
 use super::policy::Policy;
 use super::ring_provider;
-use crate::net::http_client::{self, HttpClientError};
-use crate::settings::IssuerSettings;
-use crate::util::file_watch::FileWatch;
-use crate::util::log_throttle::LogThrottle;
-use crate::util::secret::SecretError;
 
 const KEY_LOADS: &str = "phalanx_auth_key_loads_total";
 
@@ -41,7 +42,7 @@ const COOLDOWN: Duration = Duration::from_secs(5);
 
 /// Why there are no new keys.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KeysError {
+pub enum KeysError {
     #[error(transparent)]
     Client(#[from] HttpClientError),
     #[error(transparent)]
@@ -264,7 +265,7 @@ impl<'a> Loader<'a> {
                     self.replace(set);
                     if let Err(error) = cache.store(document).await {
                         let (issuer, file) = (settings.name(), cache.file.display());
-                        tracing::warn!(issuer, %file, %error, "failed to store an issuer's keys");
+                        phalanx_base::warn!(issuer, %file, %error, "failed to store an issuer's keys");
                     }
                     (FetchState::Succeeded, REFRESH_INTERVAL)
                 }
@@ -293,11 +294,11 @@ impl<'a> Loader<'a> {
         match cache.load().await {
             Some(Ok(set)) => {
                 let file = cache.file.display();
-                tracing::warn!(issuer, %file, "using the stored keys of an issuer");
+                phalanx_base::warn!(issuer, %file, "using the stored keys of an issuer");
                 self.replace(set);
             }
             Some(Err(error)) if self.throttle.is_news(&error.to_string()) => {
-                tracing::warn!(issuer, %error, "failed to load the stored keys of an issuer");
+                phalanx_base::warn!(issuer, %error, "failed to load the stored keys of an issuer");
             }
             Some(Err(_)) | None => {}
         }
@@ -307,7 +308,7 @@ impl<'a> Loader<'a> {
         self.failed.increment(1);
         if self.throttle.is_news(&error.to_string()) {
             let issuer = self.issuer.settings.name();
-            tracing::warn!(issuer, %error, "failed to load an issuer's keys; known keys stay in use");
+            phalanx_base::warn!(issuer, %error, "failed to load an issuer's keys; known keys stay in use");
         }
     }
 
@@ -327,21 +328,21 @@ impl<'a> Loader<'a> {
         for skipped in &new.skipped {
             // Many issuers publish a key for encryption in the same set.
             if skipped.defect == KeyDefect::NotForSignatures {
-                tracing::info!(issuer, "{skipped}");
+                phalanx_base::info!(issuer, "{skipped}");
             } else {
-                tracing::warn!(issuer, "{skipped}");
+                phalanx_base::warn!(issuer, "{skipped}");
             }
         }
         *current = Some(new);
         drop((old, current));
         self.changes.send_replace(());
         if count == 0 {
-            tracing::warn!(
+            phalanx_base::warn!(
                 issuer,
                 "an issuer has no usable key; its tokens are refused"
             );
         } else {
-            tracing::info!(issuer, count, "loaded an issuer's keys");
+            phalanx_base::info!(issuer, count, "loaded an issuer's keys");
         }
     }
 }

@@ -9,13 +9,13 @@ use jiff::Timestamp;
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation, decode, decode_header};
+use phalanx_base::settings::IssuerSettings;
 use serde_json::Value;
 
 use super::caller::is_fit_for_principal;
 use super::claims;
 use super::denial::Denial;
 use super::issuer::{Issuer, Key};
-use crate::settings::IssuerSettings;
 
 /// How far the issuer's clock may be ahead, for `nbf`. The caller's expiry has no leeway.
 const CLOCK_SKEW_S: u64 = 60;

@@ -5,7 +5,13 @@
 //! hashed or verified and then dropped. It is never stored, logged or put into an error; for a stream
 //! ticket it is kept in memory, encrypted with a key that only the client has.
 
-pub(crate) mod audit;
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
+pub mod audit;
 mod caller;
 mod catalog;
 mod claims;
@@ -15,11 +21,11 @@ mod issuer;
 mod jwt;
 mod pattern;
 mod permission;
-pub(crate) mod policy;
+pub mod policy;
 mod ring_provider;
 mod scope;
-pub(crate) mod tickets;
-pub(crate) mod usage;
+pub mod tickets;
+pub mod usage;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -32,18 +38,19 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-pub(crate) use self::caller::{Caller, is_fit_for_principal};
+pub use self::caller::{Caller, is_fit_for_principal};
 use self::caller::{Credential, named_claims};
-pub(crate) use self::catalog::Catalog;
-pub(crate) use self::denial::Denial;
-pub(crate) use self::fields::Fields;
+pub use self::catalog::Catalog;
+pub use self::denial::Denial;
+pub use self::fields::Fields;
 use self::issuer::{Issuer, KeysError};
-pub(crate) use self::permission::{Need, route_prefix};
+pub use self::permission::{Need, route_prefix};
 use self::policy::{Digest, Policy, PolicyError};
-pub(crate) use self::scope::{Match, Scope};
+pub use self::scope::{Match, Scope};
+use phalanx_base::settings::AuthSettings;
+use phalanx_base::util::file_watch::FileWatch;
+
 use self::usage::Usage;
-use crate::settings::AuthSettings;
-use crate::util::file_watch::FileWatch;
 
 const POLICY_LOADS: &str = "phalanx_auth_policy_loads_total";
 const POLICY_DIGEST: &str = "phalanx_auth_policy_digest";
@@ -55,7 +62,7 @@ const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Why `[auth]` cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AuthError {
+pub enum AuthError {
     #[error("`auth.policy_file`: {0}")]
     Policy(#[from] PolicyError),
     #[error("`auth.issuers`: {0}")]
@@ -64,7 +71,7 @@ pub(crate) enum AuthError {
 
 impl AuthError {
     /// The setting that is to blame.
-    pub(crate) fn key(&self) -> &'static str {
+    pub fn key(&self) -> &'static str {
         match self {
             Self::Policy(_) => "auth.policy_file",
             Self::Issuer(_) => "auth.issuers",
@@ -74,7 +81,7 @@ impl AuthError {
 
 /// Turns bearer tokens into callers.
 #[derive(Debug)]
-pub(crate) struct Authenticator {
+pub struct Authenticator {
     settings: AuthSettings,
     watch: FileWatch,
     current: RwLock<Arc<Snapshot>>,
@@ -145,7 +152,7 @@ impl Snapshot {
 
 impl Authenticator {
     /// Reads the policy and the key files, and opens no connection. `None` without `[auth]`.
-    pub(crate) fn load(settings: &AuthSettings) -> Result<Option<Self>, AuthError> {
+    pub fn load(settings: &AuthSettings) -> Result<Option<Self>, AuthError> {
         if !settings.is_on() {
             return Ok(None);
         }
@@ -164,7 +171,7 @@ impl Authenticator {
     }
 
     /// Who has this token. Waits only when a JWT names a key that has to be fetched first.
-    pub(crate) async fn authenticate(&self, token: &str) -> Result<Arc<Caller>, Denial> {
+    pub async fn authenticate(&self, token: &str) -> Result<Arc<Caller>, Denial> {
         let digest = policy::digest(token.as_bytes());
         let caller = match self.known(&digest) {
             Some(caller) => caller,
@@ -205,7 +212,7 @@ impl Authenticator {
     }
 
     /// Returns when the caller's token has expired or was revoked, or has lost any permission.
-    pub(crate) async fn revoked(self: Arc<Self>, caller: Arc<Caller>) {
+    pub async fn revoked(self: Arc<Self>, caller: Arc<Caller>) {
         let mut changes = self.changes.subscribe();
         while let Some(left) = self.time_left(&caller) {
             let _elapsed = tokio::time::timeout(left, changes.changed()).await;
@@ -213,7 +220,7 @@ impl Authenticator {
     }
 
     /// Whether the caller's token still has every permission that it was admitted with.
-    pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
+    pub fn is_valid(&self, caller: &Caller) -> bool {
         self.time_left(caller).is_some()
     }
 
@@ -244,7 +251,7 @@ impl Authenticator {
 
     /// What the policy names that this build does not have, one line each. It is no error, because
     /// the policy may be ahead of an upgrade.
-    pub(crate) fn warnings(&self, catalog: &Catalog) -> Vec<String> {
+    pub fn warnings(&self, catalog: &Catalog) -> Vec<String> {
         let snapshot = self.snapshot();
         let mut warnings = catalog.warnings(&self.settings.policy_file, &snapshot.policy);
         for issuer in &self.issuers {
@@ -254,7 +261,7 @@ impl Authenticator {
     }
 
     /// Keeps the policy and the issuers' keys current, until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>, catalog: impl Fn() -> Catalog, data_dir: PathBuf) {
+    pub async fn run(self: Arc<Self>, catalog: impl Fn() -> Catalog, data_dir: PathBuf) {
         let issuers = self.issuers.iter();
         let issuers = issuers.map(|issuer| issuer.run(&data_dir, &self.changes));
         join(self.reload_policy(catalog), join_all(issuers)).await;
@@ -279,7 +286,7 @@ impl Authenticator {
                 }
                 Err(error) => {
                     refused.increment(1);
-                    tracing::error!(%error, "failed to reload the policy; the previous one stays in use");
+                    phalanx_base::error!(%error, "failed to reload the policy; the previous one stays in use");
                 }
             }
         }
@@ -292,9 +299,9 @@ impl Authenticator {
         gauge!(POLICY_DIGEST).set(u32::from_be_bytes([a, b, c, d]));
         let (roles, tokens) = (policy.roles.len(), policy.tokens.len());
         let sha256 = policy::hex(&policy.digest);
-        tracing::info!(roles, tokens, %sha256, "loaded the policy");
+        phalanx_base::info!(roles, tokens, %sha256, "loaded the policy");
         for warning in self.warnings(catalog) {
-            tracing::warn!("{warning}");
+            phalanx_base::warn!("{warning}");
         }
     }
 }

@@ -71,7 +71,7 @@ pub(super) enum PatternError {
 /// The claims make a pattern stand for more texts than a caller may have.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the token's claims give `{pattern}` more than {MAX_VALUES} values")]
-pub(crate) struct TooManyValues {
+pub struct TooManyValues {
     pattern: String,
 }
 

@@ -26,7 +26,7 @@ const NOT_COLUMNS: [&str; 9] = [
 
 /// What a request asks to do. Names are percent-decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need<'a> {
+pub enum Need<'a> {
     /// To send a command, whatever its body: type, id, command.
     Command(&'a str, &'a str, &'a str),
     /// To send a command with some body or other; the body is checked later.
@@ -175,7 +175,7 @@ pub(super) enum GrantError {
 }
 
 /// A prefix of own routes without the slash at its end; `None` if the text is no such prefix.
-pub(crate) fn route_prefix(text: &str) -> Option<&str> {
+pub fn route_prefix(text: &str) -> Option<&str> {
     let prefix = text.strip_suffix('/').unwrap_or(text);
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte);
     let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.bytes().all(is_allowed);

@@ -31,13 +31,13 @@ const GUESSABLE_TOKENS: [&str; 10] = [
 /// A SHA-256 hash.
 pub(crate) type Digest = [u8; 32];
 
-pub(crate) fn digest(bytes: &[u8]) -> Digest {
+pub fn digest(bytes: &[u8]) -> Digest {
     let mut digest = [0; 32];
     digest.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
     digest
 }
 
-pub(crate) fn hex(digest: &Digest) -> String {
+pub fn hex(digest: &Digest) -> String {
     digest.iter().fold(String::new(), |mut text, byte| {
         // Writing to a string cannot fail.
         write!(text, "{byte:02x}").ok();
@@ -46,7 +46,7 @@ pub(crate) fn hex(digest: &Digest) -> String {
 }
 
 /// An RFC 3339 timestamp, or a date, which stands for its start in UTC.
-pub(crate) fn parse_expiry(text: &str) -> Option<Timestamp> {
+pub fn parse_expiry(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     if text.len() > "2030-01-01".len() {
         return text.parse().ok();
@@ -57,7 +57,7 @@ pub(crate) fn parse_expiry(text: &str) -> Option<Timestamp> {
 
 /// Why a policy file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PolicyError {
+pub enum PolicyError {
     #[error("failed to read {}: {source}", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{0}")]
@@ -66,7 +66,7 @@ pub(crate) enum PolicyError {
 
 /// What is wrong with a file, by line.
 #[derive(Debug)]
-pub(crate) struct Mistakes {
+pub struct Mistakes {
     file: PathBuf,
     lines: Vec<(usize, String)>,
 }
@@ -112,7 +112,7 @@ pub(super) struct Token {
 
 /// The contents of a valid policy file.
 #[derive(Debug)]
-pub(crate) struct Policy {
+pub struct Policy {
     pub(super) roles: BTreeMap<String, Arc<Role>>,
     pub(super) tokens: Vec<Token>,
     /// What is dubious about the tokens, by line.
@@ -127,7 +127,7 @@ impl Policy {
     }
 
     /// `file` is for messages only.
-    pub(crate) fn parse(file: &Path, text: &str) -> Result<Self, PolicyError> {
+    pub fn parse(file: &Path, text: &str) -> Result<Self, PolicyError> {
         let mut reader = Reader {
             text: text.trim_start_matches('\u{feff}'),
             mistakes: Vec::new(),
@@ -162,7 +162,7 @@ impl Policy {
 }
 
 /// The text of a policy file.
-pub(crate) fn read(file: &Path) -> Result<String, PolicyError> {
+pub fn read(file: &Path) -> Result<String, PolicyError> {
     std::fs::read_to_string(file).map_err(|source| PolicyError::Unreadable {
         file: file.to_owned(),
         source,

@@ -4,7 +4,7 @@
 
 /// Some of the texts in a [`Scope`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Match {
+pub enum Match {
     Any,
     Exactly(String),
     Prefix(String),
@@ -32,7 +32,7 @@ impl Match {
 
 /// A union of matches. The default contains nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Scope(Vec<Match>);
+pub struct Scope(Vec<Match>);
 
 impl FromIterator<Match> for Scope {
     fn from_iter<I: IntoIterator<Item = Match>>(matches: I) -> Self {
@@ -45,19 +45,19 @@ impl FromIterator<Match> for Scope {
 
 impl Scope {
     /// Disjoint, and in ascending order of their texts.
-    pub(crate) fn matches(&self) -> &[Match] {
+    pub fn matches(&self) -> &[Match] {
         &self.0
     }
 
-    pub(crate) fn contains(&self, text: &str) -> bool {
+    pub fn contains(&self, text: &str) -> bool {
         self.0.iter().any(|one| one.contains(text))
     }
 
-    pub(crate) fn is_all(&self) -> bool {
+    pub fn is_all(&self) -> bool {
         matches!(self.0.as_slice(), [Match::Any])
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 

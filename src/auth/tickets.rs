@@ -18,24 +18,24 @@ use super::policy::{digest, hex};
 use super::usage::{Exhausted, Holder, Permit, Pools, Resource};
 
 /// A ticket. It has no `Debug`, so that it cannot be logged.
-pub(crate) struct StreamTicket {
+pub struct StreamTicket {
     /// The node that issued it.
-    pub(crate) node: u64,
+    pub node: u64,
     key: [u8; 32],
 }
 
 impl StreamTicket {
     /// What the text of a ticket starts with.
-    pub(crate) const PREFIX: &'static str = "pst_";
+    pub const PREFIX: &'static str = "pst_";
     /// How long a ticket opens streams.
-    pub(crate) const LIFETIME: Duration = Duration::from_secs(60);
+    pub const LIFETIME: Duration = Duration::from_secs(60);
 
-    pub(crate) fn generate(node: u64) -> Self {
+    pub fn generate(node: u64) -> Self {
         let key = rand::random();
         Self { node, key }
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (node, key) = text.strip_prefix(Self::PREFIX)?.split_once('_')?;
         Some(Self {
             node: node.parse().ok()?,
@@ -44,18 +44,18 @@ impl StreamTicket {
     }
 
     /// The text for the client, which needs no escaping in a URL.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let key = URL_SAFE_NO_PAD.encode(self.key);
         format!("{}{}_{key}", Self::PREFIX, self.node)
     }
 
     /// The name under which its node keeps the token.
-    pub(crate) fn id(&self) -> String {
+    pub fn id(&self) -> String {
         hex(&digest(&self.key))
     }
 
     /// The token, encrypted for this ticket.
-    pub(crate) fn seal(&self, token: &str) -> Option<Bytes> {
+    pub fn seal(&self, token: &str) -> Option<Bytes> {
         let (cipher, nonce) = self.cipher()?;
         let mut bytes = token.as_bytes().to_vec();
         let sealed = cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes);
@@ -63,7 +63,7 @@ impl StreamTicket {
     }
 
     /// The reverse of [`Self::seal`].
-    pub(crate) fn open(&self, sealed: &[u8]) -> Option<String> {
+    pub fn open(&self, sealed: &[u8]) -> Option<String> {
         let (cipher, nonce) = self.cipher()?;
         let mut bytes = sealed.to_vec();
         let token = cipher.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?;
@@ -80,7 +80,7 @@ impl StreamTicket {
 
 /// The encrypted tokens of the tickets that this node has issued.
 #[derive(Debug, Default)]
-pub(crate) struct TicketStore(Mutex<Entries>);
+pub struct TicketStore(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
@@ -91,7 +91,7 @@ struct Entries {
 
 impl TicketStore {
     /// Keeps an encrypted token for [`StreamTicket::LIFETIME`].
-    pub(crate) fn insert(
+    pub fn insert(
         &self,
         id: String,
         sealed: Bytes,
@@ -107,7 +107,7 @@ impl TicketStore {
     }
 
     /// It stays: `EventSource` reconnects with the same URL.
-    pub(crate) fn get(&self, id: &str) -> Option<Bytes> {
+    pub fn get(&self, id: &str) -> Option<Bytes> {
         self.unexpired().sealed.get(id).cloned()
     }
 
@@ -127,9 +127,10 @@ impl TicketStore {
 mod tests {
     use std::sync::Arc;
 
+    use phalanx_base::settings::Settings;
+
     use super::*;
-    use crate::auth::usage::tests::backend;
-    use crate::settings::Settings;
+    use crate::usage::tests::backend;
 
     #[test]
     fn only_its_own_ticket_opens_a_token() {

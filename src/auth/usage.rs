@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::outbox::max_waiting_pulls;
-use crate::settings::Settings;
-use crate::util::rate_limit::Bucket;
+use phalanx_base::settings::Settings;
+use phalanx_base::util::rate_limit::Bucket;
+use phalanx_outbox::max_waiting_pulls;
 
 /// Replays per second that are free under any rate limit: a batch of the largest size.
 const MIN_FREE_REPLAYS: u32 = 1000;
@@ -21,7 +20,7 @@ const MAX_TICKETS: usize = 10_000;
 
 /// What callers share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Resource {
+pub enum Resource {
     Streams,
     Pulls,
     Requests,
@@ -81,7 +80,7 @@ impl Usage {
 
 /// A caller, as far as sharing is concerned.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Holder<'a> {
+pub struct Holder<'a> {
     pub(super) principal: &'a str,
     pub(super) usage: &'a Arc<Usage>,
     /// Whether its grants name `{subject}` or a claim, which marks it as one customer among many.
@@ -103,7 +102,7 @@ impl Holder<'_> {
 
 /// Why a caller gets no more of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Exhausted {
+pub enum Exhausted {
     #[error("the caller's roles allow {0} open streams on this node (max_streams)")]
     MaxStreams(u32),
     #[error("the caller has {held} {} on this node; the rest is kept for other callers", .resource.name())]
@@ -121,10 +120,10 @@ struct Pool {
 /// How much of each resource the node has, and how much callers hold. Except for tickets, a resource's
 /// owner enforces its total.
 #[derive(Debug)]
-pub(crate) struct Pools([Arc<Pool>; RESOURCES]);
+pub struct Pools([Arc<Pool>; RESOURCES]);
 
 impl Pools {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub fn new(settings: &Settings) -> Self {
         // In the order of `Resource`.
         let capacities = [
             settings.http.max_event_streams,
@@ -140,7 +139,7 @@ impl Pools {
     }
 
     /// Takes one unit, for as long as the permit lives.
-    pub(crate) fn take(&self, resource: Resource, holder: Holder<'_>) -> Result<Permit, Exhausted> {
+    pub fn take(&self, resource: Resource, holder: Holder<'_>) -> Result<Permit, Exhausted> {
         let pool = &self.0[resource as usize];
         let used = pool.used.fetch_add(1, Ordering::Relaxed);
         let held = holder.usage.held(resource).fetch_add(1, Ordering::Relaxed);
@@ -166,7 +165,7 @@ impl Pools {
 
 /// One unit of a resource.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub struct Permit {
     resource: Resource,
     pool: Arc<Pool>,
     usage: Arc<Usage>,
@@ -182,7 +181,7 @@ impl Drop for Permit {
 
 /// A rate limit that all callers share. A principal counts as holding what it took in about the last second.
 #[derive(Debug, Default)]
-pub(crate) struct SharedRate {
+pub struct SharedRate {
     bucket: Bucket,
     recent: Mutex<HashMap<String, Recent>>,
 }
@@ -206,12 +205,7 @@ impl Recent {
 
 impl SharedRate {
     /// Takes a token, or says how long to wait at most. `holder` is `None` without `[auth]`.
-    pub(crate) fn take(
-        &self,
-        rate: u32,
-        holder: Option<Holder<'_>>,
-        now_ns: u64,
-    ) -> Result<(), Duration> {
+    pub fn take(&self, rate: u32, holder: Option<Holder<'_>>, now_ns: u64) -> Result<(), Duration> {
         let Some(holder) = holder else {
             return self.bucket.take(rate, now_ns);
         };
@@ -241,7 +235,7 @@ pub(super) mod tests {
 
     const MILLISECOND_NS: u64 = 1_000_000;
 
-    pub(in crate::auth) fn backend(usage: &Arc<Usage>) -> Holder<'_> {
+    pub(crate) fn backend(usage: &Arc<Usage>) -> Holder<'_> {
         Holder {
             principal: "backend",
             usage,

@@ -16,7 +16,7 @@ const CONCURRENT_READS: usize = 16;
 
 /// The state to restore.
 #[derive(Debug, Clone)]
-pub(crate) enum Target {
+pub enum Target {
     Newest,
     Time(Timestamp),
     Point(String),
@@ -64,7 +64,7 @@ pub(super) struct Points {
 }
 
 /// Whether a name is 1 to 100 of `A-Z a-z 0-9 . _ : -`, with a letter or digit first.
-pub(crate) fn is_point_name(name: &str) -> bool {
+pub fn is_point_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
     name.len() <= 100
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

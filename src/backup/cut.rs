@@ -24,8 +24,10 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::format::{effects, erasure, modules};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 
-pub(crate) use self::left_out::LeftOut;
+pub use self::left_out::LeftOut;
 pub(super) use self::left_out::Reason;
+use phalanx_base::timeline;
+
 use self::left_out::{Ledger, Root};
 use self::source::Source;
 use super::catalog::{self, Points, Target};
@@ -35,7 +37,6 @@ use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
 use super::reader::{ReadAhead, ShardReader};
 use super::store::Store;
-use crate::timeline;
 
 /// Shards that are listed at once.
 const CONCURRENT_LISTINGS: usize = 16;
@@ -44,14 +45,14 @@ const PROGRESS_RECORDS: u64 = 4096;
 
 /// How far a long read is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Progress {
-    pub(crate) percent: usize,
-    pub(crate) events: u64,
+pub struct Progress {
+    pub percent: usize,
+    pub events: u64,
 }
 
 /// The records within a cut: each shard's in order, each after those that it depends on, and otherwise by time.
 #[derive(Debug)]
-pub(crate) struct Cut {
+pub struct Cut {
     pub(super) manifest: Manifest,
     pub(super) points: Points,
     /// The segments and packs of all shards.
@@ -111,7 +112,7 @@ enum Decision {
 
 impl Cut {
     /// Finds the target in the `wanted` timeline, or in the only one that fits.
-    pub(crate) async fn open(
+    pub async fn open(
         store: &Store,
         target: &Target,
         wanted: Option<u64>,
@@ -175,7 +176,7 @@ impl Cut {
 
     /// The aggregates that are erased in this state, whenever and in whichever timeline that happened. The
     /// cut yields their records like any others.
-    pub(crate) async fn erasures(&self, store: &Store) -> Result<Erasures, BackupError> {
+    pub async fn erasures(&self, store: &Store) -> Result<Erasures, BackupError> {
         let mut erasures = Erasures::read(store, self.manifest.timeline).await?;
         if !self.allows_loss {
             erasures.require_intact()?;
@@ -184,7 +185,7 @@ impl Cut {
     }
 
     /// The next group or single record that is kept, with its shard; `None` when the cut is complete.
-    pub(crate) async fn next(
+    pub async fn next(
         &mut self,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Option<(ShardId, Vec<Record>)>, BackupError> {
@@ -231,14 +232,14 @@ impl Cut {
     }
 
     /// What the complete cut lacks although it is, or may be, within the target.
-    pub(crate) fn left_out(&self) -> Vec<LeftOut> {
+    pub fn left_out(&self) -> Vec<LeftOut> {
         let lost = self.sources.iter().filter_map(Source::lost);
         lost.chain(self.ledger.report()).collect()
     }
 
     /// Some records of the shard of `stream`, from the whole timeline, also behind the cut. It reads the shard once
     /// more, up to the first damage, which the cut reports if it gets there.
-    pub(crate) async fn records_beside(
+    pub async fn records_beside(
         &self,
         store: &Store,
         stream: &StreamName,

@@ -15,8 +15,9 @@ mod restore;
 mod tests;
 mod versions;
 
-pub(crate) use self::notes::{Erasures, erased_beyond};
+pub(crate) use self::notes::Erasures;
+pub use self::notes::erased_beyond;
 pub(super) use self::notes::{Notes, write_notes};
 pub(super) use self::purge::{Marker, Purger, find_unpurged};
 pub(super) use self::restore::ErasedAggregates;
-pub(crate) use self::restore::ErasureReport;
+pub use self::restore::ErasureReport;

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_base::settings::values::backup_url::BackupUrlError;
+use phalanx_net::http_client::{HttpClientError, describe};
 
 use super::store::CredentialsError;
-use crate::net::http_client::{HttpClientError, describe};
-use crate::settings::values::backup_url::BackupUrlError;
 
 /// Objects are named by their full URL.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
+pub enum BackupError {
     #[error("the URL of the backup {0}")]
     Url(#[from] BackupUrlError),
     #[error("{} cannot be the backup's directory: {source}", path.display())]

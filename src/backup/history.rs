@@ -6,32 +6,32 @@ use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::version::SHAPES_TYPE;
+use phalanx_base::timeline;
+use phalanx_cluster::membership::members::Members;
 
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::new_directory::{DirectoryError, NewDirectory};
 use super::objects::{Point, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
-use crate::cluster::membership::members::Members;
-use crate::timeline;
 
 /// No shard of an unused cluster gets this far, so a longer one need not be read.
 const MAX_UNUSED_POSITION: u64 = 1000;
 
 /// What a new cluster finds at its `backup.url`.
 #[derive(Debug)]
-pub(crate) enum Survey {
+pub enum Survey {
     History,
     Unused(Leftovers),
 }
 
 /// The objects of a cluster that was never used. A new cluster needs their names for its own.
 #[derive(Debug, Default)]
-pub(crate) struct Leftovers(Vec<String>);
+pub struct Leftovers(Vec<String>);
 
 impl Leftovers {
     /// What remains at any moment is a shorter backup, so other founders may survey or delete meanwhile.
-    pub(crate) async fn delete(self, store: &Store) -> Result<(), BackupError> {
+    pub async fn delete(self, store: &Store) -> Result<(), BackupError> {
         for name in self.0.iter().rev() {
             if !store.delete(name).await? {
                 break;
@@ -42,7 +42,7 @@ impl Leftovers {
 }
 
 /// Looks for a history. An error means that there may be one.
-pub(crate) async fn survey(store: &Store) -> Result<Survey, BackupError> {
+pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     let timelines = Manifest::list(store).await?;
     for timeline in timelines.iter().filter(|timeline| **timeline > 0) {
         if has_objects(store, *timeline).await? {
@@ -125,7 +125,7 @@ fn folders(store: &Store, timeline: u64, shards: u32) -> impl Iterator<Item = Sh
 }
 
 /// The last position of each shard that a cluster's backup holds or knows of.
-pub(crate) async fn stored_positions(
+pub async fn stored_positions(
     store: &Store,
     cluster: &str,
     shards: u32,

@@ -18,6 +18,7 @@ use phalanx_actors::format::record::{CommandMetadata, Record};
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::replay::import::{ForeignEvent, StreamImport};
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::settings::{MESSAGE_OVERHEAD_BYTES, Settings};
 use serde::Serialize;
 use tokio::io::AsyncRead;
 
@@ -25,7 +26,6 @@ use self::cloud_event::{CloudEvent, text, time};
 use self::input::{Input, Location, Next, SyntaxError};
 use self::seen::{Digest, Numbered, Seen};
 use super::new_directory::{DirectoryError, NewDirectory};
-use crate::settings::{MESSAGE_OVERHEAD_BYTES, Settings};
 
 /// An aggregate's times never run backwards, so a later one would taint its future events.
 const MAX_TIME_AHEAD: SignedDuration = SignedDuration::from_hours(1);
@@ -33,7 +33,7 @@ const MAX_TIME_AHEAD: SignedDuration = SignedDuration::from_hours(1);
 const PROGRESS_FROM_EVENTS: u64 = 4096;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ImportError {
+pub enum ImportError {
     #[error("a module cannot be stored: {0}")]
     Code(#[from] phalanx_actors::format::codec::CodecError),
     #[error("{location}: {source}")]
@@ -51,7 +51,7 @@ pub(crate) enum ImportError {
 
 /// What is wrong with an event.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum EventError {
+pub enum EventError {
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
     #[error("`specversion` must be \"1.0\"")]
@@ -109,16 +109,16 @@ pub(crate) enum EventError {
 
 /// What was imported.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Imported {
-    pub(crate) events: u64,
-    pub(crate) aggregates: usize,
+pub struct Imported {
+    pub events: u64,
+    pub aggregates: usize,
     /// Events whose sequence number is not the one that they gave.
-    pub(crate) renumbered: u64,
+    pub renumbered: u64,
     /// Events that were older than their predecessor, and got its time.
-    pub(crate) retimed: u64,
+    pub retimed: u64,
     /// Repeats of earlier events, which were skipped.
-    pub(crate) duplicates: u64,
-    pub(crate) timeline: u64,
+    pub duplicates: u64,
+    pub timeline: u64,
 }
 
 struct Stream {
@@ -165,7 +165,7 @@ struct Importer<'a> {
 
 /// Imports into `node.data_dir`. If it fails or is dropped, the directory is left as it was. `progress`
 /// gets the bytes and the events that were read. `code` is that of the modules among `types`.
-pub(crate) async fn import(
+pub async fn import(
     reader: impl AsyncRead + Unpin,
     settings: &Settings,
     types: &TypeRegistry,

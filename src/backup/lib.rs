@@ -11,6 +11,12 @@
 //! Invariants: a segment changes only by a purge, and goes only when a pack holds its records; a restore
 //! either yields a history in which every effect has its cause, or leaves nothing behind.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod catalog;
 mod cut;
 mod erasure;
@@ -18,7 +24,7 @@ mod error;
 mod history;
 mod import;
 mod manifest;
-mod new_directory;
+pub mod new_directory;
 mod objects;
 mod reader;
 mod restore;
@@ -30,15 +36,15 @@ mod store;
 mod upkeep;
 mod verify;
 
-pub(crate) use self::catalog::{Target, is_point_name};
-pub(crate) use self::cut::{Cut, LeftOut, Progress};
-pub(crate) use self::erasure::{ErasureReport, erased_beyond};
-pub(crate) use self::error::BackupError;
-pub(crate) use self::history::{Leftovers, Survey, stored_positions, survey};
-pub(crate) use self::import::{Imported, import};
-pub(crate) use self::objects::Point;
-pub(crate) use self::restore::{RestoreOptions, Restored, restore};
-pub(crate) use self::service::{Backup, PointError};
-pub(crate) use self::status::{State, Status};
-pub(crate) use self::store::Store;
-pub(crate) use self::verify::{Verified, verify};
+pub use self::catalog::{Target, is_point_name};
+pub use self::cut::{Cut, LeftOut, Progress};
+pub use self::erasure::{ErasureReport, erased_beyond};
+pub use self::error::BackupError;
+pub use self::history::{Leftovers, Survey, stored_positions, survey};
+pub use self::import::{Imported, import};
+pub use self::objects::Point;
+pub use self::restore::{RestoreOptions, Restored, restore};
+pub use self::service::{Backup, PointError};
+pub use self::status::{State, Status};
+pub use self::store::Store;
+pub use self::verify::{Verified, verify};

@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::timeline;
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
 use super::objects::{self, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
-use crate::timeline;
 
 /// The format of a new timeline, which every release reads. Its first pack, partition, transaction or
 /// erasure raises it.

@@ -18,19 +18,18 @@ use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError, SystemClock};
-use rustix::fs::FlockOperation;
-use tokio::sync::{oneshot, watch};
-
-use crate::cluster::membership::cache::MembershipCache;
-use crate::journal::{
+use phalanx_base::settings::Settings;
+use phalanx_base::timeline;
+use phalanx_base::util::files::is_ignored_entry;
+use phalanx_base::util::mounts;
+use phalanx_base::util::ownership::Owner;
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_journal::{
     Done, FatalHook, Identity, Journal, JournalOptions, OpenError, Storage, StorageFailure,
 };
-use crate::replication::storage::seed::LogSeed;
-use crate::settings::Settings;
-use crate::timeline;
-use crate::util::files::is_ignored_entry;
-use crate::util::mounts;
-use crate::util::ownership::Owner;
+use phalanx_replication::storage::seed::LogSeed;
+use rustix::fs::FlockOperation;
+use tokio::sync::{oneshot, watch};
 
 const STAGING: &str = "unfinished";
 const LOCK: &str = "lock";
@@ -42,7 +41,7 @@ const MAX_PENDING_ENTRIES: usize = 32;
 
 /// Why a data directory was not made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectoryError {
+pub enum DirectoryError {
     #[error("{} is not empty: it holds `{found}`; name an empty directory in node.data_dir", path.display())]
     NotEmpty { path: PathBuf, found: String },
     #[error("{} is in use by another process", path.display())]
@@ -71,7 +70,7 @@ pub(crate) enum DirectoryError {
 
 /// A data directory under construction. Dropping it removes what was written.
 #[derive(Debug)]
-pub(super) struct NewDirectory {
+pub struct NewDirectory {
     // Fields drop in this order: the journal closes before its files are removed.
     shards: Vec<ShardBuffer>,
     journal: Journal,
@@ -111,7 +110,7 @@ impl Pending {
 
 impl NewDirectory {
     /// Takes `node.data_dir`, which must be empty or absent.
-    pub(super) fn create(settings: &Settings, shards: u32) -> Result<Self, DirectoryError> {
+    pub fn create(settings: &Settings, shards: u32) -> Result<Self, DirectoryError> {
         if !settings.cluster.bootstrap {
             return Err(DirectoryError::NotFounder);
         }
@@ -168,11 +167,7 @@ impl NewDirectory {
     }
 
     /// Appends a record, which must continue the shard's positions.
-    pub(super) async fn push(
-        &mut self,
-        shard: ShardId,
-        record: Record,
-    ) -> Result<(), DirectoryError> {
+    pub async fn push(&mut self, shard: ShardId, record: Record) -> Result<(), DirectoryError> {
         let is_full = |buffer: &ShardBuffer| buffer.bytes + record.bytes.len() > ENTRY_BYTES;
         if self.shards.get(shard as usize).is_some_and(is_full) {
             self.write_entry(shard)?;
@@ -189,7 +184,7 @@ impl NewDirectory {
     }
 
     /// Makes the directory usable, on the timeline with this start.
-    pub(super) async fn finish(mut self, timeline: u64) -> Result<(), DirectoryError> {
+    pub async fn finish(mut self, timeline: u64) -> Result<(), DirectoryError> {
         for shard in (0..).take(self.shards.len()) {
             self.write_entry(shard)?;
             let buffer = self.shards.get(shard as usize);

@@ -55,11 +55,11 @@ pub(super) struct Head {
 /// A named state of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub(crate) struct Point {
-    pub(crate) name: String,
+pub struct Point {
+    pub name: String,
     pub(crate) timeline: u64,
     #[schemars(with = "String", extend("format" = "date-time"))]
-    pub(crate) time: Timestamp,
+    pub time: Timestamp,
     /// The last position of each shard.
     pub(crate) positions: Vec<u64>,
 }

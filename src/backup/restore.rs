@@ -21,6 +21,10 @@ use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, Record};
 use phalanx_actors::names::{InvalidId, ShardId, StreamName};
+use phalanx_base::settings::Settings;
+use phalanx_base::timeline;
+use phalanx_cluster::membership::members::Members;
+use phalanx_outbox::restore::{Carryover, CarryoverError, STREAM_TYPE as OUTBOX_TYPE};
 use serde::Serialize;
 
 use super::catalog::{self, Target};
@@ -30,27 +34,23 @@ use super::error::BackupError;
 use super::new_directory::{DirectoryError, NewDirectory};
 use super::rewrite;
 use super::store::Store;
-use crate::cluster::membership::members::Members;
-use crate::outbox::restore::{Carryover, CarryoverError, STREAM_TYPE as OUTBOX_TYPE};
-use crate::settings::Settings;
-use crate::timeline;
 
 /// What to restore.
 #[derive(Debug)]
-pub(crate) struct RestoreOptions {
-    pub(crate) target: Target,
+pub struct RestoreOptions {
+    pub target: Target,
     /// The timeline to read; needed only if several fit.
-    pub(crate) timeline: Option<u64>,
+    pub timeline: Option<u64>,
     /// The new shard count, if it is to change.
-    pub(crate) shards: Option<u32>,
+    pub shards: Option<u32>,
     /// Whether a missing or damaged object ends its shard, instead of the restore.
-    pub(crate) allow_loss: bool,
+    pub allow_loss: bool,
     /// Whether aggregates that are erased, but not purged, come back.
-    pub(crate) undo_erasures: bool,
+    pub undo_erasures: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RestoreError {
+pub enum RestoreError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error(transparent)]
@@ -70,34 +70,34 @@ pub(crate) enum RestoreError {
 
 /// What was restored.
 #[derive(Debug, Serialize)]
-pub(crate) struct Restored {
-    pub(crate) from_timeline: u64,
-    pub(crate) timeline: u64,
-    pub(crate) shards: u32,
-    pub(crate) events: u64,
+pub struct Restored {
+    pub from_timeline: u64,
+    pub timeline: u64,
+    pub shards: u32,
+    pub events: u64,
     /// The time of the backup's newest event, if that is before the target's time.
-    pub(crate) ends_at: Option<Timestamp>,
+    pub ends_at: Option<Timestamp>,
     /// By shard of the backup.
-    pub(crate) cut: Vec<ShardCut>,
+    pub cut: Vec<ShardCut>,
     /// Empty if everything up to the target is there.
-    pub(crate) left_out: Vec<LeftOut>,
+    pub left_out: Vec<LeftOut>,
     /// Transactions without a common partition, which the new shard count has turned into single commands.
-    pub(crate) split_transactions: u64,
-    pub(crate) erasures: ErasureReport,
+    pub split_transactions: u64,
+    pub erasures: ErasureReport,
 }
 
 /// Where a shard of the backup was cut.
 #[derive(Debug, Serialize)]
-pub(crate) struct ShardCut {
-    pub(crate) shard: ShardId,
+pub struct ShardCut {
+    pub shard: ShardId,
     /// The last one that is kept.
-    pub(crate) position: u64,
+    pub position: u64,
     /// The time of its last event.
-    pub(crate) time: Option<Timestamp>,
+    pub time: Option<Timestamp>,
 }
 
 /// Restores into `node.data_dir`. If it fails or is dropped, the directory is left as it was.
-pub(crate) async fn restore(
+pub async fn restore(
     store: &Store,
     settings: &Settings,
     options: &RestoreOptions,

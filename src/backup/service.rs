@@ -29,8 +29,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::leaders::{CONCURRENT_CALLS, Call, Leaders, Question, Report, SERVICE, hash, internal};
-pub(crate) use self::point::PointError;
+pub use self::point::PointError;
 pub(crate) use self::purging::Purged;
+use phalanx_base::settings::Settings;
+use phalanx_base::timeline::Timeline;
+use phalanx_cluster::routing::{LeaderService, Router};
+
 use self::slot::Slot;
 use self::used_directory::UsedDirectory;
 use self::worker::Worker;
@@ -38,16 +42,13 @@ use super::error::BackupError;
 use super::objects::Point;
 use super::status::{Lag, ShardStatus, State, Status};
 use super::store::Store;
-use crate::cluster::routing::{LeaderService, Router};
-use crate::settings::Settings;
-use crate::timeline::Timeline;
 
 /// For reading a shard's head while a status request waits.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The backup as one node runs it.
 #[derive(Debug)]
-pub(crate) struct Backup {
+pub struct Backup {
     /// `None` if this node has no `backup.url`.
     worker: Option<Worker>,
     interval: Duration,
@@ -59,7 +60,7 @@ pub(crate) struct Backup {
 impl Backup {
     /// Starts the tasks, which run until they are aborted. Without a store there are none.
     /// `feed` and `data_format` are those of the local journal, and `feed` does not hide erased aggregates.
-    pub(crate) fn start(
+    pub fn start(
         settings: &Settings,
         store: Option<Store>,
         router: Router,
@@ -101,12 +102,12 @@ impl Backup {
         (this, tasks)
     }
 
-    pub(crate) fn timeline(&self) -> &Timeline {
+    pub fn timeline(&self) -> &Timeline {
         &self.timeline
     }
 
     /// Asks every shard's leader.
-    pub(crate) async fn status(&self, within: Duration) -> Result<Status, Failure> {
+    pub async fn status(&self, within: Duration) -> Result<Status, Failure> {
         let mut status = Status {
             state: State::Off,
             url: self.url().map(str::to_owned),
@@ -133,22 +134,14 @@ impl Backup {
 
     /// Names the present state, once everything that was acknowledged before this call is in the store,
     /// and the leaders have checked that it can be restored.
-    pub(crate) async fn make_point(
-        &self,
-        name: &str,
-        within: Duration,
-    ) -> Result<Point, PointError> {
+    pub async fn make_point(&self, name: &str, within: Duration) -> Result<Point, PointError> {
         let worker = self.worker.as_ref().ok_or(PointError::Off)?;
         point::make(worker, name, within).await
     }
 
     /// How far this node's store is purged of a shard that it leads. `position` is that of the purge record which
     /// the caller waits for.
-    pub(crate) async fn purged(
-        &self,
-        shard: ShardId,
-        position: u64,
-    ) -> Result<Purged, BackupError> {
+    pub async fn purged(&self, shard: ShardId, position: u64) -> Result<Purged, BackupError> {
         match (&self.worker, self.slots.get(shard as usize)) {
             (Some(worker), Some(slot)) => purging::report(worker, slot, position).await,
             _ => Ok(Purged {
@@ -159,13 +152,13 @@ impl Backup {
     }
 
     /// Ships what the store still lacks, or logs how much that is. The tasks must have been aborted.
-    pub(crate) async fn complete(&self, deadline: Instant) {
+    pub async fn complete(&self, deadline: Instant) {
         if let Some(worker) = &self.worker {
             stop::complete(worker, &self.slots, deadline).await;
         }
     }
 
-    pub(crate) fn url(&self) -> Option<&str> {
+    pub fn url(&self) -> Option<&str> {
         self.worker.as_ref().map(|worker| worker.store.url())
     }
 

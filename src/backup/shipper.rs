@@ -11,14 +11,14 @@ use std::sync::Arc;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::format::{erasure, group};
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_base::timeline;
+use phalanx_base::util::blocking;
+use phalanx_base::util::failpoints::crash_point;
 
 use super::erasure::{Marker, write_notes};
 use super::error::BackupError;
 use super::manifest::claim;
 use super::objects::{self, Head, ShardFolder};
-use crate::timeline;
-use crate::util::blocking;
-use crate::util::failpoints::crash_point;
 
 /// A segment ends with the log entry that reaches this size, so never inside a group.
 const SEGMENT_BYTES: usize = 2 << 20;

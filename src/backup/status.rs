@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 /// The state and lag of the backup.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub(crate) struct Status {
-    pub(crate) state: State,
-    pub(crate) url: Option<String>,
-    pub(crate) timeline: u64,
-    pub(crate) interval_s: u64,
+pub struct Status {
+    pub state: State,
+    pub url: Option<String>,
+    pub timeline: u64,
+    pub interval_s: u64,
     /// Unknown while the backup is off.
-    pub(crate) lag: Option<Lag>,
-    pub(crate) shards: Vec<ShardStatus>,
+    pub lag: Option<Lag>,
+    pub shards: Vec<ShardStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-pub(crate) enum State {
+pub enum State {
     Off,
     Running,
     Failing,
@@ -29,11 +29,11 @@ pub(crate) enum State {
 /// The events that would be lost with all disks.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub(crate) struct Lag {
+pub struct Lag {
     /// Committed events that are not known to be in the store.
-    pub(crate) events: u64,
+    pub events: u64,
     /// The age of the oldest of them.
-    pub(crate) seconds: f64,
+    pub seconds: f64,
 }
 
 impl Lag {
@@ -48,12 +48,12 @@ impl Lag {
 /// One shard, according to its leader.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub(crate) struct ShardStatus {
-    pub(crate) shard: ShardId,
-    pub(crate) leader: u64,
-    pub(crate) committed: u64,
+pub struct ShardStatus {
+    pub shard: ShardId,
+    pub leader: u64,
+    pub committed: u64,
     /// The last position in the store; unknown until this leader has read it.
-    pub(crate) stored: Option<u64>,
-    pub(crate) lag: Lag,
-    pub(crate) error: Option<String>,
+    pub stored: Option<u64>,
+    pub lag: Lag,
+    pub error: Option<String>,
 }

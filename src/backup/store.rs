@@ -24,14 +24,15 @@ use object_store::{
 use tokio::sync::OnceCell;
 
 pub(crate) use self::credentials::CredentialsError;
+use phalanx_base::settings::BackupSettings;
+use phalanx_base::settings::values::backup_url::BackupUrl;
+use phalanx_base::util::blocking;
+
 use self::directory::Directory;
 use self::outage::{Outage, RetryPolicy};
 use self::refusal::{Refusal, cause};
 use self::web_identity::ExchangeError;
 use super::error::BackupError;
-use crate::settings::BackupSettings;
-use crate::settings::values::backup_url::BackupUrl;
-use crate::util::blocking;
 
 /// The version id that S3 gives an object which was written while versioning was off.
 pub(super) const NULL_VERSION: &str = "null";
@@ -47,7 +48,7 @@ struct Unconditional;
 
 /// A directory or an S3 prefix. Objects are named relative to it, with `/` between folders.
 #[derive(Debug, Clone)]
-pub(crate) struct Store {
+pub struct Store {
     objects: Arc<dyn ObjectStore>,
     url: Arc<str>,
     directory: Option<Arc<Directory>>,
@@ -59,13 +60,13 @@ pub(crate) struct Store {
 
 impl Store {
     /// The store of a node; `None` if it has no `backup.url`.
-    pub(crate) fn configured(settings: &BackupSettings) -> Result<Option<Self>, BackupError> {
+    pub fn configured(settings: &BackupSettings) -> Result<Option<Self>, BackupError> {
         let is_on = !settings.url.trim().is_empty();
         is_on.then(|| Self::open(settings)).transpose()
     }
 
     /// Checks the settings and the files that they name, but does not contact the store.
-    pub(crate) fn open(settings: &BackupSettings) -> Result<Self, BackupError> {
+    pub fn open(settings: &BackupSettings) -> Result<Self, BackupError> {
         let url = BackupUrl::parse(&settings.url)?;
         let objects: Arc<dyn ObjectStore> = match &url {
             BackupUrl::Directory(path) => {
@@ -100,7 +101,7 @@ impl Store {
     }
 
     /// Lets reads wait for the end of an outage, and say so through `notify`.
-    pub(crate) fn waiting(mut self, notify: fn(&dyn Display)) -> Self {
+    pub fn waiting(mut self, notify: fn(&dyn Display)) -> Self {
         self.retries = Some(Arc::new(RetryPolicy::new(notify)));
         self
     }
@@ -121,7 +122,7 @@ impl Store {
         Ok(&*self.objects)
     }
 
-    pub(crate) fn url(&self) -> &str {
+    pub fn url(&self) -> &str {
         &self.url
     }
 

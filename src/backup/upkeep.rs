@@ -71,7 +71,7 @@ impl Upkeep {
             let folder = &self.inventory.folder;
             let note = objects::seal(&object.first);
             if let Err(error) = folder.store.replace(&note_name(folder), note).await {
-                tracing::warn!(%error, "failed to note the damage for the next leader");
+                phalanx_base::warn!(%error, "failed to note the damage for the next leader");
             }
         }
         found

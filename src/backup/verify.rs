@@ -25,29 +25,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What one timeline holds.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Verified {
-    pub(crate) timeline: u64,
+pub struct Verified {
+    pub timeline: u64,
     /// Empty if the manifest cannot be read.
-    pub(crate) cluster: String,
-    pub(crate) shards: u32,
-    pub(crate) segments: usize,
-    pub(crate) events: u64,
+    pub cluster: String,
+    pub shards: u32,
+    pub segments: usize,
+    pub events: u64,
     /// Those that a restore of the newest state keeps.
-    pub(crate) restorable_events: u64,
+    pub restorable_events: u64,
     /// The time of the newest event.
-    pub(crate) newest: Option<Timestamp>,
-    pub(crate) points: Vec<Point>,
+    pub newest: Option<Timestamp>,
+    pub points: Vec<Point>,
     /// What makes a restore fail: the manifest, points, and the first damage of each shard. Also what
     /// would bring erased data back.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     /// What to do about a shard's damage.
-    pub(crate) way_out: Option<String>,
+    pub way_out: Option<String>,
     /// What a restore of the newest state lacks.
-    pub(crate) left_out: Vec<LeftOut>,
+    pub left_out: Vec<LeftOut>,
 }
 
 /// Checks every timeline, or the `wanted` one. `interval` is the cluster's `backup.interval_s`.
-pub(crate) async fn verify(
+pub async fn verify(
     store: &Store,
     wanted: Option<u64>,
     interval: Duration,

@@ -32,10 +32,8 @@ pub use self::error::{Problem, ProblemKind, SettingsError};
 pub use self::extra::ExtraSettings;
 pub use self::load::{Entry, LoadedSettings};
 pub use self::origin::Origin;
-pub(crate) use self::rules::{
-    LoopbackMember, MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url,
-};
-pub(crate) use self::schema::VARIABLE_PREFIX;
+pub use self::rules::{LoopbackMember, MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url};
+pub use self::schema::VARIABLE_PREFIX;
 pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};
 pub use self::sections::backup::BackupSettings;

@@ -13,9 +13,10 @@
 mod logging;
 pub mod metrics;
 mod panics;
-pub(crate) mod trace;
-pub(crate) mod user_code;
-pub(crate) mod variables;
+pub mod target;
+pub mod trace;
+pub mod user_code;
+pub mod variables;
 
-pub(crate) use self::logging::set_level;
+pub use self::logging::set_level;
 pub use self::logging::{LoggingError, init};

@@ -22,7 +22,7 @@ use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use crate::util::files::{open_and_restore, replace_with_backup};
 
 /// The aggregate type of gap records. They count positions but hold no events.
-pub(crate) const GAP_TYPE: &str = "_timeline";
+pub const GAP_TYPE: &str = "_timeline";
 
 /// Starts the id of a gap record that stands for records which a restore left out of a log.
 const LEFT_OUT_PREFIX: &str = "left-out-";
@@ -38,7 +38,7 @@ const PROBE_STEP: u64 = 1 << 30;
 
 /// The timeline that a node is on. Clones share it. The default is timeline 0, for good.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Timeline(Arc<Inner>);
+pub struct Timeline(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -63,10 +63,7 @@ impl Timeline {
     ///
     /// # Errors
     /// When the file and its spare are damaged.
-    pub(crate) fn open(
-        data_dir: &Path,
-        is_blank: impl Fn() -> bool + Send + 'static,
-    ) -> io::Result<Self> {
+    pub fn open(data_dir: &Path, is_blank: impl Fn() -> bool + Send + 'static) -> io::Result<Self> {
         let stored = open_and_restore(&data_dir.join(FILE), decode)?;
         let undecided = stored.is_none().then(|| Undecided {
             data_dir: data_dir.to_owned(),
@@ -79,7 +76,7 @@ impl Timeline {
     }
 
     /// The first position of this timeline's own events, which is also its name.
-    pub(crate) fn start(&self) -> u64 {
+    pub fn start(&self) -> u64 {
         self.0.start.load(Ordering::Acquire)
     }
 
@@ -88,24 +85,20 @@ impl Timeline {
     ///
     /// # Errors
     /// When `leave` fails, or the file cannot be written.
-    pub(crate) fn adopt(
-        &self,
-        start: u64,
-        leave: impl FnOnce() -> io::Result<()>,
-    ) -> io::Result<bool> {
+    pub fn adopt(&self, start: u64, leave: impl FnOnce() -> io::Result<()>) -> io::Result<bool> {
         let mut undecided = self.0.undecided.lock();
         if let Some(blank) = undecided.as_ref().filter(|u| start > 0 && (u.is_blank)()) {
             leave()?;
             store(&blank.data_dir, start)?;
             self.0.start.store(start, Ordering::Release);
             *undecided = None;
-            tracing::info!(timeline = start, "joining a restored cluster");
+            crate::info!(timeline = start, "joining a restored cluster");
         }
         Ok(self.start() == start)
     }
 
     /// The cluster's name as other nodes and shared databases know it: `name@start` after a restore.
-    pub(crate) fn qualify(&self, cluster: &str) -> String {
+    pub fn qualify(&self, cluster: &str) -> String {
         match self.start() {
             0 => cluster.to_owned(),
             start => format!("{cluster}@{start}"),
@@ -114,14 +107,14 @@ impl Timeline {
 }
 
 /// The inverse of [`Timeline::qualify`].
-pub(crate) fn split_name(qualified: &str) -> (&str, u64) {
+pub fn split_name(qualified: &str) -> (&str, u64) {
     let parts = qualified.rsplit_once('@');
     let parts = parts.and_then(|(cluster, start)| Some((cluster, start.parse().ok()?)));
     parts.unwrap_or((qualified, 0))
 }
 
 /// Puts a data directory that no node is using on the timeline `start`.
-pub(crate) fn store(data_dir: &Path, start: u64) -> io::Result<()> {
+pub fn store(data_dir: &Path, start: u64) -> io::Result<()> {
     replace_with_backup(&data_dir.join(FILE), encode(start).as_bytes())
 }
 
@@ -138,13 +131,13 @@ fn decode(bytes: &[u8]) -> Result<u64, &'static str> {
 
 /// The start of a timeline that branches off logs whose highest position is `highest`. It is random,
 /// so that two restores of one backup do not share positions either.
-pub(crate) fn choose_start(highest: u64) -> u64 {
+pub fn choose_start(highest: u64) -> u64 {
     highest + MIN_GAP + rand::random_range(1..PROBE_STEP)
 }
 
 /// The records that take a shard from `last_position` to just before `start`, which must come from
 /// [`choose_start`].
-pub(crate) fn gap_records(
+pub fn gap_records(
     last_position: u64,
     start: u64,
     now: Timestamp,
@@ -153,7 +146,7 @@ pub(crate) fn gap_records(
 }
 
 /// [`gap_records`] for the end of an import.
-pub(crate) fn import_gap_records(
+pub fn import_gap_records(
     last_position: u64,
     start: u64,
     now: Timestamp,
@@ -162,7 +155,7 @@ pub(crate) fn import_gap_records(
 }
 
 /// [`gap_records`] that hold an [`undone_until_us`].
-pub(crate) fn undo_gap_records(
+pub fn undo_gap_records(
     last_position: u64,
     start: u64,
     now: Timestamp,
@@ -178,7 +171,7 @@ pub(crate) fn undo_gap_records(
 
 /// For one of [`undo_gap_records`]: the time of the newest erasure that a restore has undone. Later restores
 /// of this timeline do not apply other timelines' erasures up to that time.
-pub(crate) fn undone_until_us(record: &Record) -> Option<i64> {
+pub fn undone_until_us(record: &Record) -> Option<i64> {
     let id = is_gap(record).then(|| record.stream.id())?;
     let (time_us, _) = id.strip_prefix(UNDO_PREFIX)?.split_once('.')?;
     time_us.parse().ok()
@@ -200,10 +193,7 @@ fn gaps(
 
 /// The records that take a shard from `last_position` to just before `kept`, a record that a restore
 /// keeps behind others that it leaves out.
-pub(crate) fn left_out_records(
-    last_position: u64,
-    kept: &Record,
-) -> Result<Vec<Record>, CodecError> {
+pub fn left_out_records(last_position: u64, kept: &Record) -> Result<Vec<Record>, CodecError> {
     let name = format!("{LEFT_OUT_PREFIX}{}", kept.first_position);
     fill(last_position, kept.first_position, &name, kept.time_us)
 }
@@ -238,23 +228,23 @@ fn fill(
     Ok(records)
 }
 
-pub(crate) fn is_gap(record: &Record) -> bool {
+pub fn is_gap(record: &Record) -> bool {
     record.stream.aggregate_type() == GAP_TYPE
 }
 
 /// Whether a record is one of [`import_gap_records`].
-pub(crate) fn ends_import(record: &Record) -> bool {
+pub fn ends_import(record: &Record) -> bool {
     is_gap(record) && record.stream.id().starts_with(IMPORT_PREFIX)
 }
 
 /// Whether a record is one of [`left_out_records`]. Unlike that of other gaps, its last position once
 /// named an event.
-pub(crate) fn is_left_out(record: &Record) -> bool {
+pub fn is_left_out(record: &Record) -> bool {
     is_gap(record) && record.stream.id().starts_with(LEFT_OUT_PREFIX)
 }
 
 /// The committed record that holds a position above 0, if the feed has it at hand.
-pub(crate) async fn record_at(
+pub async fn record_at(
     feed: &dyn Feed,
     shard: ShardId,
     position: u64,
@@ -269,7 +259,7 @@ pub(crate) async fn record_at(
 
 /// The number of events behind position `after`, up to `until`: their distance less the gaps. It reads
 /// the feed only across a billion positions or more, and counts a gap that it cannot read.
-pub(crate) fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until: u64) -> u64 {
+pub fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until: u64) -> u64 {
     let mut events = until.saturating_sub(after);
     if events < PROBE_STEP {
         return events;

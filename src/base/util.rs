@@ -1,18 +1,18 @@
 //! Small shared utilities that contain no policy.
 
-pub(crate) mod aligned_interval;
+pub mod aligned_interval;
 mod backoff;
-pub(crate) mod blocking;
-pub(crate) mod cgroup;
-pub(crate) mod duration;
-pub(crate) mod failpoints;
-pub(crate) mod file_watch;
-pub(crate) mod files;
-pub(crate) mod interfaces;
-pub(crate) mod log_throttle;
-pub(crate) mod mounts;
-pub(crate) mod ownership;
-pub(crate) mod rate_limit;
-pub(crate) mod secret;
+pub mod blocking;
+pub mod cgroup;
+pub mod duration;
+pub mod failpoints;
+pub mod file_watch;
+pub mod files;
+pub mod interfaces;
+pub mod log_throttle;
+pub mod mounts;
+pub mod ownership;
+pub mod rate_limit;
+pub mod secret;
 
-pub(crate) use self::backoff::Backoff;
+pub use self::backoff::Backoff;

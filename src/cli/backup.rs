@@ -13,12 +13,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use phalanx_backup::{State, Status};
 use serde_json::json;
 
 use super::progress::{ProgressLine, WithoutTerminal};
 use super::refusal::{self, Asked};
 use super::{output, table};
-use crate::backup::{State, Status};
 use crate::cli::client::{self, AskError, NodeUrl};
 
 /// How long a node may take to answer.

@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use phalanx_auth::Authenticator;
+use phalanx_base::settings::{LoadedSettings, LoopbackMember, Origin, Settings, SettingsError};
+use phalanx_base::telemetry::variables::OtelVariables;
+use phalanx_http::Inboxes;
+use phalanx_net::tls::{Tls, TlsFiles};
+use phalanx_projection::StoreAddress;
 use serde_json::{Value, json};
 
 use super::{output, settings};
-use crate::auth::Authenticator;
-use crate::http::Inboxes;
-use crate::net::tls::{Tls, TlsFiles};
 use crate::node::NodeBuilder;
-use crate::projection::StoreAddress;
-use crate::settings::{LoadedSettings, LoopbackMember, Origin, Settings, SettingsError};
-use crate::telemetry::variables::OtelVariables;
 
 /// Width up to which origins are aligned; one long list must not push them all away.
 const MAX_ALIGNED: usize = 60;

@@ -19,7 +19,7 @@ use tokio_rustls::rustls;
 
 pub(crate) use self::node_url::NodeUrl;
 pub(crate) use self::options::{ClientOptions, OptionsError, authorization, ca_file};
-use crate::net::http_client;
+use phalanx_net::http_client;
 
 /// The largest answer.
 const MAX_BYTES: usize = 64 * 1024 * 1024;

@@ -15,16 +15,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use phalanx_base::settings::values::roles::Role;
+use phalanx_cluster::membership::advice::ClusterStatus;
+use phalanx_net::NodeId;
+use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView, ShardView};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{NodeUrl, get};
-use crate::cluster::membership::advice::ClusterStatus;
-use crate::net::NodeId;
-use crate::net::status::{ClusterView, MemberRole, MemberState, MemberView, ShardView};
-use crate::settings::values::roles::Role;
 
 /// How long a node may take to answer; it asks its peers first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

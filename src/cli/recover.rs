@@ -11,15 +11,15 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 use phalanx_actors::names::StreamName;
+use phalanx_backup::{BackupError, Store};
+use phalanx_base::settings::Settings;
+use phalanx_base::telemetry;
+use phalanx_base::util::ownership::Owner;
 
 use super::progress::{ProgressLine, WithoutTerminal};
 use super::table::table;
 use super::{output, settings};
-use crate::backup::{self, BackupError, Store};
 use crate::node::recovery::{Choice, Recovery, RecoveryError};
-use crate::settings::Settings;
-use crate::telemetry;
-use crate::util::ownership::Owner;
 
 /// How long the backup may take to say where its shards end.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -146,10 +146,11 @@ fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
         let cluster = &settings.cluster;
         let stored = async {
             let positions =
-                backup::stored_positions(&store, &cluster.name, cluster.shards, timeline).await?;
+                phalanx_backup::stored_positions(&store, &cluster.name, cluster.shards, timeline)
+                    .await?;
             let choices = recovery.choices.iter();
             let ends: Vec<u64> = choices.map(|it| it.replica.last_position).collect();
-            let erased = backup::erased_beyond(&store, timeline, &ends).await?;
+            let erased = phalanx_backup::erased_beyond(&store, timeline, &ends).await?;
             Ok::<_, BackupError>(Stored { positions, erased })
         };
         let stored = tokio::time::timeout(BACKUP_TIMEOUT, Box::pin(stored)).await;

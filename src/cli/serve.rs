@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use phalanx_base::settings::LoopbackMember;
+use phalanx_base::telemetry;
+use phalanx_base::util::{cgroup, failpoints};
 
 use super::{output, settings};
 use crate::node::SettingsFile;
-use crate::settings::LoopbackMember;
-use crate::util::{cgroup, failpoints};
-use crate::{journal, telemetry};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -66,19 +66,19 @@ impl Arguments {
 
     /// Records the flags in the data directory, where they outlast a crash.
     fn mark(&self, data_dir: &Path) -> io::Result<()> {
-        if (self.restored || self.rebuild_index) && !journal::is_data_dir(data_dir) {
+        if (self.restored || self.rebuild_index) && !phalanx_journal::is_data_dir(data_dir) {
             let reason =
                 "--restored and --rebuild-index need a data directory that a node has used";
             return Err(io::Error::new(io::ErrorKind::NotFound, reason));
         }
         if self.restored || self.rebuild_index {
-            journal::check_unused(data_dir)?;
+            phalanx_journal::check_unused(data_dir)?;
         }
         if self.restored {
-            journal::mark_as_copy(data_dir)?;
+            phalanx_journal::mark_as_copy(data_dir)?;
         }
         if self.rebuild_index {
-            journal::request_index_rebuild(data_dir)?;
+            phalanx_journal::request_index_rebuild(data_dir)?;
         }
         Ok(())
     }

@@ -7,13 +7,13 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use crate::auth::Authenticator;
-use crate::backup::Store;
-use crate::http::Inboxes;
-use crate::net::otlp;
-use crate::net::tls::{HttpsCertificate, TlsFiles};
-use crate::outbox::Sinks;
-use crate::settings::{LoadedSettings, SettingsError};
+use phalanx_auth::Authenticator;
+use phalanx_backup::Store;
+use phalanx_base::settings::{LoadedSettings, SettingsError};
+use phalanx_http::Inboxes;
+use phalanx_net::otlp;
+use phalanx_net::tls::{HttpsCertificate, TlsFiles};
+use phalanx_outbox::Sinks;
 
 /// Loads the settings and looks whether the certificates, the policy and the key files can be used.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {

@@ -11,12 +11,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use phalanx_auth::is_fit_for_principal;
+use phalanx_auth::policy::{self, Policy, PolicyError};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use toml_edit::{Array, Value};
 
 use super::output;
-use crate::auth::is_fit_for_principal;
-use crate::auth::policy::{self, Policy, PolicyError};
 
 /// Lets secret scanners recognise a token.
 const PREFIX: &str = "phx_";

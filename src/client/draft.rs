@@ -5,10 +5,10 @@ use phalanx_actors::format::finite;
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
+use phalanx_auth::is_fit_for_principal;
 use serde::Serialize;
 
 use super::{Error, IdempotencyKey};
-use crate::auth::is_fit_for_principal;
 
 #[derive(Debug)]
 pub(super) struct Draft {

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Precondition};
+use phalanx_cluster::effects::outcome::Settlement;
+use phalanx_http::erasure_refusal;
 
 use super::draft::{Draft, amend};
 use super::send::{positions_of, submit};
 use super::{Client, Error, Positions, Principal};
-use crate::cluster::effects::outcome::Settlement;
-use crate::http::erasure_refusal;
 
 /// An erasure that is sent when it is awaited. It needs no key: a repeat gets the same reply.
 ///

@@ -7,9 +7,8 @@ use http::StatusCode;
 use phalanx_actors::Aggregate;
 use phalanx_actors::format::variant::code_and_fields;
 use phalanx_actors::request::Answer;
+use phalanx_http::{Code, Problem, refusal, sequence_mismatch};
 use serde::Serialize;
-
-use crate::http::{Code, Problem, refusal, sequence_mismatch};
 
 /// Why a request of the [`Client`](super::Client) failed. A handler that returns it answers with the
 /// problem that the HTTP API has for the case.

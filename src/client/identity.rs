@@ -5,11 +5,11 @@
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 use phalanx_actors::format::idempotency::unquote;
+use phalanx_http::{Caller, check_idempotency_key, read_idempotency_key};
 use ring::hmac;
 use serde_json::Value;
 
 use super::Error;
-use crate::http::{Caller, check_idempotency_key, read_idempotency_key};
 
 /// Whom a command is sent for: a [`Caller`], a name, or an application's own type of user.
 pub trait Principal {

@@ -10,14 +10,14 @@ use phalanx_actors::format::finite;
 use phalanx_actors::format::variant::{parse_variant, variant_fields, variant_name};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, EventView, Precondition};
+use phalanx_cluster::effects::outcome::Settlement;
+use phalanx_http::refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::draft::{Draft, amend};
 use super::{Client, Error, IdempotencyKey, Positions, Principal, SendError};
-use crate::cluster::effects::outcome::Settlement;
-use crate::http::refusal;
 
 /// A command that is sent when it is awaited. Dropping the future does not undo it.
 #[derive(Debug)]

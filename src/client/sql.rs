@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_projection::{Freshness, SqlQuery, SqlRows, SqlValue};
 use serde::de::DeserializeOwned;
 
 use super::view::unfit;
 use super::{Client, Error, Positions};
-use crate::projection::{Freshness, SqlQuery, SqlRows, SqlValue};
 
 /// A `SELECT` over views. Awaiting it gives all of its rows.
 ///

@@ -6,9 +6,9 @@ use std::pin::Pin;
 use phalanx_actors::Aggregate;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::StateView;
+use phalanx_http::Code;
 
 use super::{Client, Error, Positions};
-use crate::http::Code;
 
 /// A read of an aggregate's current state from its leader. Awaiting it gives the state, or the error
 /// `aggregate-not-found` or `aggregate-erased`.

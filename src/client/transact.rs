@@ -10,6 +10,7 @@ use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
 use phalanx_actors::transaction::Transaction;
+use phalanx_http::transaction_refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,7 +18,6 @@ use serde_json::Value;
 use super::draft::{Draft, amend};
 use super::send::{decode_event, decode_rejection, rejection_forms};
 use super::{Client, Error, IdempotencyKey, Positions, Principal};
-use crate::http::transaction_refusal;
 
 /// A transaction that is sent when it is awaited. Dropping the future does not undo it.
 #[derive(Debug)]

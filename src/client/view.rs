@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use phalanx_http::{Code, Problem};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{Client, Error, Positions};
-use crate::http::{Code, Problem};
 
 /// A query of one view, which [`page`](Self::page) or [`row`](Self::row) runs. All of its conditions
 /// must hold. Values are always data, whatever characters they have.

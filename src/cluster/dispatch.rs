@@ -6,6 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Service};
 
 use super::manager::ClusterManager;
 use super::protocol::leader_calls;
@@ -13,8 +15,6 @@ use super::remote::feed::ClusterFeed;
 use super::remote::queries::Queries;
 use super::remote::streams::ClusterStreams;
 use super::routing::Router;
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallKind, Service};
 
 /// Dispatches RPCs from peers to the router, the cluster manager, the feed and the read models.
 #[derive(Debug, Clone)]

@@ -12,18 +12,18 @@
 //! the scheduled commands of one target.
 
 mod backlog;
-pub(crate) mod calls;
-pub(crate) mod client;
+pub mod calls;
+pub mod client;
 mod delivery;
 mod dispatcher;
 mod guard;
 mod loops;
 pub(crate) mod metrics;
-pub(crate) mod outcome;
+pub mod outcome;
 mod parked;
 mod resume;
-pub(crate) mod schedule;
+pub mod schedule;
 mod service;
-pub(crate) mod steps;
+pub mod steps;
 
-pub(crate) use self::service::{EffectsDeps, start};
+pub use self::service::{EffectsDeps, start};

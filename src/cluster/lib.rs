@@ -1,12 +1,19 @@
 //! The cluster layer: membership, request routing, remote reads and the control plane.
 //!
-//! It sends its messages (`protocol`) over [`crate::net`], and `dispatch` hands incoming ones to
+//! It sends its messages (`protocol`) over [`phalanx_net`], and `dispatch` hands incoming ones to
 //! `routing`, `remote` or `manager`.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
+mod compat;
 #[doc(hidden)]
 pub mod dispatch;
-pub(crate) mod effects;
-pub(crate) mod listing;
+pub mod effects;
+pub mod listing;
 pub mod manager;
 #[doc(hidden)]
 pub mod membership;
@@ -15,9 +22,5 @@ pub mod protocol;
 #[doc(hidden)]
 pub mod remote;
 pub mod routing;
-
-#[doc(hidden)]
-pub use crate::compat::cluster::{
-    NodeId, feed, handshake, leaders, members, metrics, peers, placement, queries, roles, roster,
-    router, status, steward, streams, tls, transport, wire,
-};
+#[cfg(test)]
+mod test_peers;

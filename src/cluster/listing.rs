@@ -11,10 +11,10 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_journal::Journal;
 use serde::{Deserialize, Serialize};
 
 use super::routing::{LeaderService, Router};
-use crate::journal::Journal;
 
 const SERVICE: &str = "listing";
 /// Shards that one request asks at the same time.
@@ -22,21 +22,21 @@ const CONCURRENT_SHARDS: usize = 16;
 
 /// Which aggregates to list. It travels between nodes in bincode.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Search {
-    pub(crate) aggregate_type: String,
-    pub(crate) prefix: String,
-    pub(crate) after: Option<StreamName>,
-    pub(crate) limit: usize,
+pub struct Search {
+    pub aggregate_type: String,
+    pub prefix: String,
+    pub after: Option<StreamName>,
+    pub limit: usize,
 }
 
 /// An aggregate and its last sequence number.
-pub(crate) type Found = (StreamName, u64);
+pub type Found = (StreamName, u64);
 
 #[derive(Debug)]
 struct Index(Journal);
 
 /// Answers searches in the shards that this node leads, until the future is dropped.
-pub(crate) fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + use<> {
+pub fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + use<> {
     let index = Arc::new(Index(journal));
     router.serve_leader_calls(SERVICE, Arc::<Index>::downgrade(&index));
     async move {
@@ -47,7 +47,7 @@ pub(crate) fn serve(router: &Router, journal: Journal) -> impl Future<Output = (
 
 /// The first matches of all shards, in the order of their ids. It includes every command that was
 /// answered before, and fails rather than leave a shard out.
-pub(crate) async fn search(
+pub async fn search(
     router: &Router,
     search: &Search,
     within: Duration,
@@ -67,7 +67,7 @@ pub(crate) async fn search(
 }
 
 /// The last sequence number of an aggregate; `None` if it does not exist.
-pub(crate) async fn last_sequence(
+pub async fn last_sequence(
     router: &Router,
     stream: &StreamName,
     within: Duration,

@@ -39,7 +39,7 @@ use phalanx_actors::request::Failure;
 use tokio::sync::watch;
 
 use self::bootstrap::Bootstrap;
-pub(crate) use self::bootstrap::FoundingGuard;
+pub use self::bootstrap::FoundingGuard;
 use self::discard_check::DiscardCheck;
 use self::drain::Drain;
 pub use self::drain::UndrainError;
@@ -48,6 +48,16 @@ use self::leader_discovery::LeaderDiscovery;
 use self::leader_transfer::{LeaderTransfer, Need, as_asked};
 use self::local_node::LocalNode;
 pub use self::membership_change::ChangeError;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::{LeaderCache, LeaderHint};
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::CallKind;
+use phalanx_net::status::{
+    ClusterView, Drained, LogEnd, MemberChange, MembershipChangeOutcome, MoveError, Moved,
+    NodeView, ShardView, Undrained,
+};
+
 use self::membership_change::MembersClient;
 use self::membership_sync::MembershipSync;
 use self::ping::Pinger;
@@ -61,15 +71,6 @@ use super::protocol;
 use super::remote::feed::ReplicaState;
 use super::remote::queries::Roles;
 use super::routing::Router;
-use crate::net::NodeId;
-use crate::net::leader_cache::{LeaderCache, LeaderHint};
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::CallKind;
-use crate::net::status::{
-    ClusterView, Drained, LogEnd, MemberChange, MembershipChangeOutcome, MoveError, Moved,
-    NodeView, ShardView, Undrained,
-};
-use crate::settings::values::roles::Role;
 
 /// The raft groups of this node.
 pub trait Groups: Debug + Send + Sync + 'static {
@@ -243,21 +244,18 @@ impl ClusterManager {
     }
 
     /// The members according to their shard's leader; `None` before they are recorded.
-    pub(crate) async fn current_members(
-        &self,
-        router: &Router,
-    ) -> Result<Option<MembersState>, Failure> {
+    pub async fn current_members(&self, router: &Router) -> Result<Option<MembersState>, Failure> {
         self.members.look(router).await
     }
 
     /// The voters and learners of a shard, as this node's replica knows them.
-    pub(crate) fn group_members(&self, shard: ShardId) -> Vec<NodeId> {
+    pub fn group_members(&self, shard: ShardId) -> Vec<NodeId> {
         let view = self.node.groups.shard(shard);
         view.map_or_else(Vec::new, |view| [view.voters, view.learners].concat())
     }
 
     /// This node's `cluster.replication_factor`.
-    pub(crate) fn replication_factor(&self) -> usize {
+    pub fn replication_factor(&self) -> usize {
         self.node.membership.replication_factor
     }
 
@@ -272,7 +270,7 @@ impl ClusterManager {
     }
 
     /// As [`Self::bootstrap`], and only if `guard` has no objection.
-    pub(crate) async fn bootstrap_guarded(
+    pub async fn bootstrap_guarded(
         self: Arc<Self>,
         placed: Vec<Vec<NodeId>>,
         consent: watch::Sender<bool>,
@@ -401,7 +399,7 @@ impl ClusterManager {
     }
 
     /// Those of [`Self::discardable`] whose voters all answer and are intact, so that a further copy is of no use.
-    pub(crate) async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
+    pub async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         self.discard_check.surplus(shards).await
     }
 
@@ -411,7 +409,7 @@ impl ClusterManager {
     }
 
     /// The voters of each shard according to its leader, or else to the most advanced replica. Asks all members anew.
-    pub(crate) async fn current_voters(&self) -> Vec<Vec<NodeId>> {
+    pub async fn current_voters(&self) -> Vec<Vec<NodeId>> {
         let views = self.node.views().await;
         let voters_of = |own: ShardView| {
             let all = views.iter().flat_map(|view| &view.shards);

@@ -1,7 +1,7 @@
 //! The members of the cluster and the placement of replicas on them.
 
-pub(crate) mod advice;
+pub mod advice;
 pub mod cache;
 pub mod members;
 pub mod placement;
-pub(crate) mod refusal;
+pub mod refusal;

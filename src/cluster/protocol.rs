@@ -31,7 +31,7 @@ use phalanx_actors::request::{Answer, Failure, FailureKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::error::RequestError;
+pub use self::error::RequestError;
 pub use self::feed::{
     RecordsRequest, RecordsResponse, ReplicasRequest, ReplicasResponse, STREAMS_SINCE,
     StreamRequest, read_records, records,
@@ -46,8 +46,8 @@ pub(crate) use self::requests::{decode as decode_operation, encode as encode_ope
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
 pub(crate) use self::status::{about_shards, read_about_shards};
 pub(crate) use self::status::{pong, read_pong};
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderHint;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderHint;
 
 /// The version of these messages. A change of a struct below is a new version; a further kind of
 /// question or answer is none, as long as only those are asked who know it

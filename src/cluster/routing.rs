@@ -40,18 +40,19 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 
 use self::forwarding::{ForwardingAttempts, Span, until};
-pub(crate) use self::leader_calls::LeaderService;
+pub use self::leader_calls::LeaderService;
+use phalanx_base::telemetry::trace::{SpanKind, Tracer};
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderCache;
+use phalanx_net::metrics::ForwardMetrics;
+use phalanx_net::rpc::peers::Peers;
+
 use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
 use self::writes::Write;
 use super::protocol::{
     OperationRef, OperationResult, PAGE_BYTES, Reply, RequestError, history_weight,
 };
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderCache;
-use crate::net::metrics::ForwardMetrics;
-use crate::net::rpc::peers::Peers;
-use crate::telemetry::trace::{SpanKind, Tracer};
 
 /// How long a request waits, and for what; and how long an answer may be.
 #[derive(Debug, Clone, Copy)]
@@ -148,7 +149,7 @@ impl Router {
     }
 
     /// The newest set of modules that this node has installed.
-    pub(crate) fn revision(&self) -> Option<&Revision> {
+    pub fn revision(&self) -> Option<&Revision> {
         self.0.model.revisions().current()
     }
 
@@ -172,7 +173,7 @@ impl Router {
 
     /// Reads an aggregate's state from memory, wherever its shard is led; gives the node that
     /// answered as well.
-    pub(crate) async fn read_fresh(
+    pub async fn read_fresh(
         &self,
         stream: &StreamName,
         within: Duration,
@@ -245,7 +246,7 @@ impl Router {
     }
 
     /// The state as it was; see [`Self::state_at`].
-    pub(crate) async fn read_past(
+    pub async fn read_past(
         &self,
         stream: &StreamName,
         at: At,
@@ -267,7 +268,7 @@ impl Router {
     }
 
     /// Two states side by side; see [`Self::compare`].
-    pub(crate) async fn read_comparison(
+    pub async fn read_comparison(
         &self,
         stream: &StreamName,
         comparison: &Comparison,
@@ -429,7 +430,7 @@ impl Cluster {
 }
 
 /// What a node says to requests once it is no member any more.
-pub(crate) fn removed() -> Failure {
+pub fn removed() -> Failure {
     let reason = "this node was removed from the cluster; ask a member";
     Failure::new(FailureKind::NotReady, reason)
 }

@@ -2,9 +2,8 @@
 
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::Failure;
-
-use crate::cluster::effects::client::unreadable;
-use crate::journal::{EffectRange, ErasedStream, Journal};
+use phalanx_cluster::effects::client::unreadable;
+use phalanx_journal::{EffectRange, ErasedStream, Journal};
 
 /// Streams that are read at once. Their names fit into a message between nodes.
 const PAGE_STREAMS: usize = 1024;

@@ -7,13 +7,13 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::Failure;
+use phalanx_cluster::routing::Router;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::completion::ANSWER_TIMEOUT;
 use super::protocol::{CONCURRENT_SHARDS, Call, Located, ShardProgress, ask};
 use super::{Obstacle, Progress, Status};
-use crate::cluster::routing::Router;
 
 /// How far the purge of an aggregate is; `None` if it is not erased.
 ///

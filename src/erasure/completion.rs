@@ -9,13 +9,13 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_base::util::blocking;
+use phalanx_net::NodeId;
+use phalanx_projection::Views;
 
 use super::Obstacle;
 use super::protocol::{MemberState, Question, SERVICE, decode, encode};
 use super::service::Service;
-use crate::net::NodeId;
-use crate::projection::Views;
-use crate::util::blocking;
 
 /// The longest time for the answer of a member or of the backup.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -140,7 +140,7 @@ async fn are_views_purged(service: &Service, shard: ShardId, position: u64) -> b
         && views.as_ref().is_none_or(Views::is_shared)
         && let Err(error) = blocking::run(move || unused.remove()).await
     {
-        tracing::warn!(%error, "failed to delete the read models that this node no longer uses");
+        phalanx_base::warn!(%error, "failed to delete the read models that this node no longer uses");
         return false;
     }
     match &views {

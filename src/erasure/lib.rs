@@ -10,14 +10,20 @@
 //!
 //! Invariant: whether an aggregate is purged is asked and never stored, and no answer counts as "not yet".
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod awaiting;
 mod client;
 mod completion;
 mod listing;
 mod metrics;
-mod protocol;
+pub mod protocol;
 mod purger;
-mod request;
+pub mod request;
 mod schedules;
 mod service;
 
@@ -26,10 +32,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::client::{progress, purge_now, status};
-pub(crate) use self::metrics::NodeGauges;
-pub(crate) use self::request::PurgeRequest;
-pub(crate) use self::service::{ErasureDeps, UnusedViews, start};
-use crate::net::NodeId;
+pub use self::metrics::NodeGauges;
+pub use self::request::PurgeRequest;
+pub use self::service::{ErasureDeps, UnusedViews, start};
+use phalanx_net::NodeId;
 
 /// How far the purge of one erased aggregate is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +76,6 @@ impl fmt::Display for Obstacle {
 
 /// How far the purges of the whole cluster are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     /// Erased aggregates that wait for the next purge.
     pub erased: u64,
@@ -85,6 +90,3 @@ pub struct Progress {
     /// Sorted. Every purge that has started is complete if it is empty.
     pub waiting_for: Vec<Obstacle>,
 }
-
-#[cfg(test)]
-mod tests;

@@ -7,12 +7,11 @@ use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_base::util::failpoints::crash_point;
 
 use super::awaiting::{Awaiting, has_effects};
 use super::request::RequestState;
 use super::service::Service;
-use crate::outbox;
-use crate::util::failpoints::crash_point;
 
 /// Streams on their way into purge records.
 #[derive(Debug)]
@@ -93,7 +92,7 @@ impl<'a> Listing<'a> {
     async fn write(&mut self) -> Result<(), Failure> {
         if self.listed == 0 {
             let shard = self.leadership.shard();
-            Box::pin(outbox::prepare_purge(&self.service.router, shard)).await?;
+            Box::pin(phalanx_outbox::prepare_purge(&self.service.router, shard)).await?;
         }
         let streams = std::mem::take(&mut self.streams);
         let count = streams.len();

@@ -2,8 +2,7 @@
 
 use metrics::{Gauge, Unit, describe_gauge, gauge};
 use phalanx_actors::names::ShardId;
-
-use crate::journal::Journal;
+use phalanx_journal::Journal;
 
 const AWAITING: &str = "phalanx_erasures_awaiting_purge";
 const RUNNING: &str = "phalanx_purge_running_seconds";
@@ -12,14 +11,14 @@ const ENTRIES_LEFT: &str = "phalanx_purge_local_entries_left";
 
 /// The gauges of this node's own replicas.
 #[derive(Debug)]
-pub(crate) struct NodeGauges {
+pub struct NodeGauges {
     shards: u32,
     purging: Gauge,
     entries_left: Gauge,
 }
 
 impl NodeGauges {
-    pub(crate) fn new(shards: u32) -> Self {
+    pub fn new(shards: u32) -> Self {
         describe_gauge!(
             AWAITING,
             "Erased aggregates that no purge record lists, in the shards that this node leads."
@@ -41,7 +40,7 @@ impl NodeGauges {
         }
     }
 
-    pub(crate) fn refresh(&self, journal: &Journal) {
+    pub fn refresh(&self, journal: &Journal) {
         let (mut purging, mut entries_left) = (0, 0);
         for shard in 0..self.shards {
             let progress = journal.purge_progress(shard);

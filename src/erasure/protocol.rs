@@ -7,12 +7,12 @@ use bytes::Bytes;
 use phalanx_actors::format::codec;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::request::Failure;
+use phalanx_cluster::effects::client::internal;
+use phalanx_cluster::routing::Router;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
-use crate::cluster::effects::client::internal;
-use crate::cluster::routing::Router;
 
 pub(super) const SERVICE: &str = "erasure";
 
@@ -21,7 +21,7 @@ pub(super) const CONCURRENT_SHARDS: usize = 16;
 
 /// What a shard's leader is asked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Call {
+pub enum Call {
     /// Start a purge. The answer is the number of aggregates that no purge record lists.
     Request,
     /// The answer is a [`Located`].
@@ -40,7 +40,7 @@ pub(super) enum Call {
 
 /// Where the purge of an aggregate stands in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Located {
+pub enum Located {
     NotErased,
     /// No purge record lists it, for these reasons.
     Unlisted(Vec<Obstacle>),
@@ -88,7 +88,7 @@ pub(super) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Failure> 
 }
 
 /// Asks a shard's leader.
-pub(super) async fn ask<T: DeserializeOwned>(
+pub async fn ask<T: DeserializeOwned>(
     router: &Router,
     shard: ShardId,
     call: &Call,

@@ -9,6 +9,11 @@ use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_base::util::Backoff;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_cluster::effects::client::unreadable;
+use phalanx_journal::LastPurge;
 use tokio::time::Instant;
 
 use super::awaiting::Awaiting;
@@ -18,11 +23,6 @@ use super::metrics::ShardGauges;
 use super::request::{self, RequestCommand, RequestState};
 use super::service::{COMMAND_TIMEOUT, Service};
 use super::{client, schedules};
-use crate::cluster::effects::client::unreadable;
-use crate::journal::LastPurge;
-use crate::util::Backoff;
-use crate::util::failpoints::crash_point;
-use crate::util::log_throttle::LogThrottle;
 
 /// Between two attempts to list aggregates whose effects had not settled.
 const LISTING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
@@ -128,7 +128,7 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
         if let Err(failure) = Box::pin(purger.step(awaiting)).await
             && throttle.is_news("failed")
         {
-            tracing::warn!(shard, %failure, "a purge cannot go on; trying again");
+            phalanx_base::warn!(shard, %failure, "a purge cannot go on; trying again");
         }
         let now_us = service.clock.now().as_microsecond();
         let since_us = purger.run.request.since_us.unwrap_or(now_us);
@@ -190,7 +190,7 @@ impl Purger<'_> {
             let through = self.run.request.through;
             request::send(service, shard, RequestCommand::End { through }).await?;
             crash_point!("erasure::ended");
-            tracing::info!(shard, "the purge is complete");
+            phalanx_base::info!(shard, "the purge is complete");
             // The same state may be requested again before the next step.
             self.run = Run::new(self.run.request);
         }
@@ -210,7 +210,7 @@ impl Purger<'_> {
         let listed = listing.finish().await?;
         run.is_listed = blocked == 0;
         if listed > 0 {
-            tracing::info!(
+            phalanx_base::info!(
                 shard = self.shard,
                 listed,
                 blocked,

@@ -10,20 +10,20 @@ use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::request::{Answer, CommandRequest, Failure, Precondition};
 use phalanx_actors::runtime::leadership::BookkeepingRejection;
 use phalanx_actors::{Aggregate, Context};
+use phalanx_cluster::effects::client::{internal, unreadable};
+use phalanx_journal::ErasedStream;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::service::{COMMAND_TIMEOUT, Service};
-use crate::cluster::effects::client::{internal, unreadable};
-use crate::journal::ErasedStream;
 
 /// The purge that a shard's leader is to carry out.
 #[derive(Debug)]
-pub(crate) struct PurgeRequest;
+pub struct PurgeRequest;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct RequestState {
+pub struct RequestState {
     /// The position of the newest erasure that is part of the purge.
     pub(super) through: u64,
     /// Since when a purge has been running, in microseconds since the Unix epoch.
@@ -45,7 +45,7 @@ impl RequestState {
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum RequestCommand {
+pub enum RequestCommand {
     /// Starts a purge, or extends the running one.
     Start {
         through: u64,
@@ -57,7 +57,7 @@ pub(crate) enum RequestCommand {
 
 /// Stored: never reorder its variants or fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum RequestEvent {
+pub enum RequestEvent {
     Started {
         through: u64,
         since_us: i64,
@@ -149,7 +149,7 @@ pub(super) async fn send(
 }
 
 /// A command of the node itself, without a key or a condition.
-pub(super) fn command_request(name: &str, body: String) -> CommandRequest {
+pub fn command_request(name: &str, body: String) -> CommandRequest {
     CommandRequest {
         command: name.to_owned(),
         body: body.into(),

@@ -13,6 +13,10 @@ use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::request::{Answer, Failure};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_cluster::effects::client::{internal, unreadable};
+use phalanx_cluster::effects::schedule::Schedule;
+use phalanx_journal::Journal;
 use tokio::time::Instant;
 
 use super::awaiting::Awaiting;
@@ -21,10 +25,6 @@ use super::listing::Listing;
 use super::protocol::Call;
 use super::request::{self, RequestCommand, RequestState};
 use super::service::{COMMAND_TIMEOUT, Service};
-use crate::cluster::effects::client::{internal, unreadable};
-use crate::cluster::effects::schedule::Schedule;
-use crate::journal::Journal;
-use crate::util::failpoints::crash_point;
 
 /// Schedules that are listed at once.
 const PAGE_SCHEDULES: usize = 256;

@@ -13,6 +13,16 @@ use phalanx_actors::replay::ports::{BoxFuture, Clock};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_backup::Backup;
+use phalanx_base::settings::ErasureSettings;
+use phalanx_base::timeline::record_at;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_cluster::effects::client::{internal, unreadable};
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::routing::{LeaderService, Router};
+use phalanx_journal::{ErasedStream, Journal};
+use phalanx_projection::ViewsHandle;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
@@ -21,16 +31,6 @@ use super::protocol::{Call, Located, Question, SERVICE, ShardProgress, decode, e
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
 use super::{Obstacle, completion, purger};
-use crate::backup::Backup;
-use crate::cluster::effects::client::{internal, unreadable};
-use crate::cluster::manager::ClusterManager;
-use crate::cluster::routing::{LeaderService, Router};
-use crate::journal::{ErasedStream, Journal};
-use crate::projection::ViewsHandle;
-use crate::settings::ErasureSettings;
-use crate::timeline::record_at;
-use crate::util::aligned_interval::AlignedInterval;
-use crate::util::failpoints::crash_point;
 
 /// The time for a command of the purge itself.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,21 +38,21 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the purge stands on.
 #[derive(Debug)]
-pub(crate) struct ErasureDeps {
-    pub(crate) router: Router,
-    pub(crate) manager: Arc<ClusterManager>,
-    pub(crate) journal: Journal,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) backup: Option<Arc<Backup>>,
-    pub(crate) views: ViewsHandle,
-    pub(crate) unused_views: Option<UnusedViews>,
+pub struct ErasureDeps {
+    pub router: Router,
+    pub manager: Arc<ClusterManager>,
+    pub journal: Journal,
+    pub clock: Arc<dyn Clock>,
+    pub backup: Option<Arc<Backup>>,
+    pub views: ViewsHandle,
+    pub unused_views: Option<UnusedViews>,
 }
 
 /// The SQLite files that a node may have kept from other settings. No rebuild reaches them.
 #[derive(Debug, Clone)]
-pub(crate) struct UnusedViews {
-    pub(crate) data_dir: PathBuf,
-    pub(crate) remove: fn(&std::path::Path) -> io::Result<()>,
+pub struct UnusedViews {
+    pub data_dir: PathBuf,
+    pub remove: fn(&std::path::Path) -> io::Result<()>,
 }
 
 impl UnusedViews {
@@ -80,7 +80,7 @@ pub(super) struct Service {
 }
 
 /// Starts the tasks, which run until they are aborted. None has a timer while nothing is erased.
-pub(crate) fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()>> {
+pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()>> {
     let shards = deps.router.shards();
     let interval_us = settings.purge_interval_s.saturating_mul(1_000_000);
     let service = Arc::new(Service {

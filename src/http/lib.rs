@@ -10,6 +10,12 @@
 //! accept -> connection -> guard or frames (time limits) -> service -> router -> layer (admission) -> handler
 //! ```
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod api;
 mod docs;
 pub mod metrics;
@@ -18,33 +24,31 @@ mod response;
 mod routes;
 mod server;
 
-pub(crate) use self::api::admin::health::readiness_checks;
-pub(crate) use self::api::app::App;
+pub use self::api::admin::health::readiness_checks;
+pub use self::api::app::App;
 pub use self::api::app::HttpApp;
-pub(crate) use self::api::export::{ExportError, Exporter, Omitted, OmittedCounter};
-pub(crate) use self::api::inbox::{InboxSetupError, Inboxes};
+pub use self::api::export::{ExportError, Exporter, Omitted, OmittedCounter};
+pub use self::api::inbox::{InboxSetupError, Inboxes};
 pub use self::request::caller::Caller;
 pub use self::request::callers::Callers;
-pub(crate) use self::request::headers::{check_idempotency_key, read_idempotency_key};
+pub use self::request::headers::{check_idempotency_key, read_idempotency_key};
 pub use self::request::limits::HttpLimits;
-pub(crate) use self::response::answers::{
+pub use self::response::answers::{
     erasure_refusal, refusal, sequence_mismatch, transaction_refusal,
 };
-pub(crate) use self::response::code::Code;
-pub(crate) use self::response::problem::Problem;
+pub use self::response::code::Code;
+pub use self::response::problem::Problem;
 pub use self::server::accept::serve;
-pub(crate) use self::server::accept::serve_app;
-pub(crate) use self::server::local::LocalApi;
-pub(crate) use self::server::mounts::{Mounts, OwnRoutes};
-#[doc(hidden)]
-pub use crate::compat::http::PublicUrl;
+pub use self::server::accept::serve_app;
+pub use self::server::local::LocalApi;
+pub use self::server::mounts::{Mounts, OwnRoutes};
 
 #[cfg(doc)]
-use crate::cluster::manager::ClusterManager;
+use phalanx_cluster::manager::ClusterManager;
 #[cfg(doc)]
-use crate::cluster::routing::Router;
+use phalanx_cluster::routing::Router;
 #[cfg(doc)]
-use crate::projection::Views;
+use phalanx_projection::Views;
 
 /// Every endpoint of a node.
 fn endpoints() -> Vec<api::Endpoint> {

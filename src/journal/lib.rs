@@ -18,6 +18,12 @@
 //! `write::writer` for write ordering, `open` for startup checks, `purge` for erasure,
 //! `disk::rocks_options` for RocksDB tuning.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod disk;
 mod format;
 mod open;
@@ -50,18 +56,16 @@ pub use self::format::types::{
     Applied, AppliedRecord, Done, EXIT_STORAGE_FAILED, FatalHook, Identity, JournalOptions,
     LogBounds, LogEntry, LogPayload, OpenError, RetainedState, StorageFailure,
 };
-#[doc(hidden)]
-pub use crate::compat::journal::Kept;
 
-pub(crate) use self::disk::blocking::mark_runtime_thread;
-pub(crate) use self::format::disk::ReclaimStep;
-pub(crate) use self::format::effect_rows::{EffectCounts, EffectRange, queue_key, queued_at_us};
-pub(crate) use self::format::erasure_rows::{ErasedStream, LastPurge};
-pub(crate) use self::open::maintenance::{
+pub use self::disk::blocking::mark_runtime_thread;
+pub use self::format::disk::ReclaimStep;
+pub use self::format::effect_rows::{EffectCounts, EffectRange, queue_key, queued_at_us};
+pub use self::format::erasure_rows::{ErasedStream, LastPurge};
+pub use self::open::maintenance::{
     check_unused, forget_fingerprint, has_damaged_derived_table, is_data_dir, mark_as_copy,
     request_index_rebuild, wants_index_rebuild,
 };
-pub(crate) use self::read::scrub::DerivedCursor;
+pub use self::read::scrub::DerivedCursor;
 
 use self::format::disk::DiskError;
 use self::format::rows;
@@ -306,14 +310,14 @@ impl Journal {
 
     /// Sets whether the shard's Raft group may go on voting and appending after a read has found damage.
     /// Nothing is served from the shard either way.
-    pub(crate) fn set_keeps_voting(&self, shard: ShardId, keeps_voting: bool) {
+    pub fn set_keeps_voting(&self, shard: ShardId, keeps_voting: bool) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.keeps_voting.store(keeps_voting, Ordering::Release);
         }
     }
 
     /// A function that says whether the first `shards` logs are still empty. It does not keep the journal open.
-    pub(crate) fn blank_check(&self, shards: u32) -> impl Fn() -> bool + Send + use<> {
+    pub fn blank_check(&self, shards: u32) -> impl Fn() -> bool + Send + use<> {
         let journal = Arc::downgrade(&self.0);
         move || {
             journal.upgrade().map(Self).is_some_and(|journal| {
@@ -323,12 +327,12 @@ impl Journal {
     }
 
     /// Whether the shard is damaged and its Raft group [goes on](Self::set_keeps_voting).
-    pub(crate) fn only_votes(&self, shard: ShardId) -> bool {
+    pub fn only_votes(&self, shard: ShardId) -> bool {
         self.is_damaged(shard) && self.0.shared.replicated(shard).is_ok()
     }
 
     /// Refuses a shard, so that it can be [discarded](Self::discard).
-    pub(crate) fn refuse(&self, shard: ShardId, reason: &str) {
+    pub fn refuse(&self, shard: ShardId, reason: &str) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.corrupt("the local replica", reason);
         }
@@ -440,7 +444,7 @@ impl Journal {
 
     /// A raft group cannot go on without what it failed to read. Damage is none of this: the shard is
     /// refused, and its group ended in order.
-    pub(crate) fn group_failed(&self, shard: ShardId, error: &JournalError) {
+    pub fn group_failed(&self, shard: ShardId, error: &JournalError) {
         let JournalError::Io(source) = error else {
             return;
         };
@@ -579,7 +583,7 @@ impl Inner {
         for thread in threads {
             // A callback may hold the last clone; the writer cannot wait for itself.
             if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-                tracing::error!("the journal's writer panicked");
+                phalanx_base::error!("the journal's writer panicked");
             }
         }
         if self.shared.inline {

@@ -104,7 +104,7 @@ fn open_or_set_aside(
         },
     };
     let kept = quarantine.path();
-    tracing::error!(%reason, kept = %kept.display(), "the database is set aside; all replicas will be rebuilt");
+    phalanx_base::error!(%reason, kept = %kept.display(), "the database is set aside; all replicas will be rebuilt");
     quarantine
         .admit(&mut directory.marks)
         .map_err(|error| io(&kept, error))?;

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_base::util::failpoints::crash_point;
 
 use self::scan::{Chunk, ScanError, Scanner};
 use super::Journal;
@@ -26,7 +27,6 @@ use super::format::types::StorageFailure;
 use super::write::queue::{Life, LogWork, LogWorkKind};
 use super::write::shard::Shard;
 use super::write::shared::Shared;
-use crate::util::failpoints::crash_point;
 
 /// A scan that changes nothing stores its place after reading so much.
 const SAVE_INTERVAL_BYTES: usize = 64 << 20;
@@ -43,7 +43,7 @@ impl Journal {
     }
 
     /// Waits until [`Journal::purge_step`] may have new work. For one waiter.
-    pub(crate) async fn purge_wanted(&self) {
+    pub async fn purge_wanted(&self) {
         self.0.shared.purge_wanted.notified().await;
     }
 

@@ -27,7 +27,7 @@ pub(crate) enum ReasonCode {
 
 /// One way in which a version does not fit the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Reason {
+pub struct Reason {
     pub(super) code: ReasonCode,
     pub(super) detail: String,
 }

@@ -10,6 +10,8 @@ use phalanx_actors::modules::Conflict;
 use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_base::util::blocking;
+use phalanx_outbox::Outbox;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -21,9 +23,6 @@ use super::loader::{Installed, NewVersion};
 use super::log::{self, REQUEST_TIMEOUT, internal};
 use super::sample::{Findings, Trial};
 use super::service::{INSTALL_TIMEOUT, Request, SERVICE};
-use crate::outbox::Outbox;
-use crate::projection;
-use crate::util::blocking;
 
 /// The time for the samples of all shards.
 const SAMPLE_TIME: Duration = Duration::from_secs(5);
@@ -35,23 +34,23 @@ const MAX_ATTEMPTS: usize = 10;
 const MAX_LISTED: usize = 20;
 
 #[derive(Debug)]
-pub(crate) enum Candidate {
+pub enum Candidate {
     Source(Arc<str>),
     /// One that is stored.
     Version(u64),
 }
 
 #[derive(Debug)]
-pub(crate) struct Deployment {
-    pub(crate) name: String,
-    pub(crate) candidate: Candidate,
-    pub(crate) dry_run: bool,
-    pub(crate) principal: Option<String>,
+pub struct Deployment {
+    pub name: String,
+    pub candidate: Candidate,
+    pub dry_run: bool,
+    pub principal: Option<String>,
 }
 
 /// A version that has passed its checks.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct Deployed {
+pub struct Deployed {
     name: String,
     /// On a dry run, the one that it would get.
     version: u64,
@@ -66,12 +65,12 @@ pub(crate) struct Deployed {
     warnings: Vec<String>,
     /// Whether this request has stored it.
     #[serde(skip)]
-    pub(crate) is_new: bool,
+    pub is_new: bool,
 }
 
 impl Modules {
     /// Goes on if the future is dropped, so that no activation stops halfway.
-    pub(crate) async fn deploy(
+    pub async fn deploy(
         self: Arc<Self>,
         deployment: Deployment,
         outbox: Option<Arc<Outbox>>,
@@ -210,7 +209,7 @@ impl Modules {
                     .iter()
                     .filter_map(|it| revision.projections.get(&it.reader.name));
                 for view in views {
-                    projection::check_for_any_store(view)
+                    phalanx_projection::check_for_any_store(view)
                         .map_err(|error| DeployError::Invalid(error.to_string()))?;
                 }
                 reasons.extend(compatibility::of_readers(name, next, &revision.types));

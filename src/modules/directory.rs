@@ -8,17 +8,17 @@ use std::{fs, io};
 use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_base::util::files::{remove_if_present, replace_synced};
+use phalanx_journal::Journal;
 
 use super::index::{Index, Texts, sha256};
 use super::loader::Installed;
-use crate::journal::Journal;
-use crate::util::files::{remove_if_present, replace_synced};
 
 const HEAD_FILE: &str = "head";
 
 /// A revision with all of its texts.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub struct Stored {
     pub(super) head: Content,
     pub(super) texts: Texts,
 }
@@ -47,7 +47,7 @@ impl Stored {
     }
 
     /// The newest revision that a data directory has, in its copy or in its journal. It blocks.
-    pub(crate) fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
+    pub fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
         let copied = Directory::new(data_dir).read();
         // A damaged replica is reported elsewhere, and the node then asks the other members.
         let content = |stream| newest_content(journal, shards, &stream).ok().flatten();
@@ -96,7 +96,7 @@ impl Directory {
         let stored =
             (serde_json::from_slice(&head).ok()).and_then(|head| Stored::gather(head, text));
         if stored.is_none() {
-            tracing::warn!("the copy of the modules is damaged; taking them from the log");
+            phalanx_base::warn!("the copy of the modules is damaged; taking them from the log");
         }
         stored
     }

@@ -4,13 +4,13 @@ use phalanx_actors::modules::{Conflict, InvalidModule};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::request::Failure;
 use phalanx_engine::EngineError;
+use phalanx_projection::StartError;
 
 use super::compatibility::Reason;
-use crate::projection::StartError;
 
 /// Why stored modules cannot be put to use.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
+pub enum LoadError {
     #[error("failed to read the modules: {0}")]
     Request(#[from] Failure),
     #[error("failed to read the modules: {0}")]
@@ -31,7 +31,7 @@ pub(crate) enum LoadError {
 
 /// Why a deployment has not succeeded.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DeployError {
+pub enum DeployError {
     #[error("{0}")]
     Unknown(String),
     #[error("{0}")]

@@ -15,6 +15,13 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::{ModuleSettings, Settings};
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_base::util::{Backoff, blocking};
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::rpc::peers::Peers;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -25,13 +32,6 @@ use super::loader::{EngineOptions, Installed, Loader};
 use super::log::{self, REQUEST_TIMEOUT, internal};
 use super::service::SERVICE;
 use super::{Modules, ViewRunner};
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::net::rpc::peers::Peers;
-use crate::settings::{ModuleSettings, Settings};
-use crate::util::aligned_interval::AlignedInterval;
-use crate::util::log_throttle::LogThrottle;
-use crate::util::{Backoff, blocking};
 
 const REVISION: &str = "phalanx_modules_revision";
 
@@ -45,20 +45,20 @@ const RELEASE_DELAY: Duration = Duration::from_secs(60);
 
 /// What modules stand on.
 #[derive(Debug)]
-pub(crate) struct ModulesDeps {
-    pub(crate) router: Router,
-    pub(crate) model: CommandModel,
-    pub(crate) journal: Journal,
-    pub(crate) peers: Arc<dyn Peers>,
-    pub(crate) engines: EngineOptions,
+pub struct ModulesDeps {
+    pub router: Router,
+    pub model: CommandModel,
+    pub journal: Journal,
+    pub peers: Arc<dyn Peers>,
+    pub engines: EngineOptions,
     /// The program's own.
-    pub(crate) projections: ProjectionRegistry,
-    pub(crate) publications: PublicationRegistry,
+    pub projections: ProjectionRegistry,
+    pub publications: PublicationRegistry,
 }
 
 impl Modules {
     /// Installs what the data directory has. Call it before anything reads events.
-    pub(crate) async fn open(
+    pub async fn open(
         settings: &Settings,
         own: &ModuleSettings,
         deps: ModulesDeps,
@@ -112,7 +112,7 @@ impl Modules {
     }
 
     /// Starts the tasks, which run until they are aborted.
-    pub(crate) fn start(self: &Arc<Self>, views: Arc<dyn ViewRunner>) -> [JoinHandle<()>; 2] {
+    pub fn start(self: &Arc<Self>, views: Arc<dyn ViewRunner>) -> [JoinHandle<()>; 2] {
         let (tasks, this) = (Tasks::current(), Arc::clone(self));
         let markers = async move {
             let read = |term| Box::pin(this.read_marker(term));
@@ -143,7 +143,7 @@ impl Modules {
             match read().await {
                 Ok(revision) => return term.require_revision(revision),
                 Err(failure) => {
-                    tracing::debug!(%failure, "failed to read a shard's marker of modules")
+                    phalanx_base::debug!(%failure, "failed to read a shard's marker of modules")
                 }
             }
             tokio::time::sleep(backoff.next()).await;
@@ -159,9 +159,9 @@ impl Modules {
             let in_doubt = revisions.types_in_doubt();
             if let Err(error) = Box::pin(self.catch_up(&*views)).await {
                 match error {
-                    LoadError::Request(_) => tracing::debug!(%error, "trying again"),
+                    LoadError::Request(_) => phalanx_base::debug!(%error, "trying again"),
                     _ if throttle.is_news(&error.to_string()) => {
-                        tracing::error!(%error, "this node cannot serve the cluster's modules")
+                        phalanx_base::error!(%error, "this node cannot serve the cluster's modules")
                     }
                     _ => {}
                 }
@@ -189,7 +189,7 @@ impl Modules {
         let before = self.installed();
         let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
         if head.revision < before.index.revision {
-            tracing::warn!(
+            phalanx_base::warn!(
                 "the log has lost the newest modules, as in a recovery; storing this node's copy"
             );
             log::write_texts(&self.router, &before.texts).await?;
@@ -217,7 +217,7 @@ impl Modules {
         views.stop_unless(&projections).await;
         install(revisions, revision);
         let started = views.start(&projections).await;
-        tracing::info!(revision = head.revision, "modules are activated");
+        phalanx_base::info!(revision = head.revision, "modules are activated");
         release_replaced(&before, &next);
         self.installed.send_replace(next);
         Ok(started?)
@@ -242,7 +242,7 @@ impl Modules {
         if installed.index.revision > 0
             && let Err(error) = blocking::run(move || directory.write(&installed)).await
         {
-            tracing::warn!(%error, "failed to write this node's copy of the modules");
+            phalanx_base::warn!(%error, "failed to write this node's copy of the modules");
         }
     }
 
@@ -274,7 +274,7 @@ impl Modules {
     }
 
     /// The modules as of every deployment that has been answered.
-    pub(crate) async fn newest(&self, within: Duration) -> Result<Arc<Installed>, Failure> {
+    pub async fn newest(&self, within: Duration) -> Result<Arc<Installed>, Failure> {
         if !self.journal.accepts_format_3() {
             return Ok(self.installed());
         }
@@ -284,7 +284,7 @@ impl Modules {
 
     /// Whether there is a revision that this node does not serve yet. A member that was away hears of one up to
     /// a second late, so this asks.
-    pub(crate) async fn is_behind(&self) -> bool {
+    pub async fn is_behind(&self) -> bool {
         let (revisions, served) = (self.model.revisions(), self.installed().index.revision);
         if self.router.has_peers()
             && self.journal.accepts_format_3()
@@ -296,11 +296,7 @@ impl Modules {
     }
 
     /// The source of a version; `None` if there is no such version.
-    pub(crate) async fn source(
-        &self,
-        name: &str,
-        version: u64,
-    ) -> Result<Option<Arc<str>>, Failure> {
+    pub async fn source(&self, name: &str, version: u64) -> Result<Option<Arc<str>>, Failure> {
         let installed = self.newest(REQUEST_TIMEOUT).await?;
         match (installed.index.modules.get(name)).and_then(|entry| entry.version(version)) {
             Some(version) => Ok(Some(self.text(&installed, &version.sha256).await?)),

@@ -30,18 +30,18 @@ pub(super) fn add_text(texts: &mut Texts, text: Arc<str>) -> String {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Index {
+pub struct Index {
     /// 0 before the first deployment.
     pub(crate) revision: u64,
-    pub(crate) modules: BTreeMap<String, Entry>,
+    pub modules: BTreeMap<String, Entry>,
     /// Every view that a module has ever had.
     views: BTreeMap<String, ViewBuild>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// Version 1 first.
-    pub(crate) versions: Vec<Version>,
+    pub versions: Vec<Version>,
     /// The active version, after those that led up to it and were not rolled back.
     pub(super) lineage: Vec<u64>,
     /// The revision that activated it.
@@ -49,13 +49,13 @@ pub(crate) struct Entry {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Version {
+pub struct Version {
     /// Of its source.
-    pub(crate) sha256: String,
+    pub sha256: String,
     /// The hash of its manifest.
     pub(super) manifest: String,
-    pub(crate) deployed_at: Timestamp,
-    pub(crate) deployed_by: Option<String>,
+    pub deployed_at: Timestamp,
+    pub deployed_by: Option<String>,
     /// The versions that other code's events had when it was first deployed, by `type/event`. Its handlers
     /// were written for those.
     pub(super) reads: BTreeMap<String, u16>,
@@ -72,7 +72,7 @@ struct ViewBuild {
 }
 
 impl Entry {
-    pub(crate) fn active_number(&self) -> u64 {
+    pub fn active_number(&self) -> u64 {
         self.lineage.last().copied().unwrap_or(0)
     }
 
@@ -81,7 +81,7 @@ impl Entry {
             .get(usize::try_from(number.checked_sub(1)?).ok()?)
     }
 
-    pub(crate) fn active(&self) -> Option<&Version> {
+    pub fn active(&self) -> Option<&Version> {
         self.version(self.active_number())
     }
 }

@@ -6,6 +6,12 @@
 //!
 //! Invariant: a leader decides no module's command before it has installed its shard's marker.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod compatibility;
 mod deploy;
 mod directory;
@@ -14,7 +20,7 @@ mod follow;
 mod index;
 mod loader;
 mod log;
-pub(crate) mod offline;
+pub mod offline;
 mod sample;
 mod schemas;
 mod service;
@@ -27,19 +33,19 @@ use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::BoxFuture;
 use tokio::sync::{Mutex, Notify, watch};
 
-pub(crate) use self::deploy::{Candidate, Deployed, Deployment};
+pub use self::deploy::{Candidate, Deployed, Deployment};
 use self::directory::Directory;
-pub(crate) use self::error::{DeployError, LoadError};
-pub(crate) use self::follow::ModulesDeps;
+pub use self::error::{DeployError, LoadError};
+pub use self::follow::ModulesDeps;
 use self::loader::Loader;
-pub(crate) use self::loader::{EngineOptions, Installed};
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::net::rpc::peers::Peers;
-use crate::projection::StartError;
+pub use self::loader::{EngineOptions, Installed};
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_projection::StartError;
 
 /// The node's views, which a revision may replace.
-pub(crate) trait ViewRunner: Debug + Send + Sync {
+pub trait ViewRunner: Debug + Send + Sync {
     /// Stops the running views, unless they are these.
     fn stop_unless<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()>;
 
@@ -49,7 +55,7 @@ pub(crate) trait ViewRunner: Debug + Send + Sync {
 
 /// The modules of one node.
 #[derive(Debug)]
-pub(crate) struct Modules {
+pub struct Modules {
     router: Router,
     model: CommandModel,
     journal: Journal,
@@ -63,16 +69,16 @@ pub(crate) struct Modules {
     /// Held throughout a deployment. Those of different nodes meet at the head's compare-and-set.
     deploying: Mutex<()>,
     verify_sample: usize,
-    pub(crate) allows_deployments: bool,
-    pub(crate) max_source_bytes: usize,
+    pub allows_deployments: bool,
+    pub max_source_bytes: usize,
 }
 
 /// A name that no module can have.
 #[derive(Debug, thiserror::Error)]
 #[error("a module's name is 1 to 64 of a-z, 0-9 and _, not starting with _")]
-pub(crate) struct InvalidName;
+pub struct InvalidName;
 
-pub(crate) fn check_name(name: &str) -> Result<(), InvalidName> {
+pub fn check_name(name: &str) -> Result<(), InvalidName> {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
     let is_valid =
         (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('_');

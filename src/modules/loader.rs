@@ -12,21 +12,21 @@ use phalanx_actors::modules::{
     Activation, Module, Revision, Revisions, Script, ScriptCall, ScriptError,
 };
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::settings::ModuleSettings;
 use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Program};
 
 use super::compatibility;
 use super::error::LoadError;
 use super::index::{Index, Texts, Version, add_text};
-use crate::settings::ModuleSettings;
 
 const FAILURES: &str = "phalanx_module_failures_total";
 
 /// How a program runs modules.
 #[derive(Debug, Clone)]
-pub(crate) struct EngineOptions {
-    pub(crate) host: Host,
+pub struct EngineOptions {
+    pub host: Host,
     /// For `phalanx dev`: prints, repeats commands, and rebuilds states and views at each deployment.
-    pub(crate) is_development: bool,
+    pub is_development: bool,
 }
 
 impl Default for EngineOptions {
@@ -40,8 +40,8 @@ impl Default for EngineOptions {
 
 /// The modules of one revision.
 #[derive(Debug, Default)]
-pub(crate) struct Installed {
-    pub(crate) index: Index,
+pub struct Installed {
+    pub index: Index,
     /// The hash of the index.
     pub(super) sha256: String,
     pub(super) active: BTreeMap<String, Active>,
@@ -56,7 +56,7 @@ pub(super) struct Active {
 }
 
 impl Installed {
-    pub(crate) fn module(&self, name: &str) -> Option<&Module> {
+    pub fn module(&self, name: &str) -> Option<&Module> {
         self.active.get(name).map(|it| &*it.module)
     }
 

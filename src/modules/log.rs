@@ -8,10 +8,10 @@ use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_cluster::routing::Router;
 
 use super::error::LoadError;
 use super::index::{Texts, sha256};
-use crate::cluster::routing::Router;
 
 /// The time for one request, an election included.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);

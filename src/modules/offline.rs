@@ -10,14 +10,15 @@ use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::runtime::types::TypeRegistry;
 
-pub(crate) use super::directory::Stored;
+pub use super::directory::Stored;
+use phalanx_base::settings::ModuleSettings;
+
 use super::error::LoadError;
 use super::loader::{EngineOptions, Installed, Loader, NewVersion};
-use crate::settings::ModuleSettings;
 
 impl Stored {
     /// The newest revision among the records of `_modules`, in their log's order.
-    pub(crate) fn of_records(records: &[Record]) -> Result<Option<Self>, LoadError> {
+    pub fn of_records(records: &[Record]) -> Result<Option<Self>, LoadError> {
         let content = |stream: StreamName| {
             modules::content_of(records.iter().rfind(|it| it.stream == stream)?)
         };
@@ -32,26 +33,26 @@ impl Stored {
 
 /// Stored modules and candidates that replace them, with engines of their own.
 #[derive(Debug)]
-pub(crate) struct OfflineModules {
+pub struct OfflineModules {
     loader: Loader,
     installed: Installed,
 }
 
 /// The types of a program and of its modules.
 #[derive(Debug)]
-pub(crate) struct OfflineTypes {
+pub struct OfflineTypes {
     program: Arc<TypeRegistry>,
     revisions: Arc<Revisions>,
 }
 
 impl OfflineTypes {
-    pub(crate) fn get(&self) -> &TypeRegistry {
+    pub fn get(&self) -> &TypeRegistry {
         (self.revisions.current()).map_or(&self.program, |revision| &revision.types)
     }
 }
 
 impl OfflineModules {
-    pub(crate) fn new(
+    pub fn new(
         settings: &ModuleSettings,
         engines: EngineOptions,
         stored: Option<Stored>,
@@ -64,7 +65,7 @@ impl OfflineModules {
     }
 
     /// Activates a source for this command alone.
-    pub(crate) fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
+    pub fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
         let manifest = self.loader.evaluate(name, &source)?.manifest.into();
         let new = NewVersion {
             name,
@@ -77,7 +78,7 @@ impl OfflineModules {
         Ok(())
     }
 
-    pub(crate) fn manifests(&self) -> impl Iterator<Item = &Manifest> {
+    pub fn manifests(&self) -> impl Iterator<Item = &Manifest> {
         self.installed
             .active
             .values()
@@ -85,7 +86,7 @@ impl OfflineModules {
     }
 
     /// Their types together with the program's.
-    pub(crate) fn types(&self, program: TypeRegistry) -> Result<OfflineTypes, LoadError> {
+    pub fn types(&self, program: TypeRegistry) -> Result<OfflineTypes, LoadError> {
         let program = Arc::new(program);
         let revisions = Revisions::offline(Arc::clone(&program));
         if self.installed.index.revision > 0 {
@@ -95,7 +96,7 @@ impl OfflineModules {
     }
 
     /// The streams of `_modules` that make a new cluster begin with these modules, the head last.
-    pub(crate) fn streams(&self) -> Vec<(StreamName, Content)> {
+    pub fn streams(&self) -> Vec<(StreamName, Content)> {
         let Installed {
             index,
             sha256,

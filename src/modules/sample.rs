@@ -16,6 +16,9 @@ use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::util::blocking;
+use phalanx_cluster::effects::schedule::{self, Schedule};
+use phalanx_journal::{EffectRange, Journal};
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
@@ -24,9 +27,6 @@ use super::error::LoadError;
 use super::index::Texts;
 use super::schemas;
 use super::service::INSTALL_TIMEOUT;
-use crate::cluster::effects::schedule::{self, Schedule};
-use crate::journal::{EffectRange, Journal};
-use crate::util::blocking;
 
 /// Reasons and warnings that one shard reports.
 const MAX_FINDINGS: usize = 3;

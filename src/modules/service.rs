@@ -9,12 +9,12 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Answer, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_cluster::routing::LeaderService;
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
 use super::log::{self, internal};
 use super::sample::Trial;
-use crate::cluster::routing::LeaderService;
 
 pub(super) const SERVICE: &str = "modules";
 

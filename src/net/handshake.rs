@@ -20,10 +20,11 @@ use self::frame::{Frame, Tag};
 use self::known_peers::{KnownPeers, KnownPeersError};
 pub(crate) use self::refusal::DUPLICATE_NODE;
 pub use self::refusal::Refusal;
+use phalanx_base::timeline::{self, Timeline};
+
 use self::refusal::{EMPTIED, REMOVED, UNKNOWN_NODE};
 use super::NodeId;
 use super::tls::{Proof, Security, member_name};
-use crate::timeline::{self, Timeline};
 
 pub(super) mod duplicate_nodes;
 pub(super) mod frame;
@@ -62,13 +63,13 @@ pub const PROTOCOL_WITH_TIME: u32 = 5;
 /// ([`CallKind::Relay`](super::rpc::transport::CallKind::Relay)).
 pub const PROTOCOL_WITH_RELAY: u32 = 5;
 /// The first version whose nodes accept `+`, `|` and `=` in the id of an aggregate.
-pub(crate) const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
+pub const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
 /// The first version whose nodes read data format 2: effects, lasting keys and the hidden types beside them.
-pub(crate) const PROTOCOL_WITH_FORMAT_2: u32 = 7;
+pub const PROTOCOL_WITH_FORMAT_2: u32 = 7;
 /// The first version whose nodes read data format 3; see `phalanx_actors::format::version`.
-pub(crate) const PROTOCOL_WITH_FORMAT_3: u32 = 8;
+pub const PROTOCOL_WITH_FORMAT_3: u32 = 8;
 /// Each data format after the first, with the first version whose nodes read it.
-pub(crate) const FORMAT_PROTOCOLS: [(u32, u32); 2] =
+pub const FORMAT_PROTOCOLS: [(u32, u32); 2] =
     [(2, PROTOCOL_WITH_FORMAT_2), (3, PROTOCOL_WITH_FORMAT_3)];
 
 /// The header in which a caller tells [`peer_addresses::PeerAddresses::founders`]. Older releases
@@ -84,7 +85,7 @@ pub(crate) const PROBE_LANE: u8 = u8::MAX;
 /// The oldest and the newest version that this process speaks. Tests make it an older or a newer
 /// release: `FAILPOINTS='cluster::protocol=return(5-5)'`.
 pub(crate) fn spoken() -> (u32, u32) {
-    fail::fail_point!("cluster::protocol", |range| {
+    phalanx_base::util::failpoints::fail_point!("cluster::protocol", |range| {
         let range = range.unwrap_or_default();
         let (least, most) = range.split_once('-').unwrap_or((&range, &range));
         (

@@ -20,18 +20,18 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio_rustls::rustls::{self, ClientConfig};
 
 use self::connector::Connector;
-pub(crate) use self::connector::Proxy;
+pub use self::connector::Proxy;
 use self::trust::Trust;
 
 /// How long an unused connection stays in the pool.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A pooling client that sends bodies of type `B`. Clones share the pool.
-pub(crate) type HttpClient<B> = Client<HttpsConnector<Connector>, B>;
+pub type HttpClient<B> = Client<HttpsConnector<Connector>, B>;
 
 /// Why a client cannot be built.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HttpClientError {
+pub enum HttpClientError {
     #[error("failed to read the CA file {}: {source}", file.display())]
     UnreadableCa { file: PathBuf, source: io::Error },
     #[error("the CA file {} holds no usable certificate in PEM", file.display())]
@@ -41,7 +41,7 @@ pub(crate) enum HttpClientError {
 }
 
 /// Builds a client that trusts only the certificates in `ca_file`, or without one the system's.
-pub(crate) fn build<B>(
+pub fn build<B>(
     ca_file: Option<&Path>,
     connect_timeout: Duration,
 ) -> Result<HttpClient<B>, HttpClientError>
@@ -53,7 +53,7 @@ where
 }
 
 /// As [`build`], with all connections through `proxy` if there is one.
-pub(crate) fn build_with_proxy<B>(
+pub fn build_with_proxy<B>(
     ca_file: Option<&Path>,
     connect_timeout: Duration,
     proxy: Option<Proxy>,
@@ -74,7 +74,7 @@ where
 }
 
 /// The TLS configuration of [`build`], without ALPN, for clients of other protocols.
-pub(crate) fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpClientError> {
+pub fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpClientError> {
     let trust = match ca_file {
         Some(file) => Arc::new(Trust::of_file(file)?),
         None => Trust::of_system(),
@@ -89,7 +89,7 @@ pub(crate) fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpCli
 
 /// An error with its causes, and a TLS error among them with its remedy. hyper's own message says only
 /// "client error (Connect)".
-pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
+pub fn describe(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let cause = cause.to_string();

@@ -7,15 +7,21 @@
 //! Invariant: no message reaches a service from a node whose cluster, id, incarnation, shard count
 //! or protocol version does not match.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 pub mod handshake;
-pub(crate) mod http_client;
+pub mod http_client;
 pub mod leader_cache;
 pub mod metrics;
-pub(crate) mod otlp;
+pub mod otlp;
 pub mod rpc;
 pub mod status;
 pub mod tls;
-pub(crate) mod webhook_signature;
+pub mod webhook_signature;
 
 /// A node's id, from 1. An id belongs to one data directory and is never used again.
 pub type NodeId = u64;

@@ -45,13 +45,13 @@ pub const CERTIFICATE_LOADS: &str = "phalanx_tls_certificate_loads_total";
 
 /// The handles of the router.
 #[derive(Debug)]
-pub(crate) struct ForwardMetrics {
-    pub(crate) answered: Counter,
-    pub(crate) not_here: Counter,
-    pub(crate) not_sent: Counter,
-    pub(crate) unknown: Counter,
-    pub(crate) refused: Counter,
-    pub(crate) seconds: Histogram,
+pub struct ForwardMetrics {
+    pub answered: Counter,
+    pub not_here: Counter,
+    pub not_sent: Counter,
+    pub unknown: Counter,
+    pub refused: Counter,
+    pub seconds: Histogram,
 }
 
 impl Default for ForwardMetrics {
@@ -81,7 +81,7 @@ pub(crate) fn leader_changes() -> Counter {
 }
 
 /// See [`ELECTIONS_WON`].
-pub(crate) fn elections_won() -> Counter {
+pub fn elections_won() -> Counter {
     describe_counter!(
         ELECTIONS_WON,
         "Times that this node became a shard's leader"
@@ -90,25 +90,25 @@ pub(crate) fn elections_won() -> Counter {
 }
 
 /// Sets [`SHARDS_LED`].
-pub(crate) fn set_shards_led(count: usize) {
+pub fn set_shards_led(count: usize) {
     describe_gauge!(SHARDS_LED, "Shards that this node leads");
     gauge!(SHARDS_LED).set(count as f64);
 }
 
 /// Sets [`SHARDS`].
-pub(crate) fn set_shards(count: usize) {
+pub fn set_shards(count: usize) {
     describe_gauge!(SHARDS, "Shards of the cluster");
     gauge!(SHARDS).set(count as f64);
 }
 
 /// Sets [`DISK_FULL`].
-pub(crate) fn set_disk_full(is_full: bool) {
+pub fn set_disk_full(is_full: bool) {
     describe_gauge!(DISK_FULL, "Whether free disk space is below the reserve");
     gauge!(DISK_FULL).set(u8::from(is_full));
 }
 
 /// Sets [`REPLICATION_LAG`] of one peer.
-pub(crate) fn set_lag(peer: NodeId, entries: u64) {
+pub fn set_lag(peer: NodeId, entries: u64) {
     describe_gauge!(
         REPLICATION_LAG,
         "Log entries that a node's slowest copy lacks"
@@ -117,13 +117,13 @@ pub(crate) fn set_lag(peer: NodeId, entries: u64) {
 }
 
 /// Makes [`REPLICA_REPAIRS`] known before there are any.
-pub(crate) fn describe_replica_repairs() {
+pub fn describe_replica_repairs() {
     describe_counter!(REPLICA_REPAIRS, "Damaged copies that were built again");
     counter!(REPLICA_REPAIRS).increment(0);
 }
 
 /// Counts in [`REPLICA_REPAIRS`].
-pub(crate) fn replica_repaired() {
+pub fn replica_repaired() {
     counter!(REPLICA_REPAIRS).increment(1);
 }
 
@@ -144,18 +144,18 @@ pub(crate) fn certificate_loads(outcome: &'static str) -> Counter {
 }
 
 /// See [`FEED_FOLLOWED`].
-pub(crate) fn set_followed_shards(peer: NodeId, shards: usize) {
+pub fn set_followed_shards(peer: NodeId, shards: usize) {
     describe_gauge!(FEED_FOLLOWED, "Shards that are followed at another node");
     gauge!(FEED_FOLLOWED, "peer" => peer.to_string()).set(shards as f64);
 }
 
 /// The handles of the feed.
 #[derive(Debug)]
-pub(crate) struct FeedMetrics {
+pub struct FeedMetrics {
     events: Counter,
     switches: Counter,
-    pub(crate) source_polls: Counter,
-    pub(crate) standby_polls: Counter,
+    pub source_polls: Counter,
+    pub standby_polls: Counter,
 }
 
 impl Default for FeedMetrics {
@@ -177,13 +177,13 @@ impl Default for FeedMetrics {
 
 impl FeedMetrics {
     /// Records have arrived.
-    pub(crate) fn fetched(&self, records: &[Record]) {
+    pub fn fetched(&self, records: &[Record]) {
         let events = records.iter().map(|r| u64::from(r.event_count)).sum();
         self.events.increment(events);
     }
 
     /// Another member gives a shard's events.
-    pub(crate) fn switched(&self) {
+    pub fn switched(&self) {
         self.switches.increment(1);
     }
 }

@@ -13,20 +13,20 @@ use opentelemetry_http::HttpError;
 use opentelemetry_otlp::{
     ExporterBuildError, SpanExporter, WithExportConfig as _, WithHttpConfig as _,
 };
+use phalanx_base::settings::{Settings, TracingSettings};
+use phalanx_base::telemetry::trace::Tracer;
+use phalanx_base::telemetry::variables::{Export, OtelVariables};
+use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::runtime::Handle;
 
 use super::http_client::{self, HttpClient, HttpClientError};
-use crate::settings::{Settings, TracingSettings};
-use crate::telemetry::trace::Tracer;
-use crate::telemetry::variables::{Export, OtelVariables};
-use crate::util::log_throttle::LogThrottle;
 
 const TRACES_PATH: &str = "/v1/traces";
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Why `[tracing]` cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OtlpError {
+pub enum OtlpError {
     #[error("`tracing.headers_file`: failed to read {}: {source}", file.display())]
     UnreadableHeaders { file: PathBuf, source: io::Error },
     #[error("`tracing.headers_file`: line {line} of {} is not `Name: value`", file.display())]
@@ -41,7 +41,7 @@ pub(crate) enum OtlpError {
 
 impl OtlpError {
     /// The setting at fault.
-    pub(crate) fn key(&self) -> &'static str {
+    pub fn key(&self) -> &'static str {
         match self {
             Self::UnreadableHeaders { .. } | Self::MalformedHeader { .. } => "tracing.headers_file",
             Self::Tls(_) => "tracing.ca_file",
@@ -51,20 +51,20 @@ impl OtlpError {
 }
 
 /// Reads the files and variables that [`tracer`] would, and connects to nothing.
-pub(crate) fn check(settings: &TracingSettings) -> Result<(), OtlpError> {
+pub fn check(settings: &TracingSettings) -> Result<(), OtlpError> {
     let export = OtelVariables::read(settings).export;
     export.map_or(Ok(()), |export| exporter(settings, &export).map(drop))
 }
 
 /// The node's tracer, if tracing is on. Its requests run on the caller's runtime.
-pub(crate) fn tracer(settings: &Settings) -> Result<Option<Tracer>, OtlpError> {
+pub fn tracer(settings: &Settings) -> Result<Option<Tracer>, OtlpError> {
     let OtelVariables { export, warnings } = OtelVariables::read(&settings.tracing);
     for warning in warnings {
-        tracing::warn!("{warning}");
+        phalanx_base::warn!("{warning}");
     }
     let Some(export) = export else {
         if settings.tracing.enabled {
-            tracing::info!("OTEL_SDK_DISABLED or OTEL_TRACES_EXPORTER turns tracing off");
+            phalanx_base::info!("OTEL_SDK_DISABLED or OTEL_TRACES_EXPORTER turns tracing off");
         }
         return Ok(None);
     };
@@ -167,7 +167,7 @@ impl opentelemetry_http::HttpClient for CollectorClient {
             Err(error) => Some(http_client::describe(&**error)),
         };
         if let Some(reason) = reason.filter(|_| self.failure_log.is_news("export")) {
-            tracing::warn!(
+            phalanx_base::warn!(
                 %reason,
                 "failed to export spans; the collector must accept OTLP over HTTP, usually on port 4318"
             );

@@ -1,11 +1,11 @@
 //! A node's view of the cluster: the types behind `GET /v1/cluster`, `GET /v1/shards` and the
 //! status messages between nodes.
 
+use phalanx_base::settings::values::roles::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::NodeId;
-use crate::settings::values::roles::Role;
 
 /// One shard as a node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -365,4 +365,4 @@ pub enum MembershipStatus {
 }
 
 /// The most entries that a new leader may lack when it is told to take over.
-pub(crate) const MAX_LAG: u64 = 256;
+pub const MAX_LAG: u64 = 256;

@@ -29,12 +29,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use self::credentials::Credentials;
 pub(crate) use self::diagnostics::lacks;
 pub use self::files::{TlsError, TlsFiles};
-pub(crate) use self::https::HttpsCertificate;
+pub use self::https::HttpsCertificate;
 pub(crate) use self::socket::Socket;
 use super::NodeId;
 
 /// First byte of a TLS record in which a handshake begins.
-pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
+pub const TLS_HANDSHAKE: u8 = 0x16;
 /// First byte of a TLS record that tells why there is no connection.
 const TLS_ALERT: u8 = 0x15;
 /// A fatal "unexpected message", for a peer whose first byte is not TLS.
@@ -179,7 +179,7 @@ impl Tls {
         let name = member_name(node, cluster);
         let credentials = Credentials::new(&files, &files.read()?)?;
         if let Err(error) = credentials.check(&name, &files) {
-            tracing::error!(%error, "the other members will refuse this node");
+            phalanx_base::error!(%error, "the other members will refuse this node");
         }
         Ok(Arc::new(Self {
             files,

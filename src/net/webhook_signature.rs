@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use http::HeaderMap;
+use phalanx_base::util::secret::{Expected, SecretError, SecretFile};
 use ring::hmac;
 
-use crate::util::secret::{Expected, SecretError, SecretFile};
-
-pub(crate) const ID: &str = "webhook-id";
-pub(crate) const TIMESTAMP: &str = "webhook-timestamp";
-pub(crate) const SIGNATURE: &str = "webhook-signature";
+pub const ID: &str = "webhook-id";
+pub const TIMESTAMP: &str = "webhook-timestamp";
+pub const SIGNATURE: &str = "webhook-signature";
 
 const MIN_SECRET_BYTES: usize = 16;
 /// How far a request's timestamp may be from this node's clock, in either direction.
@@ -21,7 +20,7 @@ const MAX_SIGNATURES: usize = 8;
 
 /// Why a request does not count as signed. No variant holds any part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SignatureError {
+pub enum SignatureError {
     #[error("the request is not signed: it lacks the header `{0}`")]
     Missing(&'static str),
     #[error(
@@ -36,16 +35,16 @@ pub(crate) enum SignatureError {
 
 /// The `whsec_` secrets of one sender or receiver.
 #[derive(Debug)]
-pub(crate) struct WebhookSecrets(Vec<SecretFile<hmac::Key>>);
+pub struct WebhookSecrets(Vec<SecretFile<hmac::Key>>);
 
 impl WebhookSecrets {
-    pub(crate) fn read(files: &[PathBuf]) -> Result<Self, SecretError> {
+    pub fn read(files: &[PathBuf]) -> Result<Self, SecretError> {
         let secrets = files.iter().map(|file| SecretFile::parsed(file, key));
         secrets.collect::<Result<_, _>>().map(Self)
     }
 
     /// The value of [`SIGNATURE`]: one signature for each secret, so that a receiver may know any of them.
-    pub(crate) fn sign(&self, id: &str, timestamp: i64, body: &[u8]) -> String {
+    pub fn sign(&self, id: &str, timestamp: i64, body: &[u8]) -> String {
         let content = signed_content(id.as_bytes(), timestamp, body);
         let tags = self.0.iter().map(|it| hmac::sign(&it.current(), &content));
         let signatures = tags.map(|tag| format!("v1,{}", STANDARD.encode(tag)));
@@ -54,7 +53,7 @@ impl WebhookSecrets {
 
     /// Checks in constant time that a request is signed with one of the secrets, and returns the bytes that
     /// the signature covers. `now_s` is the Unix time.
-    pub(crate) fn verify(
+    pub fn verify(
         &self,
         headers: &HeaderMap,
         body: &[u8],

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_auth::{Authenticator, Catalog};
+use phalanx_base::settings::Settings;
+use phalanx_http::Callers;
+use phalanx_net::tls::HttpsCertificate;
 use tokio::task::JoinHandle;
 
 use super::{NodeError, NodeFailure};
-use crate::auth::{Authenticator, Catalog};
-use crate::http::Callers;
-use crate::net::tls::HttpsCertificate;
-use crate::settings::Settings;
 
 /// The certificate and the policy, as far as the settings ask for them.
 pub(super) struct Access {

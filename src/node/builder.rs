@@ -19,21 +19,24 @@ use phalanx_actors::transaction::Transaction;
 
 use self::application::Application;
 pub(crate) use self::launch::{journal_options, listen};
-use super::process::reload::SettingsFile;
-use super::{NodeError, NodeFailure, hidden_types};
-use crate::auth::Catalog;
-use crate::cluster::effects::calls;
-use crate::domain::inboxes::PaymentInbox;
-use crate::domain::move_money::MoveMoney;
-use crate::domain::publications::{Erasures, Payments, Shipping};
-use crate::domain::views::{
+use phalanx_auth::Catalog;
+use phalanx_base::settings::ExtraSettings;
+use phalanx_base::telemetry::metrics;
+use phalanx_cluster::effects::calls;
+use phalanx_domain::inboxes::PaymentInbox;
+use phalanx_domain::move_money::MoveMoney;
+use phalanx_domain::publications::{Erasures, Payments, Shipping};
+use phalanx_domain::views::{
     AccountTotals, Accounts, Customers, MaintenanceJobs, Orders, Prescriptions, StandingOrders,
     Transfers,
 };
-use crate::domain::{Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay};
-use crate::modules::EngineOptions;
-use crate::settings::ExtraSettings;
-use crate::telemetry::metrics;
+use phalanx_domain::{
+    Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay,
+};
+use phalanx_modules::EngineOptions;
+
+use super::process::reload::SettingsFile;
+use super::{NodeError, NodeFailure, hidden_types};
 
 /// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]

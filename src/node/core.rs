@@ -17,6 +17,15 @@ use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_actors::runtime::shard_term::{ResidencyLimits, Services};
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_cluster::dispatch::Receiver;
+use phalanx_cluster::effects::{self, EffectsDeps};
+use phalanx_cluster::listing;
+use phalanx_cluster::manager::{ClusterManager, FoundingGuard};
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_cluster::remote::feed::{ClusterFeed, LocalReplicas};
+use phalanx_cluster::remote::queries::{Queries, QueryLimits, Roles};
+use phalanx_cluster::remote::streams::ClusterStreams;
+use phalanx_cluster::routing::Router;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -27,29 +36,20 @@ use super::replicas::NodeReplicas;
 use super::routing::Routing;
 use super::starter::GroupStarter;
 use super::{NodeError, format_gate, hidden_types, members};
-use crate::cluster::dispatch::Receiver;
-use crate::cluster::effects::{self, EffectsDeps};
-use crate::cluster::listing;
-use crate::cluster::manager::{ClusterManager, FoundingGuard};
-use crate::cluster::membership::cache::MembershipCache;
-use crate::cluster::remote::feed::{ClusterFeed, LocalReplicas};
-use crate::cluster::remote::queries::{Queries, QueryLimits, Roles};
-use crate::cluster::remote::streams::ClusterStreams;
-use crate::cluster::routing::Router;
 #[doc(hidden)]
 pub use crate::compat::node::core::Ground;
-use crate::erasure::{self, ErasureDeps, NodeGauges};
-use crate::journal::Journal;
-use crate::net::NodeId;
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport;
-use crate::projection::ViewsHandle;
-use crate::replication::group::handle::GroupHandle;
-use crate::replication::group::heartbeat;
-use crate::replication::group::service::RaftCalls;
-use crate::settings::values::roles::Role;
-use crate::settings::{ExtraSettings, MESSAGE_OVERHEAD_BYTES, Settings};
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::settings::{ExtraSettings, MESSAGE_OVERHEAD_BYTES, Settings};
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_erasure::{ErasureDeps, NodeGauges};
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport;
+use phalanx_projection::ViewsHandle;
+use phalanx_replication::group::handle::GroupHandle;
+use phalanx_replication::group::heartbeat;
+use phalanx_replication::group::service::RaftCalls;
 
 /// What a core stands on.
 #[derive(Debug)]
@@ -109,7 +109,8 @@ impl Core {
             views: ViewsHandle::default(),
             unused_views: None,
         };
-        core.background.extend(erasure::start(&extra.erasure, deps));
+        core.background
+            .extend(phalanx_erasure::start(&extra.erasure, deps));
         Ok(core)
     }
 

@@ -8,20 +8,20 @@ use phalanx_actors::runtime::inboxes::InboxError;
 use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
 use phalanx_actors::runtime::types::{RegistrationError, SchemaError, TransactionSetupError};
+use phalanx_auth::AuthError;
+use phalanx_backup::BackupError;
+use phalanx_base::settings::SettingsError;
+use phalanx_http::InboxSetupError;
+use phalanx_journal::OpenError;
+use phalanx_net::NodeId;
+use phalanx_net::otlp::OtlpError;
+use phalanx_net::tls::TlsError;
+use phalanx_outbox::SinkError;
+use phalanx_projection::StartError;
 
 use super::builder::application::ApplicationError;
 use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
-use crate::auth::AuthError;
-use crate::backup::BackupError;
-use crate::http::InboxSetupError;
-use crate::journal::OpenError;
-use crate::net::NodeId;
-use crate::net::otlp::OtlpError;
-use crate::net::tls::TlsError;
-use crate::outbox::SinkError;
-use crate::projection::StartError;
-use crate::settings::SettingsError;
 
 /// The reason why a node failed to start or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -156,7 +156,7 @@ pub(crate) enum NodeFailure {
     #[error(transparent)]
     Shapes(#[from] ShapeFailure),
     #[error(transparent)]
-    Modules(#[from] crate::modules::LoadError),
+    Modules(#[from] phalanx_modules::LoadError),
     #[error(transparent)]
     OtherCluster(#[from] OtherCluster),
     #[error(transparent)]

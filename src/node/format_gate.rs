@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::membership::cache::MembershipCache;
-use crate::journal::Journal;
-use crate::net::handshake::FORMAT_PROTOCOLS;
-use crate::net::rpc::peers::Peers;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_journal::Journal;
+use phalanx_net::handshake::FORMAT_PROTOCOLS;
+use phalanx_net::rpc::peers::Peers;
 
 /// Ends when the directory is at the newest format.
 pub(super) async fn watch(

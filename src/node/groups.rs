@@ -9,16 +9,15 @@ use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::shard::ShardHandle;
-
-use crate::cluster::manager::Groups;
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::net::leader_cache::LeaderCache;
-use crate::net::status::{FollowerView, LogEnd, MembershipChangeOutcome, ShardView};
-use crate::net::{NodeId, metrics};
-use crate::replication::group::service::RaftCalls;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
-use crate::util::log_throttle::LogThrottle;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_cluster::manager::Groups;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::leader_cache::LeaderCache;
+use phalanx_net::status::{FollowerView, LogEnd, MembershipChangeOutcome, ShardView};
+use phalanx_net::{NodeId, metrics};
+use phalanx_replication::group::service::RaftCalls;
 
 /// After how many times the silence that cuts a leader off it gives up what waits for a commit. Followers
 /// whose disks stand still may be silent for longer than a lease, and confirm everything after that.

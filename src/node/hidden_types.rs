@@ -4,14 +4,14 @@ use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::format::modules::ModuleLog;
 use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
+use phalanx_auth::audit::Audit;
+use phalanx_cluster::effects::calls::outcomes::CallLog;
+use phalanx_cluster::effects::schedule::Schedule;
+use phalanx_cluster::membership::members::Members;
+use phalanx_erasure::PurgeRequest;
+use phalanx_outbox::OutboxLog;
 
 use super::shapes::ShapeLog;
-use crate::auth::audit::Audit;
-use crate::cluster::effects::calls::outcomes::CallLog;
-use crate::cluster::effects::schedule::Schedule;
-use crate::cluster::membership::members::Members;
-use crate::erasure::PurgeRequest;
-use crate::outbox::OutboxLog;
 
 pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError> {
     types.register_hidden::<Members>()?;

@@ -11,20 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::Settings;
+use phalanx_base::timeline::Timeline;
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_cluster::membership::placement::place;
+use phalanx_journal::{Journal, OpenError};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::{NoPeers, Peers};
+use phalanx_net::rpc::transport::{Services, Transport, TransportIdentity, TransportOptions};
+use phalanx_net::tls::{Security, Tls, TlsFiles};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::NodeError;
 use super::builder::listen;
-use crate::cluster::membership::cache::MembershipCache;
-use crate::cluster::membership::placement::place;
-use crate::journal::{Journal, OpenError};
-use crate::net::NodeId;
-use crate::net::rpc::peers::{NoPeers, Peers};
-use crate::net::rpc::transport::{Services, Transport, TransportIdentity, TransportOptions};
-use crate::net::tls::{Security, Tls, TlsFiles};
-use crate::settings::Settings;
-use crate::timeline::Timeline;
 
 /// The way to the other members and from them.
 #[derive(Debug)]

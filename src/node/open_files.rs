@@ -3,9 +3,8 @@
 //! Invariant: connections never take the descriptors that the journal needs for its next table;
 //! without one the journal would fail and stop the node.
 
+use phalanx_base::settings::Settings;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::settings::Settings;
 
 /// At the address for members: lanes for each of them, both ways, and what strangers may hold.
 const FILES_PER_MEMBER: u64 = 6;

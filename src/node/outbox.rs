@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use phalanx_actors::runtime::publications::PublicationRegistry;
+use phalanx_base::settings::{PublicUrl, Settings};
+use phalanx_journal::Journal;
+use phalanx_outbox::{Context, Erasures, Outbox, Sinks};
 
 use super::core::Core;
-use crate::journal::Journal;
-use crate::outbox::{Context, Erasures, Outbox, Sinks};
-use crate::settings::{PublicUrl, Settings};
 
 /// Starts it, and adds its tasks to the core's.
 pub(super) fn start(

@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Feed, Streams};
+use phalanx_base::settings::Settings;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::timeline::Timeline;
+use phalanx_erasure::UnusedViews;
+use phalanx_journal::Journal;
+use phalanx_projection::{
+    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, discard_if_ahead,
+};
 
 use super::NodeError;
 use super::core::Core;
 use super::shapes::Held;
-use crate::erasure::UnusedViews;
-use crate::journal::Journal;
-use crate::projection::{
-    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, discard_if_ahead,
-};
-use crate::settings::Settings;
-use crate::settings::values::roles::Role;
-use crate::timeline::Timeline;
 
 /// The file with the read models, in the data directory.
 const FILE: &str = "views.sqlite";
@@ -31,7 +31,7 @@ const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Deletes the read models of a data directory that no node is serving from.
 pub(super) fn remove_files(data_dir: &std::path::Path) -> std::io::Result<()> {
     for suffix in ["-wal", "-shm", ""] {
-        crate::util::files::remove_if_present(&data_dir.join(format!("{FILE}{suffix}")))?;
+        phalanx_base::util::files::remove_if_present(&data_dir.join(format!("{FILE}{suffix}")))?;
     }
     Ok(())
 }

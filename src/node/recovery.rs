@@ -16,18 +16,18 @@ use std::time::Duration;
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::SystemClock;
+use phalanx_base::settings::Settings;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::timeline::{self, Timeline};
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_journal::{Journal, JournalOptions, OpenError, Storage};
+use phalanx_net::NodeId;
+use phalanx_net::status::MembershipStatus;
+use phalanx_replication::storage::recovery::{self, LogError, ReplicaSummary};
 
 use super::builder::journal_options;
 use super::care::ballast;
 use super::{members, read_side};
-use crate::cluster::membership::cache::MembershipCache;
-use crate::journal::{self, Journal, JournalOptions, OpenError, Storage};
-use crate::net::NodeId;
-use crate::net::status::MembershipStatus;
-use crate::replication::storage::recovery::{self, LogError, ReplicaSummary};
-use crate::settings::Settings;
-use crate::settings::values::roles::Role;
-use crate::timeline::{self, Timeline};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -104,7 +104,7 @@ impl Recovery {
         progress: Progress<'_>,
     ) -> Result<Self, RecoveryError> {
         let (node, data_dir) = (settings.node.id, &settings.node.data_dir);
-        if !journal::is_data_dir(data_dir) {
+        if !phalanx_journal::is_data_dir(data_dir) {
             return Err(RecoveryError::NoDataDir(data_dir.clone()));
         }
         let cached = MembershipCache::cached_in(data_dir).unwrap_or_default();
@@ -233,7 +233,7 @@ impl Recovery {
 
     fn leave_old_cluster(&self, start: u64) -> io::Result<()> {
         MembershipCache::isolate(&self.data_dir, self.node, &self.lost)?;
-        journal::forget_fingerprint(&self.data_dir)?;
+        phalanx_journal::forget_fingerprint(&self.data_dir)?;
         // Read models may hold events that were fetched from a lost member.
         read_side::remove_files(&self.data_dir)?;
         timeline::store(&self.data_dir, start)

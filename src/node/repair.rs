@@ -20,22 +20,22 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::util::Backoff;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_base::util::blocking;
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_journal::{Done, Journal, RetainedState};
+use phalanx_net::leader_cache::{LeaderCache, LeaderHint};
+use phalanx_net::metrics;
+use phalanx_net::status::LogEnd;
+use phalanx_replication::group::service::RaftCalls;
+use phalanx_replication::storage::fence::{note_to_keep, vote_to_keep};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::moved::MovedReplicas;
 use super::starter::GroupStarter;
-use crate::cluster::manager::ClusterManager;
-use crate::journal::{Done, Journal, RetainedState};
-use crate::net::leader_cache::{LeaderCache, LeaderHint};
-use crate::net::metrics;
-use crate::net::status::LogEnd;
-use crate::replication::group::service::RaftCalls;
-use crate::replication::storage::fence::{note_to_keep, vote_to_keep};
-use crate::util::Backoff;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
-use crate::util::blocking;
 
 /// How often damaged copies are looked at.
 const REPAIR_INTERVAL: Duration = GRANULARITY.saturating_mul(2);

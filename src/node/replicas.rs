@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::remote::feed::{LocalReplicas, ReplicaState};
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderCache;
 use tokio::time::Instant;
 
 use super::routing::Routing;
-use crate::cluster::manager::ClusterManager;
-use crate::cluster::remote::feed::{LocalReplicas, ReplicaState};
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderCache;
 
 /// How old an answer may be.
 const CACHE_TTL: Duration = Duration::from_millis(100);

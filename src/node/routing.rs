@@ -6,19 +6,19 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::Settings;
+use phalanx_cluster::manager::{ClusterManager, Membership};
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_cluster::routing::{Router, RouterLimits};
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderCache;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_replication::group::service::RaftCalls;
 use tokio::task::JoinHandle;
 
 use super::groups::NodeGroups;
 use super::members;
-use crate::cluster::manager::{ClusterManager, Membership};
-use crate::cluster::membership::cache::MembershipCache;
-use crate::cluster::routing::{Router, RouterLimits};
-use crate::journal::Journal;
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderCache;
-use crate::net::rpc::peers::Peers;
-use crate::replication::group::service::RaftCalls;
-use crate::settings::Settings;
 
 /// What requests and housekeeping go through.
 pub(crate) struct Routing {

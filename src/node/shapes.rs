@@ -23,12 +23,12 @@ pub(super) use self::held::Held;
 use self::log::LogError;
 pub(super) use self::log::ShapeLog;
 pub(crate) use self::log::{catalog_of, stream};
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::net::handshake::PROTOCOL_WITH_FORMAT_3;
-use crate::net::rpc::peers::Peers;
-use crate::settings::Settings;
-use crate::util::Backoff;
+use phalanx_base::settings::Settings;
+use phalanx_base::util::Backoff;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_3;
+use phalanx_net::rpc::peers::Peers;
 
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_base::settings::Settings;
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_replication::group::{Group, GroupError, GroupOptions};
+use phalanx_replication::network::follower_batching::FollowerBatching;
 use tokio::sync::watch;
-
-use crate::journal::Journal;
-use crate::net::NodeId;
-use crate::net::rpc::peers::Peers;
-use crate::replication::group::{Group, GroupError, GroupOptions};
-use crate::replication::network::follower_batching::FollowerBatching;
-use crate::settings::Settings;
 
 /// Why a shard has no group on this node.
 #[derive(Debug, thiserror::Error)]

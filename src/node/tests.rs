@@ -1,9 +1,13 @@
 //! What a program that embeds nodes sees of their failures.
 
+mod erasure;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use phalanx_base::settings::{ExtraSettings, Settings};
+use phalanx_domain::Account;
+
 use super::*;
-use crate::domain::Account;
 use crate::testkit::TestNode;
 
 fn start() -> TestNode {
@@ -38,4 +42,21 @@ fn a_panic_fails_the_test_that_owns_the_node() {
     let node = start();
     break_a_task(&node);
     assert!(catch_unwind(AssertUnwindSafe(|| drop(node))).is_err());
+}
+
+#[tokio::test]
+async fn a_node_refuses_invalid_extra_settings_from_code() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut settings = Settings::default();
+    settings.node.data_dir = directory.path().join("node");
+    settings.http.listen.set_port(0);
+    settings.cluster.listen.set_port(0);
+    let mut extra = ExtraSettings::default();
+    extra.modules.engines = 129;
+
+    let builder = NodeBuilder::default().samples().extra_settings(extra);
+    let error = Box::pin(builder.start(settings)).await.unwrap_err();
+
+    let expected = "`modules.engines` = 129 must be from 0 to 128";
+    assert!(error.to_string().contains(expected), "{error}");
 }

@@ -8,6 +8,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, Journal};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::publications::PublicationRegistry;
+use phalanx_cluster::routing::Router;
 use serde::de::DeserializeOwned;
 
 use super::calls::{Change, Request, SERVICE};
@@ -15,24 +16,23 @@ use super::erasures::Erasures;
 use super::error::{OutboxError, Refusal};
 use super::model::REGISTRY_SHARD;
 use super::sink::Sinks;
-use crate::cluster::routing::Router;
 
 /// Time for a call to a leader, an election included.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
-pub(crate) struct Context {
-    pub(crate) router: Router,
-    pub(crate) model: CommandModel,
+pub struct Context {
+    pub router: Router,
+    pub model: CommandModel,
     /// The local replicas, which only the leader of a shard reads.
-    pub(crate) journal: Arc<dyn Journal>,
-    pub(crate) feed: Arc<dyn Feed>,
-    pub(crate) erasures: Erasures,
+    pub journal: Arc<dyn Journal>,
+    pub feed: Arc<dyn Feed>,
+    pub erasures: Erasures,
     /// The program's own.
-    pub(crate) own_publications: PublicationRegistry,
-    pub(crate) sinks: Sinks,
+    pub own_publications: PublicationRegistry,
+    pub sinks: Sinks,
     /// What the path of a `dataschema` is appended to.
-    pub(crate) base_url: String,
+    pub base_url: String,
 }
 
 impl Context {
@@ -74,7 +74,7 @@ async fn call<T: DeserializeOwned>(
 
 /// The shard's leader calls this before it writes a purge record. After `Ok`, no later record of the outbox
 /// quotes a message of an aggregate that is erased by now.
-pub(crate) async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
+pub async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
     // An outbox that starts later does the same when it loads the shard.
     if !router.serves_leader_calls(SERVICE) {
         return Ok(());

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_journal::Journal;
 use tokio::sync::watch;
 
 use super::model::{PARKED, Parked, key};
 use super::store::{Changes, Content, StoreError, encode};
-use crate::journal::Journal;
 
 /// An erased aggregate.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(super) struct Erased {
 
 /// The erasures in the local replicas.
 #[derive(Debug)]
-pub(crate) struct Erasures(pub(crate) Journal);
+pub struct Erasures(pub Journal);
 
 impl Erasures {
     /// Changes with each erasure in the shard, before the feed shows it. The value is a position.

@@ -4,7 +4,7 @@ use phalanx_actors::request::{Failure, FailureKind};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OutboxError {
+pub enum OutboxError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// A leader could not be asked, or could not store.
@@ -25,7 +25,7 @@ impl OutboxError {
 
 /// The request cannot be granted as it is.
 #[derive(Debug, Clone, thiserror::Error, Serialize, Deserialize)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     #[error("there is no such subscription; GET /v1/subscriptions lists them")]
     UnknownSubscription,
     #[error("there is no such publication; this node has: {}", listed(.0))]

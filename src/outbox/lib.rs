@@ -8,6 +8,12 @@
 //! operations (any node) -> registry (leader of shard 0) -> shard (each leader) -> worker -> sink
 //! ```
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod calls;
 mod context;
 mod delivery;
@@ -18,7 +24,7 @@ mod metrics;
 mod model;
 mod operations;
 mod registry;
-pub(crate) mod restore;
+pub mod restore;
 mod shard;
 mod sink;
 mod store;
@@ -39,16 +45,16 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::calls::{SERVICE, ShardStatus};
-pub(crate) use self::context::{Context, prepare_purge};
-pub(crate) use self::erasures::Erasures;
-pub(crate) use self::error::{OutboxError, Refusal};
-pub(crate) use self::model::Parked;
-pub(crate) use self::operations::{AckToken, Operations, Pull, Pulled, StartAt, max_waiting_pulls};
+pub use self::context::{Context, prepare_purge};
+pub use self::erasures::Erasures;
+pub use self::error::{OutboxError, Refusal};
+pub use self::model::Parked;
+pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt, max_waiting_pulls};
 use self::shard::{Breakers, LedShard};
-pub(crate) use self::sink::{SinkError, Sinks};
-pub(crate) use self::store::OutboxLog;
-use crate::cluster::routing::LeaderService;
-use crate::util::Backoff;
+pub use self::sink::{SinkError, Sinks};
+pub use self::store::OutboxLog;
+use phalanx_base::util::Backoff;
+use phalanx_cluster::routing::LeaderService;
 
 /// How long a call waits for a new leader to load its store.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,8 +67,8 @@ type LedShards = watch::Sender<BTreeMap<(ShardId, u64), Arc<LedShard>>>;
 
 /// The outbox of one node.
 #[derive(Debug)]
-pub(crate) struct Outbox {
-    pub(crate) operations: Operations,
+pub struct Outbox {
+    pub operations: Operations,
     context: Arc<Context>,
     breakers: Breakers,
     led: LedShards,
@@ -72,7 +78,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Also returns the tasks, which run until they are aborted.
-    pub(crate) fn start(context: Context) -> (Arc<Self>, Vec<JoinHandle<()>>) {
+    pub fn start(context: Context) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let context = Arc::new(context);
         let outbox = Arc::new(Self {
             operations: Operations::new(Arc::clone(&context)),
@@ -99,7 +105,7 @@ impl Outbox {
         let (led, writes, workers) = loop {
             match LedShard::load(&self.context, &self.breakers, shard, term).await {
                 Ok(loaded) => break loaded,
-                Err(error) => tracing::warn!(shard, %error, "failed to load subscriptions"),
+                Err(error) => phalanx_base::warn!(shard, %error, "failed to load subscriptions"),
             }
             tokio::time::sleep(backoff.next()).await;
         };
@@ -116,7 +122,7 @@ impl Outbox {
 
     /// Stores the checkpoints of the shards that this node leads, and sends nothing more in their
     /// terms, so that the next leader repeats nothing.
-    pub(crate) async fn stop_delivery(&self) {
+    pub async fn stop_delivery(&self) {
         let shards = self.led_shards();
         let mut stops = Vec::new();
         for shard in &shards {
@@ -126,7 +132,7 @@ impl Outbox {
     }
 
     /// Brings the gauges up to date for a scrape.
-    pub(crate) fn measure(&self) {
+    pub fn measure(&self) {
         let mut measured = self.measured.lock();
         let zero = |name: &String| (name.clone(), (ShardStatus::default(), false));
         let mut totals: BTreeMap<_, _> = measured.iter().map(zero).collect();

@@ -14,12 +14,12 @@ use phalanx_actors::replay::ports::{Journal, JournalError};
 use phalanx_actors::runtime::publications::{
     PublicEvent, PublicationDefinition, Publisher, UnmappedEvent,
 };
+use phalanx_base::settings::values::public_url::id_in_url;
+use phalanx_base::telemetry::trace::TraceContext;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::model::Place;
-use crate::settings::values::public_url::id_in_url;
-use crate::telemetry::trace::TraceContext;
 
 /// The media type of a message.
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";

@@ -157,22 +157,22 @@ pub(super) fn ahead_prefix(name: &str) -> String {
 /// A dead letter: an aggregate whose events are held back from one message on. It points into the
 /// journal, so a retry maps the events with today's code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Parked {
+pub struct Parked {
     /// `<shard>-<position>-<part>` of the message that failed.
-    pub(crate) id: String,
-    pub(crate) aggregate_type: String,
-    pub(crate) aggregate_id: String,
-    pub(crate) sequence_number: u64,
+    pub id: String,
+    pub aggregate_type: String,
+    pub aggregate_id: String,
+    pub sequence_number: u64,
     /// `None` when the mapping failed.
-    pub(crate) event_type: Option<String>,
-    pub(crate) attempts: u32,
-    pub(crate) reason: String,
-    pub(crate) parked_at: Timestamp,
+    pub event_type: Option<String>,
+    pub attempts: u32,
+    pub reason: String,
+    pub parked_at: Timestamp,
     /// Whether an operator has asked for a retry or a skip that is not finished.
-    pub(crate) is_retrying: bool,
+    pub is_retrying: bool,
     /// Whether it was parked on weak evidence, and is retried by itself.
     #[serde(default)]
-    pub(crate) is_provisional: bool,
+    pub is_provisional: bool,
     pub(super) position: u64,
     /// The first message that is still owed.
     pub(super) resume_at: Place,

@@ -32,7 +32,7 @@ const CONCURRENT_RETRIES: usize = 16;
 
 /// Where delivery begins.
 #[derive(Debug)]
-pub(crate) enum StartAt {
+pub enum StartAt {
     Beginning,
     Now,
     /// After these positions. Other shards are left alone by a seek, and begin now at a creation.
@@ -41,9 +41,9 @@ pub(crate) enum StartAt {
 
 /// A subscription as the API shows it.
 #[derive(Debug, Serialize)]
-pub(crate) struct Subscription {
-    pub(crate) name: String,
-    pub(crate) publication: String,
+pub struct Subscription {
+    pub name: String,
+    pub publication: String,
     sink: Option<String>,
     state: &'static str,
     paused_reason: Option<String>,
@@ -55,18 +55,18 @@ pub(crate) struct Subscription {
 
 /// What a pull asks for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pull {
-    pub(crate) wait: Duration,
-    pub(crate) limit: usize,
-    pub(crate) lease: Duration,
+pub struct Pull {
+    pub wait: Duration,
+    pub limit: usize,
+    pub lease: Duration,
 }
 
 /// Names a lease: `<shard>.<id in hex>`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct AckToken(ShardId, u64);
+pub struct AckToken(ShardId, u64);
 
 impl AckToken {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (shard, lease) = text.trim().split_once('.')?;
         Some(Self(
             shard.parse().ok()?,
@@ -83,7 +83,7 @@ impl std::fmt::Display for AckToken {
 
 /// A leased batch on its way to a consumer. If it is dropped, the lease is given back.
 #[derive(Debug)]
-pub(crate) struct Pulled {
+pub struct Pulled {
     /// An array of CloudEvents.
     events: Box<RawValue>,
     token: AckToken,
@@ -92,7 +92,7 @@ pub(crate) struct Pulled {
 }
 
 impl Pulled {
-    pub(crate) fn hand_out(mut self) -> (Box<RawValue>, AckToken) {
+    pub fn hand_out(mut self) -> (Box<RawValue>, AckToken) {
         self.owner = None;
         (std::mem::take(&mut self.events), self.token)
     }
@@ -114,13 +114,13 @@ impl Drop for Pulled {
 }
 
 #[derive(Debug)]
-pub(crate) struct Operations {
+pub struct Operations {
     context: Arc<Context>,
     pulls: Semaphore,
 }
 
 /// How many pulls may wait on a node at once.
-pub(crate) fn max_waiting_pulls(shards: u32) -> usize {
+pub fn max_waiting_pulls(shards: u32) -> usize {
     (MAX_PULL_CALLS / shards.max(1) as usize).max(2)
 }
 
@@ -133,7 +133,7 @@ impl Operations {
         }
     }
 
-    pub(crate) fn publications(&self) -> &PublicationRegistry {
+    pub fn publications(&self) -> &PublicationRegistry {
         self.context.publications()
     }
 
@@ -142,7 +142,7 @@ impl Operations {
     }
 
     /// Returns whether it was created; `false` if it existed with this publication and sink.
-    pub(crate) async fn create(
+    pub async fn create(
         &self,
         name: &str,
         publication: String,
@@ -167,11 +167,11 @@ impl Operations {
         self.context.change(name, Change::Create(definition)).await
     }
 
-    pub(crate) async fn delete(&self, name: &str) -> Result<(), OutboxError> {
+    pub async fn delete(&self, name: &str) -> Result<(), OutboxError> {
         self.context.change(name, Change::Delete).await.map(drop)
     }
 
-    pub(crate) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), OutboxError> {
+    pub async fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), OutboxError> {
         let change = match is_paused {
             true => Change::Pause("paused by an operator".to_owned()),
             false => Change::Resume,
@@ -179,7 +179,7 @@ impl Operations {
         self.context.change(name, change).await.map(drop)
     }
 
-    pub(crate) async fn seek(&self, name: &str, to: &StartAt) -> Result<(), OutboxError> {
+    pub async fn seek(&self, name: &str, to: &StartAt) -> Result<(), OutboxError> {
         let mut starts: Vec<(ShardId, Start)> = (0..).zip(self.starts(to).await?).collect();
         if let StartAt::After(positions) = to {
             starts.retain(|(shard, _)| positions.iter().any(|it| it.shard == *shard));
@@ -192,7 +192,7 @@ impl Operations {
 
     /// Puts the progress of sinks into the log, so that a restore to this moment repeats nothing. A shard
     /// that fails to do so costs only duplicates.
-    pub(crate) async fn store_checkpoints(&self) {
+    pub async fn store_checkpoints(&self) {
         join_all(self.call_all::<()>(&Request::Save, SHARD_TIMEOUT)).await;
     }
 
@@ -223,13 +223,13 @@ impl Operations {
         (0..self.shards()).map(call).collect()
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Subscription, OutboxError> {
+    pub async fn get(&self, name: &str) -> Result<Subscription, OutboxError> {
         let found = self.list(Some(name)).await?.pop();
         Ok(found.ok_or(Refusal::UnknownSubscription)?)
     }
 
     /// All subscriptions, or only the one of this name.
-    pub(crate) async fn list(&self, only: Option<&str>) -> Result<Vec<Subscription>, OutboxError> {
+    pub async fn list(&self, only: Option<&str>) -> Result<Vec<Subscription>, OutboxError> {
         let name = only.map(str::to_owned);
         let request = Request::Definitions { name };
         let definitions: BTreeMap<String, Definition> =
@@ -260,7 +260,7 @@ impl Operations {
         Ok(definitions.into_iter().map(describe).collect())
     }
 
-    pub(crate) async fn dead_letters(&self, name: &str) -> Result<Vec<Parked>, OutboxError> {
+    pub async fn dead_letters(&self, name: &str) -> Result<Vec<Parked>, OutboxError> {
         let name = name.to_owned();
         let request = Request::Letters { name };
         let shards: Vec<Vec<Parked>> = try_join_all(self.call_all(&request, CALL_TIMEOUT)).await?;
@@ -268,12 +268,7 @@ impl Operations {
     }
 
     /// Starts to deliver a parked aggregate again, with or without the message that failed.
-    pub(crate) async fn retry(
-        &self,
-        name: &str,
-        id: &str,
-        skips: bool,
-    ) -> Result<Parked, OutboxError> {
+    pub async fn retry(&self, name: &str, id: &str, skips: bool) -> Result<Parked, OutboxError> {
         let shard = id.split('-').next().and_then(|shard| shard.parse().ok());
         let shard: Option<ShardId> = shard.filter(|shard| *shard < self.shards());
         let shard = shard.ok_or(Refusal::UnknownLetter)?;
@@ -284,11 +279,7 @@ impl Operations {
 
     /// Retries or skips the dead letters that are parked now, and returns them. After a failure, some
     /// may have been started.
-    pub(crate) async fn retry_all(
-        &self,
-        name: &str,
-        skips: bool,
-    ) -> Result<Vec<Parked>, OutboxError> {
+    pub async fn retry_all(&self, name: &str, skips: bool) -> Result<Vec<Parked>, OutboxError> {
         // By id, so that a repeated call cannot skip a message that was parked meanwhile.
         let mut letters = self.dead_letters(name).await?;
         letters.retain(|letter| !letter.is_retrying);
@@ -311,7 +302,7 @@ impl Operations {
     }
 
     /// Leases a batch of one shard. `None` if there was none in time. Safe to cancel.
-    pub(crate) async fn pull(&self, name: &str, pull: Pull) -> Result<Option<Pulled>, OutboxError> {
+    pub async fn pull(&self, name: &str, pull: Pull) -> Result<Option<Pulled>, OutboxError> {
         let Ok(_permit) = self.pulls.try_acquire() else {
             let detail = "too many pulls are waiting on this node";
             return Err(Failure::new(FailureKind::Overloaded, detail).into());
@@ -402,7 +393,7 @@ impl Operations {
     }
 
     /// Starts the time of a lease again, and returns its length.
-    pub(crate) async fn extend(
+    pub async fn extend(
         &self,
         name: &str,
         AckToken(shard, lease): AckToken,
@@ -427,7 +418,7 @@ impl Operations {
     }
 
     /// Commits a batch. Each id in `refused` parks its aggregate from that event on.
-    pub(crate) async fn acknowledge(
+    pub async fn acknowledge(
         &self,
         name: &str,
         AckToken(shard, lease): AckToken,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::Backoff;
 use tokio::sync::watch;
 
 use super::calls::{Change, Request};
@@ -15,7 +16,6 @@ use super::context::{CALL_TIMEOUT, Context};
 use super::error::{OutboxError, Refusal};
 use super::model::{DEFINITION, Definition, REVISION, key};
 use super::store::{Changes, Content, Store, StoreError, encode};
-use crate::util::Backoff;
 
 const MAX_SUBSCRIPTIONS: usize = 100;
 /// How long the answer to a change waits for all shards. One without a leader gets it later.
@@ -115,7 +115,7 @@ impl Registry {
                 assignments,
             };
             if let Err(error) = context.call::<()>(shard, &request, CALL_TIMEOUT).await {
-                tracing::debug!(shard, %error, "failed to copy subscriptions to a shard");
+                phalanx_base::debug!(shard, %error, "failed to copy subscriptions to a shard");
                 tokio::time::sleep(backoff.next_jittered()).await;
                 continue;
             }

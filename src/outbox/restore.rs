@@ -32,11 +32,11 @@ use super::store::{
 };
 
 /// The hidden type that holds everything about subscriptions.
-pub(crate) const STREAM_TYPE: &str = OutboxLog::TYPE;
+pub const STREAM_TYPE: &str = OutboxLog::TYPE;
 
 /// Why subscriptions cannot be carried over.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CarryoverError {
+pub enum CarryoverError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub(crate) enum CarryoverError {
 
 /// Collects the subscriptions of a backup, and makes the records that continue them.
 #[derive(Debug)]
-pub(crate) struct Carryover {
+pub struct Carryover {
     old: BTreeMap<ShardId, OldShard>,
     directory: PathBuf,
     /// From the first move on.
@@ -104,7 +104,7 @@ impl OldShard {
 
 impl Carryover {
     /// With another shard count, it keeps a temporary file in `directory`.
-    pub(crate) fn new(directory: &Path) -> Self {
+    pub fn new(directory: &Path) -> Self {
         Self {
             old: BTreeMap::new(),
             directory: directory.to_owned(),
@@ -113,11 +113,7 @@ impl Carryover {
     }
 
     /// Takes every record that is restored, in each shard's order.
-    pub(crate) fn observe(
-        &mut self,
-        shard: ShardId,
-        record: &Record,
-    ) -> Result<(), CarryoverError> {
+    pub fn observe(&mut self, shard: ShardId, record: &Record) -> Result<(), CarryoverError> {
         let old = self.old.entry(shard).or_default();
         if record.first_position > old.head + 1 {
             old.left_out.push(old.head + 1..record.first_position);
@@ -139,7 +135,7 @@ impl Carryover {
 
     /// With another shard count: notes where a record is written.
     /// Records of [`STREAM_TYPE`] must be left out of the new shards.
-    pub(crate) fn moved(
+    pub fn moved(
         &mut self,
         old_shard: ShardId,
         record: &Record,
@@ -164,7 +160,7 @@ impl Carryover {
     }
 
     /// The records to append to the shards; none if there never was a subscription.
-    pub(crate) fn finish(
+    pub fn finish(
         mut self,
         old_shards: u32,
         new_shards: u32,

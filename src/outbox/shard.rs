@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::timeline::events_between;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -27,7 +28,6 @@ use super::model::{
 };
 use super::registry::Registry;
 use super::store::{Changes, Store, StoreError, encode};
-use crate::timeline::events_between;
 
 /// Requests that may wait for a shard or a worker; further callers wait to be queued.
 const QUEUED_REQUESTS: usize = 64;

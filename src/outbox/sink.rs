@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::{SinkKind, SinkSettings};
+use phalanx_base::telemetry::trace::Tracer;
+use phalanx_base::util::secret::SecretError;
+use phalanx_net::http_client::HttpClientError;
 
 use super::message::Run;
-use crate::net::http_client::HttpClientError;
-use crate::settings::{SinkKind, SinkSettings};
-use crate::telemetry::trace::Tracer;
-use crate::util::secret::SecretError;
 
 /// Where messages go.
 pub(super) trait Sink: Debug + Send + Sync {
@@ -108,14 +108,14 @@ async fn within<T>(
 /// A sink whose settings name a file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("`sinks.{sink}`: {source}")]
-pub(crate) struct SinkError {
+pub struct SinkError {
     sink: String,
     source: SetupError,
 }
 
 impl SinkError {
     /// A key that every sink has, to tell where this one is defined.
-    pub(crate) fn key(&self) -> String {
+    pub fn key(&self) -> String {
         format!("sinks.{}.kind", self.sink)
     }
 }
@@ -135,17 +135,17 @@ enum SetupError {
 /// The text of a file that holds one secret, without a byte order mark or surrounding white space.
 #[cfg(feature = "kafka")]
 fn read_secret(file: &std::path::Path) -> Result<String, SetupError> {
-    let secret = crate::util::secret::SecretFile::text(file)?;
+    let secret = phalanx_base::util::secret::SecretFile::text(file)?;
     Ok(secret.current().to_string())
 }
 
 /// The sinks of a node, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Sinks(BTreeMap<String, Arc<dyn Sink>>);
+pub struct Sinks(BTreeMap<String, Arc<dyn Sink>>);
 
 impl Sinks {
     /// Reads the files that the settings name. Nothing connects until a message is sent.
-    pub(crate) fn new(settings: &BTreeMap<String, SinkSettings>) -> Result<Self, SinkError> {
+    pub fn new(settings: &BTreeMap<String, SinkSettings>) -> Result<Self, SinkError> {
         let mut sinks = BTreeMap::new();
         for (name, sink) in settings {
             let sink = build(sink, settings).map_err(|source| SinkError {
@@ -158,7 +158,7 @@ impl Sinks {
     }
 
     /// Gives each attempt a span, and its message a `traceparent` header.
-    pub(crate) fn trace_with(&mut self, tracer: &Tracer) {
+    pub fn trace_with(&mut self, tracer: &Tracer) {
         for (name, sink) in &mut self.0 {
             *sink = Arc::new(traced::Traced {
                 name: name.clone(),

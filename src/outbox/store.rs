@@ -27,22 +27,21 @@ pub(super) type Changes = BTreeMap<String, Option<String>>;
 
 /// The hidden aggregate. It decides nothing and keeps no state: [`Store`] is its only writer.
 #[derive(Debug)]
-pub(crate) struct OutboxLog;
+pub struct OutboxLog;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum LogCommand {
+pub enum LogCommand {
     Write { replaces: bool, changes: Changes },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum LogEvent {
+pub enum LogEvent {
     /// With `replaces`, the changes are the whole content.
     Written { replaces: bool, changes: Changes },
 }
 
 #[derive(Debug, PartialEq, Serialize, JsonSchema, thiserror::Error)]
-#[expect(dead_code, reason = "a rejection type needs a variant")]
-pub(crate) enum LogRejection {
+pub enum LogRejection {
     #[error("never")]
     Never,
 }
@@ -66,7 +65,7 @@ impl Aggregate for OutboxLog {
 
 /// Why a store cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StoreError {
+pub enum StoreError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     #[error("failed to decode a record of subscriptions: {0}")]
@@ -291,7 +290,7 @@ mod tests {
     use phalanx_actors::format::record::{Draft, RecordHead, RecordTrailer};
 
     use super::*;
-    use crate::outbox::model::{CHECKPOINT, PARKED, Parked, key};
+    use crate::model::{CHECKPOINT, PARKED, Parked, key};
 
     fn letter(id: &str, reason: &str) -> Parked {
         Parked {

@@ -16,6 +16,12 @@
 //! in a shared PostgreSQL database (`server`, with `writer_election` choosing the writer);
 //! `database` abstracts over the two.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
 mod control;
 mod pipeline;
 mod query;
@@ -38,29 +44,30 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::SqlitePoolOptions;
 use tokio::task::JoinHandle;
 
-pub(crate) use self::control::bulk_retry::RetryCursor;
+pub use self::control::bulk_retry::RetryCursor;
 pub use self::control::operate::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
 pub use self::pipeline::retry::Retried;
-pub(crate) use self::query::handle::ViewsHandle;
-pub(crate) use self::query::links::LinkGrants;
-pub(crate) use self::query::page::{Access, MAX_TOTAL};
-pub(crate) use self::query::row_filter::{ColumnFilter, RowFilter};
-pub(crate) use self::query::selection::{MAX_IN_VALUES, MAX_OFFSET};
-pub(crate) use self::query::sql::{SqlQuery, SqlRows, SqlValue};
+pub use self::query::handle::ViewsHandle;
+pub use self::query::links::LinkGrants;
+pub use self::query::page::{Access, MAX_TOTAL};
+pub use self::query::row_filter::{ColumnFilter, RowFilter};
+pub use self::query::selection::{MAX_IN_VALUES, MAX_OFFSET};
+pub use self::query::sql::{SqlQuery, SqlRows, SqlValue};
 pub use self::query::subscription::{ChangeId, ChangeNotification, ChangeSubscription, Reset};
-pub(crate) use self::query::views::REPLICA_MOVE_TIMEOUT;
+pub use self::query::views::REPLICA_MOVE_TIMEOUT;
 pub use self::query::views::{FoundRow, Freshness, Page, Pairs, Views};
 pub use self::state::changes::RowChanges;
-pub(crate) use self::state::coverage::Coverage;
+pub use self::state::coverage::Coverage;
 pub use self::state::error::{OperationError, StartError, StoreError, ViewError};
 pub use self::state::lag::Lag;
 pub use self::state::store_status::{StoreRole, StoreStatus};
-pub(crate) use self::store::postgres::check_tables as check_for_any_store;
-pub(crate) use self::store::sqlite::ahead::discard_if_ahead;
-#[doc(hidden)]
-pub use crate::compat::projection::{Follower, Part, ProjectionGround, Stand, Told};
-pub use crate::settings::values::store_address::StoreAddress;
+pub use self::store::postgres::check_tables as check_for_any_store;
+pub use self::store::sqlite::ahead::discard_if_ahead;
+pub use phalanx_base::settings::values::store_address::StoreAddress;
+
+use phalanx_base::settings::values::store_address::password_file::PasswordFile;
+use phalanx_base::timeline::Timeline;
 
 use self::control::corruption_recovery::CorruptionRecovery;
 use self::control::writer_election::WriterElection;
@@ -87,8 +94,6 @@ use self::store::sqlite::disk_quota::DiskQuota;
 use self::store::sqlite::file::{self, connect_options, is_damage};
 use self::store::sqlite::list_slots::ListSlots;
 use self::store::{Place, Store};
-use crate::settings::values::store_address::password_file::PasswordFile;
-use crate::timeline::Timeline;
 
 /// How often the gauges are set.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -180,7 +185,7 @@ impl Projections {
 
     /// [`Self::start`] for a node that refuses a shared database of another timeline, and whose views wait
     /// at most `check_wait` for the check at start.
-    pub(crate) async fn start_on(
+    pub async fn start_on(
         timeline: &Timeline,
         check_wait: Duration,
         password_file: Option<PasswordFile>,
@@ -296,7 +301,7 @@ impl Projections {
         let builds = entries.flat_map(|entry| entry.builds()).collect();
         let closed = self.writer.ask(|reply| Control::Close { builds, reply });
         if closed.await.is_none() {
-            tracing::warn!("the read-model writer exited before it was closed");
+            phalanx_base::warn!("the read-model writer exited before it was closed");
         }
         self.views.0.readers.close().await;
         for task in &self.tasks {
@@ -333,7 +338,7 @@ async fn open_file(
     let opened = match Box::pin(try_file(registry, options)).await {
         // What the file says of itself cannot be read: it is built again.
         Err(error) if is_damage(&error) => {
-            tracing::error!(%error, "failed to read the stored state of the read models");
+            phalanx_base::error!(%error, "failed to read the stored state of the read models");
             file::condemn(&options.path);
             Box::pin(try_file(registry, options)).await
         }

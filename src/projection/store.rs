@@ -138,7 +138,7 @@ impl Store {
         if let Some(database) = self.database
             && let Err(error) = database.close().await
         {
-            tracing::warn!(%error, "failed to close the read-model store");
+            phalanx_base::warn!(%error, "failed to close the read-model store");
         }
     }
 
@@ -168,7 +168,7 @@ impl Store {
             match sqlite::file::reopen(&path).await {
                 Ok(database) => self.database = Some(database),
                 Err(error) => {
-                    tracing::error!(%error, "failed to reopen the read-model store");
+                    phalanx_base::error!(%error, "failed to reopen the read-model store");
                 }
             }
         }
@@ -179,7 +179,7 @@ impl Store {
         match &self.place {
             Place::File(_) => {
                 self.report(error);
-                tracing::warn!(%error, "failed to store read models");
+                phalanx_base::warn!(%error, "failed to store read models");
             }
             Place::Server(server) => server.standing.lost(Some(error.to_string())),
         }

@@ -30,6 +30,11 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Batch, BoxFuture, ProposedCallback, Replicator};
 use phalanx_actors::runtime::shard::ShardHandle;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::ReadMode;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_journal::Journal;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::{NodeId, metrics};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -46,11 +51,6 @@ use super::storage::log_store::ShardLog;
 use super::storage::responder::ProposalResponder;
 use super::storage::state_machine::ShardIndex;
 use super::storage::types::{CommandBatch, Committed, TypeConfig};
-use crate::journal::Journal;
-use crate::net::rpc::peers::Peers;
-use crate::net::{NodeId, metrics};
-use crate::settings::ReadMode;
-use crate::util::failpoints::crash_point;
 
 /// How long an answer of a follower may take, in leases. A disk that stalls is no reason to send
 /// everything again; a connection that is dead is found by its keepalive.
@@ -313,7 +313,7 @@ impl Group {
         let founded = self.initialize().await;
         let has_stopped = self.raft.metrics().borrow_watched().state == ServerState::Shutdown;
         if let (Err(error), false) = (founded, has_stopped) {
-            tracing::error!(shard = self.shard, %error, "failed to bootstrap the group");
+            phalanx_base::error!(shard = self.shard, %error, "failed to bootstrap the group");
         }
     }
 
@@ -353,7 +353,7 @@ impl Group {
         let Some(last_position) = self.settled(shard, term).await else {
             return false;
         };
-        tracing::info!(shard = self.shard, term, last_position, "leads the shard");
+        phalanx_base::info!(shard = self.shard, term, last_position, "leads the shard");
         metrics::elections_won().increment(1);
         shard.lead(term, last_position);
         true
@@ -389,7 +389,7 @@ impl Group {
         let log_end = match log_end {
             Ok(log_end) => log_end?,
             Err(error) => {
-                tracing::error!(shard = self.shard, %error, "the raft group stopped");
+                phalanx_base::error!(shard = self.shard, %error, "the raft group stopped");
                 return None;
             }
         };
@@ -421,7 +421,7 @@ impl Group {
             }
             Ok(_) => None,
             Err(error) => {
-                tracing::error!(shard = self.shard, term, %error, "the raft group stopped");
+                phalanx_base::error!(shard = self.shard, term, %error, "the raft group stopped");
                 None
             }
         }
@@ -468,7 +468,7 @@ impl Group {
         match self.raft.get_read_linearizer(policy).await {
             Ok(linearizer) => **linearizer.read_log_id().committed_leader_id() == term,
             Err(error) => {
-                tracing::debug!(shard = self.shard, %error, "failed to confirm leadership for reads");
+                phalanx_base::debug!(shard = self.shard, %error, "failed to confirm leadership for reads");
                 false
             }
         }
@@ -495,7 +495,7 @@ impl Group {
     /// Stops the group.
     pub async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(shard = self.shard, %error, "the raft group did not stop cleanly");
+            phalanx_base::warn!(shard = self.shard, %error, "the raft group did not stop cleanly");
         }
     }
 }
@@ -513,7 +513,7 @@ impl Replicator for Group {
             crash_point!("replication::before_propose");
             if let Err(error) = request.await {
                 // The responder is dropped and reports an unknown outcome.
-                tracing::error!(shard = self.shard, %error, "the raft group stopped");
+                phalanx_base::error!(shard = self.shard, %error, "the raft group stopped");
                 return;
             }
             entered.wait().await;

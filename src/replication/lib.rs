@@ -4,12 +4,14 @@
 //! [`Replicator`](phalanx_actors::replay::ports::Replicator) and stores its log, votes and index in
 //! the journal.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
+mod compat;
 mod election;
 pub mod group;
 pub mod network;
 pub mod storage;
-
-#[doc(hidden)]
-pub use crate::compat::replication::{
-    fence, heartbeat, log_store, pace, responder, seat, service, state_machine, types,
-};

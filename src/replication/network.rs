@@ -27,6 +27,9 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
 use tokio::time::Instant;
 
 use self::follower_batching::FollowerBatching;
@@ -37,9 +40,6 @@ use super::election::tie_break::TieBreak;
 use super::election::vote_guard::VoteGuard;
 use super::storage::log_store::ShardLog;
 use super::storage::types::{RaftVote, TypeConfig};
-use crate::net::NodeId;
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::{CallError, CallKind, Lane};
 
 /// Between attempts at a peer that cannot be reached. An attempt costs no message then.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);

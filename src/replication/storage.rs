@@ -2,8 +2,8 @@
 
 pub mod fence;
 pub mod log_store;
-pub(crate) mod recovery;
+pub mod recovery;
 pub mod responder;
-pub(crate) mod seed;
+pub mod seed;
 pub mod state_machine;
 pub mod types;

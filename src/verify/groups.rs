@@ -4,8 +4,7 @@ use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
-
-use crate::journal::{Journal, LogPayload};
+use phalanx_journal::{Journal, LogPayload};
 
 /// Log that is read at once.
 const READ_BYTES: usize = 4 << 20;

@@ -6,9 +6,8 @@ use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::types::TypeRegistry;
-
-use crate::cluster::effects::schedule::{self, Schedule};
-use crate::journal::{EffectRange, Journal};
+use phalanx_cluster::effects::schedule::{self, Schedule};
+use phalanx_journal::{EffectRange, Journal};
 
 /// Commands of one aggregate that are named; others are counted.
 const MAX_NAMED: usize = 10;

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use phalanx_base::settings::IssuerSettings;
+use phalanx_base::util::blocking;
+use phalanx_base::util::files::{remove_if_present, replace_synced};
 
 use super::key_set::KeySet;
 use super::{KeysError, read_file};
-use crate::auth::policy::{digest, hex};
-use crate::settings::IssuerSettings;
-use crate::util::blocking;
-use crate::util::files::{remove_if_present, replace_synced};
+use crate::policy::{digest, hex};
 
 const DIRECTORY: &str = "issuer-keys";
 

@@ -11,13 +11,13 @@ use http::uri::Scheme;
 use http::{HeaderValue, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use phalanx_actors::format::variant::as_utf8;
+use phalanx_base::settings::{IssuerSettings, is_protected_url};
+use phalanx_base::util::secret::{Expected, SecretFile};
+use phalanx_net::http_client::{self, HttpClient, Proxy};
 use serde::Deserialize;
 
 use super::key_set::KeySet;
 use super::{KeysError, given};
-use crate::net::http_client::{self, HttpClient, Proxy};
-use crate::settings::{IssuerSettings, is_protected_url};
-use crate::util::secret::{Expected, SecretFile};
 
 /// For the discovery document and the key set together.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);

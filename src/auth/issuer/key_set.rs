@@ -19,7 +19,7 @@ const BASE64: GeneralPurpose =
 
 /// Why an entry of a key set verifies no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum KeyDefect {
+pub enum KeyDefect {
     #[error("its `use` or `key_ops` is not for signatures")]
     NotForSignatures,
     #[error("it is not an RSA, P-256, P-384 or Ed25519 key")]

@@ -10,12 +10,12 @@ use phalanx_actors::format::effects::{self, BOOKKEEPING_TYPE, Update};
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_base::timeline;
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Bounds, visible_events};
-use crate::backup::error::BackupError;
-use crate::timeline;
+use crate::error::BackupError;
 
 /// A log is this far out of time order without a wrong clock: a record is dated before it is queued.
 const DISORDER_US: i64 = 5_000_000;
@@ -25,7 +25,7 @@ const MAX_EXAMPLES: usize = 5;
 /// Why events within the target are not in a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "reason", rename_all = "kebab-case")]
-pub(in crate::backup) enum Reason {
+pub(crate) enum Reason {
     /// A shard ends before `first`, and is known to have reached `last`.
     NotInBackup {
         shard: ShardId,
@@ -46,9 +46,9 @@ pub(in crate::backup) enum Reason {
 
 /// The events that a cut lacks for one reason.
 #[derive(Debug, Serialize)]
-pub(crate) struct LeftOut {
+pub struct LeftOut {
     #[serde(flatten)]
-    pub(in crate::backup) reason: Reason,
+    pub(crate) reason: Reason,
     /// `None` if the backup does not tell.
     events: Option<u64>,
     /// The first few that they belong to.

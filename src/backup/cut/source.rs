@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use phalanx_actors::format::group::Tracker;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
+use phalanx_base::timeline;
 
 use super::left_out::LeftOut;
 use super::{Bounds, visible_events};
-use crate::backup::error::BackupError;
-use crate::backup::objects::{Point, ShardFolder};
-use crate::backup::reader::{ReadAhead, ShardReader};
-use crate::timeline;
+use crate::error::BackupError;
+use crate::objects::{Point, ShardFolder};
+use crate::reader::{ReadAhead, ShardReader};
 
 /// Records on each side of a hole whose times are compared to date it.
 const DATING_RECORDS: usize = 1024;

@@ -6,18 +6,16 @@ use jiff::Timestamp;
 use phalanx_actors::format::group;
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_base::settings::{BackupSettings, Settings};
+use phalanx_journal::{Journal, LogPayload};
 
 use super::{Cut, Reason};
-use crate::backup::catalog::Target;
-use crate::backup::manifest::Manifest;
-use crate::backup::new_directory::{DirectoryError, NewDirectory};
-use crate::backup::objects::{self, Head, Point, ShardFolder};
-use crate::backup::restore::{RestoreOptions, restore};
-use crate::backup::store::Store;
-use crate::journal::{Journal, LogPayload};
-use crate::settings::{BackupSettings, Settings};
-use crate::verify::{self, VerifyOptions};
+use crate::catalog::Target;
+use crate::manifest::Manifest;
+use crate::new_directory::{DirectoryError, NewDirectory};
+use crate::objects::{self, Head, Point, ShardFolder};
+use crate::restore::{RestoreOptions, restore};
+use crate::store::Store;
 
 /// The records of a shard, each with one event.
 #[derive(Default)]
@@ -80,10 +78,8 @@ struct Backup {
 impl Backup {
     async fn of(segments: &[&[Record]]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = BackupSettings {
-            url: format!("file://{}", directory.path().display()),
-            ..BackupSettings::default()
-        };
+        let mut settings = BackupSettings::default();
+        settings.url = format!("file://{}", directory.path().display());
         let folder = ShardFolder {
             store: Store::open(&settings).unwrap(),
             timeline: 0,
@@ -241,7 +237,7 @@ async fn write(settings: &Settings, records: &[Record]) -> Result<(), DirectoryE
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_that_lacks_a_member_is_not_written_and_fails_verification() {
+async fn a_group_that_lacks_a_member_is_not_written() {
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(&directory);
     let mut log = Log::short();
@@ -249,13 +245,4 @@ async fn a_group_that_lacks_a_member_is_not_written_and_fails_verification() {
     let refused = write(&settings, &log.records).await.unwrap_err();
     assert!(refused.to_string().contains("inside a transaction"));
     assert!(!settings.node.data_dir.exists());
-
-    // A later command stands in the place of the member.
-    log.command("p!c", 3);
-    write(&settings, &log.records).await.unwrap();
-    let (types, progress) = (TypeRegistry::default(), verify::Progress::default());
-    let data_dir = &settings.node.data_dir;
-    let damage = verify::verify(data_dir, &types, VerifyOptions::default(), &progress);
-    let damage = damage.unwrap_err().to_string();
-    assert!(damage.contains("transaction at position 2"), "{damage}");
 }

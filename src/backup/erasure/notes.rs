@@ -10,14 +10,14 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_base::timeline;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::backup::error::BackupError;
-use crate::backup::manifest::Manifest;
-use crate::backup::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
-use crate::backup::store::Store;
-use crate::timeline;
+use crate::error::BackupError;
+use crate::manifest::Manifest;
+use crate::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
+use crate::store::Store;
 
 const CONCURRENT_READS: usize = 64;
 
@@ -38,7 +38,7 @@ struct Tombstone {
 }
 
 /// Writes the notes for records that are about to be shipped. Returns whether there were any.
-pub(in crate::backup) async fn write_notes(
+pub(crate) async fn write_notes(
     folder: &ShardFolder,
     records: &[Record],
 ) -> Result<bool, BackupError> {
@@ -93,14 +93,14 @@ pub(super) fn purge_note(folder: &ShardFolder, position: u64) -> String {
 
 /// The tombstones of one timeline.
 #[derive(Debug, Default)]
-pub(in crate::backup) struct Notes {
+pub(crate) struct Notes {
     tombstones: Vec<Tombstone>,
     undone_until_us: Option<i64>,
-    pub(in crate::backup) damaged: Vec<BackupError>,
+    pub(crate) damaged: Vec<BackupError>,
 }
 
 impl Notes {
-    pub(in crate::backup) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
+    pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
         let mut names = store.names(&tombstone_folder(timeline), None).await?;
         names.retain(|name| is_tombstone_note(name));
         let reads = stream::iter(names)
@@ -122,7 +122,7 @@ impl Notes {
         Ok(notes)
     }
 
-    pub(in crate::backup) fn streams(&self) -> impl Iterator<Item = &StreamName> {
+    pub(crate) fn streams(&self) -> impl Iterator<Item = &StreamName> {
         self.tombstones.iter().map(|tombstone| &tombstone.stream)
     }
 }
@@ -134,7 +134,7 @@ fn is_tombstone_note(name: &str) -> bool {
 }
 
 /// The aggregates whose tombstones are in a timeline's backup, behind these positions of its shards.
-pub(crate) async fn erased_beyond(
+pub async fn erased_beyond(
     store: &Store,
     timeline: u64,
     ends: &[u64],
@@ -154,7 +154,7 @@ pub(super) fn is_visible(stream: &StreamName) -> bool {
 
 /// The aggregates that are erased in every state of one timeline: its own, and those of the other timelines.
 #[derive(Debug)]
-pub(crate) struct Erasures {
+pub struct Erasures {
     /// When each was erased.
     pub(super) times_us: BTreeMap<StreamName, i64>,
     /// For those that this timeline has not erased, a timeline that has.
@@ -162,12 +162,12 @@ pub(crate) struct Erasures {
     /// Other timelines' erasures up to this time were undone when this one, or an ancestor, was restored.
     pub(super) undone_until_us: Option<i64>,
     /// The notes that cannot be read.
-    pub(in crate::backup) damaged: Vec<BackupError>,
+    pub(crate) damaged: Vec<BackupError>,
 }
 
 impl Erasures {
     /// Covers the segments that were listed before this call.
-    pub(in crate::backup) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
+    pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
         let own = Notes::read(store, timeline).await?;
         let mut erasures = Self {
             times_us: BTreeMap::new(),
@@ -197,7 +197,7 @@ impl Erasures {
         self.damaged.extend(notes.damaged);
     }
 
-    pub(in crate::backup) fn require_intact(&mut self) -> Result<(), BackupError> {
+    pub(crate) fn require_intact(&mut self) -> Result<(), BackupError> {
         let way_out = "put it back. Without it, a state from before those erasures has their \
                        aggregates again; to accept that, delete it or use `restore --allow-loss`";
         match self.damaged.pop() {
@@ -206,7 +206,7 @@ impl Erasures {
         }
     }
 
-    pub(crate) fn contains(&self, stream: &StreamName) -> bool {
+    pub fn contains(&self, stream: &StreamName) -> bool {
         self.times_us.contains_key(stream)
     }
 }

@@ -11,23 +11,23 @@ use std::time::Duration;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
+use phalanx_base::util::blocking;
+use phalanx_base::util::failpoints::crash_point;
 use serde::{Deserialize, Serialize};
 
 use super::notes::{Purges, purge_note, write_notes};
 use super::versions;
-use crate::backup::error::BackupError;
-use crate::backup::objects::{self, Object, Segment, ShardFolder};
-use crate::util::blocking;
-use crate::util::failpoints::crash_point;
+use crate::error::BackupError;
+use crate::objects::{self, Object, Segment, ShardFolder};
 
 /// A scan stores how far it is after so many bytes.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 
 /// How far a shard's backup is purged, by positions of its purge records.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(in crate::backup) struct Marker {
+pub(crate) struct Marker {
     /// Neither an object nor an old version of one holds what the records up to here list.
-    pub(in crate::backup) through: u64,
+    pub(crate) through: u64,
     /// The same for the objects alone.
     scanned: u64,
     /// Where the newest scan ends. It is unfinished while this is beyond `scanned`.
@@ -42,7 +42,7 @@ impl Marker {
     }
 
     /// One that is missing or damaged says that nothing is purged.
-    pub(in crate::backup) async fn read(folder: &ShardFolder) -> Result<Self, BackupError> {
+    pub(crate) async fn read(folder: &ShardFolder) -> Result<Self, BackupError> {
         match objects::read::<Self>(&folder.store, &Self::name(folder)).await {
             Err(BackupError::Damaged { .. }) => Ok(Self::default()),
             read => Ok(read?.unwrap_or_default()),
@@ -51,10 +51,7 @@ impl Marker {
 
     /// Forgets a purge beyond the backup's `end`: those records are shipped again, perhaps from a replica that
     /// is not purged yet.
-    pub(in crate::backup) async fn reset_beyond(
-        folder: &ShardFolder,
-        end: u64,
-    ) -> Result<(), BackupError> {
+    pub(crate) async fn reset_beyond(folder: &ShardFolder, end: u64) -> Result<(), BackupError> {
         if Self::read(folder).await?.goal > end {
             Self::default().write(folder).await?;
         }
@@ -70,7 +67,7 @@ impl Marker {
 
 /// The purge of one shard's folder.
 #[derive(Debug)]
-pub(in crate::backup) struct Purger {
+pub(crate) struct Purger {
     folder: ShardFolder,
     marker: Marker,
     /// The position of the newest purge record.
@@ -81,7 +78,7 @@ pub(in crate::backup) struct Purger {
 
 impl Purger {
     /// `None` if the backup, which ends at position `stored`, has no purge record.
-    pub(in crate::backup) async fn open(
+    pub(crate) async fn open(
         folder: ShardFolder,
         stored: u64,
         bytes_per_second: u64,
@@ -99,13 +96,13 @@ impl Purger {
         }))
     }
 
-    pub(in crate::backup) fn needs_scan(&self) -> bool {
+    pub(crate) fn needs_scan(&self) -> bool {
         self.marker.scanned < self.newest
     }
 
     /// Finishes the scan that was begun, or else makes one up to the newest purge record. This node must not
     /// merge segments meanwhile.
-    pub(in crate::backup) async fn scan(&mut self) -> Result<(), BackupError> {
+    pub(crate) async fn scan(&mut self) -> Result<(), BackupError> {
         if self.marker.goal <= self.marker.scanned {
             (self.marker.goal, self.marker.cursor) = (self.newest, 0);
         }
@@ -146,7 +143,7 @@ impl Purger {
     }
 
     /// Declares what was scanned as purged, as far as its old versions are gone.
-    pub(in crate::backup) async fn confirm(&mut self) -> Result<(), BackupError> {
+    pub(crate) async fn confirm(&mut self) -> Result<(), BackupError> {
         let Marker {
             through, scanned, ..
         } = self.marker;
@@ -159,7 +156,7 @@ impl Purger {
             self.marker.through = confirmed;
             self.marker.write(&self.folder).await?;
             let shard = self.folder.shard;
-            tracing::info!(shard, position = confirmed, "the backup is purged");
+            phalanx_base::info!(shard, position = confirmed, "the backup is purged");
         }
         Ok(())
     }
@@ -224,9 +221,7 @@ async fn redact(purges: &Arc<Purges>, mut segment: Segment) -> Result<Option<Seg
 }
 
 /// Describes the first object that holds data which a finished scan should have removed, if there is one.
-pub(in crate::backup) async fn find_unpurged(
-    folder: &ShardFolder,
-) -> Result<Option<String>, BackupError> {
+pub(crate) async fn find_unpurged(folder: &ShardFolder) -> Result<Option<String>, BackupError> {
     let scanned = Marker::read(folder).await?.scanned;
     if scanned == 0 {
         return Ok(None);

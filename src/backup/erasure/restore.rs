@@ -20,34 +20,34 @@ use phalanx_actors::replay::fold;
 use serde::Serialize;
 
 use super::notes::{Erasures, Purges, is_visible};
-use crate::backup::error::BackupError;
-use crate::backup::manifest::Manifest;
-use crate::backup::objects::ShardFolder;
-use crate::backup::store::Store;
+use crate::error::BackupError;
+use crate::manifest::Manifest;
+use crate::objects::ShardFolder;
+use crate::store::Store;
 
 /// What a restore did about erased aggregates.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct ErasureReport {
+pub struct ErasureReport {
     /// Aggregates that are erased in the restored cluster.
-    pub(crate) erased: u64,
+    pub erased: u64,
     /// Those of them that were erased after the cut, or in another timeline.
-    pub(crate) erased_later: u64,
+    pub erased_later: u64,
     /// Those of the latter that have events in the cut, so the restored state lacks what they held.
-    pub(crate) withheld: Vec<Withheld>,
-    pub(crate) undone: u64,
-    pub(crate) released_claims: u64,
+    pub withheld: Vec<Withheld>,
+    pub undone: u64,
+    pub released_claims: u64,
     /// Commands and calls that were pending at the cut, and whose bodies are purged.
-    pub(crate) lost_effects: u64,
+    pub lost_effects: u64,
     /// The notes of tombstones that could not be read.
-    pub(crate) damaged_notes: Vec<String>,
+    pub damaged_notes: Vec<String>,
 }
 
 /// An aggregate that exists at the cut, and that a later erasure hides.
 #[derive(Debug, Serialize)]
-pub(crate) struct Withheld {
-    pub(crate) aggregate: String,
+pub struct Withheld {
+    pub aggregate: String,
     /// Where it was erased, unless that is the restored timeline.
-    pub(crate) other_timeline: Option<u64>,
+    pub other_timeline: Option<u64>,
 }
 
 /// An erased stream, as far as the cut has been read.
@@ -82,7 +82,7 @@ struct Held {
 
 /// Follows the erased aggregates through a cut, and makes the records that must follow it.
 #[derive(Debug)]
-pub(in crate::backup) struct ErasedAggregates {
+pub(crate) struct ErasedAggregates {
     streams: BTreeMap<StreamName, Erased>,
     other_timelines: HashMap<StreamName, u64>,
     undone: HashSet<StreamName>,
@@ -95,7 +95,7 @@ pub(in crate::backup) struct ErasedAggregates {
 }
 
 impl ErasedAggregates {
-    pub(in crate::backup) fn new(erasures: Erasures) -> Self {
+    pub(crate) fn new(erasures: Erasures) -> Self {
         let streams = erasures.times_us.into_iter();
         let streams = streams.map(|(stream, time_us)| (stream, Erased::at(time_us)));
         Self {
@@ -112,7 +112,7 @@ impl ErasedAggregates {
 
     /// Undoes the erasures that no purge record of the timeline lists. The cut must drop the tombstones of the
     /// streams that this returns.
-    pub(in crate::backup) async fn undo(
+    pub(crate) async fn undo(
         &mut self,
         store: &Store,
         manifest: &Manifest,
@@ -138,13 +138,13 @@ impl ErasedAggregates {
         Ok(self.undone.clone())
     }
 
-    /// See [`crate::timeline::undone_until_us`].
-    pub(in crate::backup) fn undone_until_us(&self) -> Option<i64> {
+    /// See [`phalanx_base::timeline::undone_until_us`].
+    pub(crate) fn undone_until_us(&self) -> Option<i64> {
         self.undone_until_us
     }
 
     /// Takes every record that is restored, in each shard's order.
-    pub(in crate::backup) fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
+    pub(crate) fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
         let stream = &record.stream;
         // A stub alone means erased: the purge may have overtaken its note, or this restore.
         if erasure::is_erased(record) && is_visible(stream) && !self.streams.contains_key(stream) {
@@ -229,10 +229,7 @@ impl ErasedAggregates {
     }
 
     /// The records to append, each to the shard of its stream. Their positions are yet to be set.
-    pub(in crate::backup) fn records(
-        &self,
-        now_us: i64,
-    ) -> impl Iterator<Item = Result<Record, CodecError>> {
+    pub(crate) fn records(&self, now_us: i64) -> impl Iterator<Item = Result<Record, CodecError>> {
         let releases = self.released();
         let releases = releases.map(move |(claim, held)| release(claim, held, now_us));
         let tombstones = self.without_tombstone();
@@ -240,13 +237,13 @@ impl ErasedAggregates {
     }
 
     /// The updates that discard the pending claims, which nothing would release.
-    pub(in crate::backup) fn discarded(&self) -> Vec<Update> {
+    pub(crate) fn discarded(&self) -> Vec<Update> {
         let pending = self.pending_claims.iter();
         let discarded = pending.filter(|id| self.loses_claims(&id.source));
         discarded.cloned().map(Update::Settle).collect()
     }
 
-    pub(in crate::backup) fn report(&self) -> ErasureReport {
+    pub(crate) fn report(&self) -> ErasureReport {
         let later = self.without_tombstone().map(|(stream, _)| stream);
         let withheld = (self.without_tombstone())
             .filter(|(stream, erased)| erased.sequence > 0 && is_visible(stream))

@@ -11,17 +11,17 @@ use phalanx_actors::format::effects::{
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
 use phalanx_actors::names::StreamName;
+use phalanx_base::settings::BackupSettings;
+use phalanx_base::timeline;
 
 use super::notes::purge_note;
 use super::{
     ErasedAggregates, Erasures, Marker, Purger, erased_beyond, find_unpurged, write_notes,
 };
-use crate::backup::manifest::Manifest;
-use crate::backup::objects::{self, Head, Object, ShardFolder, Stretch};
-use crate::backup::reader::{ReadAhead, ShardReader};
-use crate::backup::store::Store;
-use crate::settings::BackupSettings;
-use crate::timeline;
+use crate::manifest::Manifest;
+use crate::objects::{self, Head, Object, ShardFolder, Stretch};
+use crate::reader::{ReadAhead, ShardReader};
+use crate::store::Store;
 
 fn name(kind: &str, id: &str) -> StreamName {
     StreamName::new(kind, id).unwrap()
@@ -46,10 +46,8 @@ struct Shard {
 impl Shard {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = BackupSettings {
-            url: format!("file://{}", directory.path().display()),
-            ..BackupSettings::default()
-        };
+        let mut settings = BackupSettings::default();
+        settings.url = format!("file://{}", directory.path().display());
         let store = Store::open(&settings).unwrap();
         let manifest = objects::seal(&Manifest::new("c", 1, 0));
         store.replace(&Manifest::name(0), manifest).await.unwrap();

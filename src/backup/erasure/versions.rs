@@ -6,9 +6,9 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::backup::error::BackupError;
-use crate::backup::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
-use crate::backup::store::NULL_VERSION;
+use crate::error::BackupError;
+use crate::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
+use crate::store::NULL_VERSION;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Replaced {

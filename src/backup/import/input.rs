@@ -12,7 +12,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// Why the input cannot be split into events.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SyntaxError {
+pub enum SyntaxError {
     #[error("it is larger than {0} bytes, the most that members can replicate")]
     TooLarge(usize),
     #[error(
@@ -29,7 +29,7 @@ pub(crate) enum SyntaxError {
 
 /// Where an event begins.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Location {
+pub struct Location {
     line: usize,
     /// Its number within a batch, which may have just one line.
     in_batch: Option<u64>,

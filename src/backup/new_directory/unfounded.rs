@@ -6,11 +6,12 @@ use std::fs::{self, DirEntry};
 use std::io;
 use std::path::Path;
 
+use phalanx_base::util::files::is_ignored_entry;
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_cluster::membership::refusal::FoundingRefusal;
+use phalanx_journal::Journal;
+
 use super::{DirectoryError, FORMAT, LOCK, io_error};
-use crate::cluster::membership::cache::MembershipCache;
-use crate::cluster::membership::refusal::FoundingRefusal;
-use crate::journal::{self, Journal};
-use crate::util::files::is_ignored_entry;
 
 /// What a node writes before it has a log, without the endings of spares, drafts and SQLite's logs.
 const OWN_FILES: [&str; 13] = [
@@ -31,7 +32,7 @@ const OWN_FILES: [&str; 13] = [
 
 /// Leaves any other directory as it is.
 pub(super) fn clear(data_dir: &Path) -> Result<(), DirectoryError> {
-    if !journal::is_data_dir(data_dir) || MembershipCache::cached_in(data_dir).is_some() {
+    if !phalanx_journal::is_data_dir(data_dir) || MembershipCache::cached_in(data_dir).is_some() {
         return Ok(());
     }
     let entries = fs::read_dir(data_dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);

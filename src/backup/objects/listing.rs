@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Segment, ShardFolder};
-use crate::backup::error::BackupError;
+use crate::error::BackupError;
 
 const SEGMENT_SUFFIX: &str = ".segment";
 const PACK_SUFFIX: &str = ".pack";
@@ -12,11 +12,11 @@ const MAX_LEFTOVERS: usize = 4096;
 
 /// A listed segment or pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::backup) struct Object {
-    pub(in crate::backup) first: u64,
+pub(crate) struct Object {
+    pub(crate) first: u64,
     /// The last position of a pack. A segment's name does not tell it.
-    pub(in crate::backup) last: Option<u64>,
-    pub(in crate::backup) size: u64,
+    pub(crate) last: Option<u64>,
+    pub(crate) size: u64,
 }
 
 impl Object {
@@ -33,30 +33,30 @@ impl Object {
 
     /// Whether it has nothing for a reader that has reached `position`. A segment is read only from its
     /// beginning; one that begins earlier is left over from a deposed leader, or from a copy made again.
-    pub(in crate::backup) fn is_passed_at(&self, position: u64) -> bool {
+    pub(crate) fn is_passed_at(&self, position: u64) -> bool {
         self.last.unwrap_or(self.first) <= position
     }
 
     /// What its name says.
-    pub(in crate::backup) fn range(&self) -> (u64, Option<u64>) {
+    pub(crate) fn range(&self) -> (u64, Option<u64>) {
         (self.first, self.last)
     }
 }
 
 /// Only as it is written: `1.segment` is a copy made by hand, and cannot be fetched by its position.
-pub(in crate::backup) fn parse_position(digits: &str) -> Option<u64> {
+pub(crate) fn parse_position(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| digits.len() == 20)
 }
 
 /// The content of a shard's folder.
 #[derive(Debug, Default)]
-pub(in crate::backup) struct Listing {
+pub(crate) struct Listing {
     /// By first position, without those that a pack makes redundant.
-    pub(in crate::backup) objects: Vec<Object>,
+    pub(crate) objects: Vec<Object>,
     /// The first positions of some segments that a pack makes redundant, ascending.
-    pub(in crate::backup) leftovers: Vec<u64>,
+    pub(crate) leftovers: Vec<u64>,
     /// How many names the store had to list.
-    pub(in crate::backup) names: usize,
+    pub(crate) names: usize,
 }
 
 impl Listing {
@@ -97,11 +97,11 @@ impl Listing {
 
 impl ShardFolder {
     /// Zero-padded, so that names sort by position.
-    pub(in crate::backup) fn segment_name(&self, first: u64) -> String {
+    pub(crate) fn segment_name(&self, first: u64) -> String {
         format!("{}/{first:020}{SEGMENT_SUFFIX}", self.name())
     }
 
-    pub(in crate::backup) fn object_name(&self, object: Object) -> String {
+    pub(crate) fn object_name(&self, object: Object) -> String {
         let first = object.first;
         match object.last {
             Some(last) => format!("{}/{first:020}-{last:020}{PACK_SUFFIX}", self.name()),
@@ -111,7 +111,7 @@ impl ShardFolder {
 
     /// The objects that begin at position `from` or later. A listing is no snapshot: during a merge it may
     /// have neither the pack nor its segments. The next one has the pack, which was written first.
-    pub(in crate::backup) async fn list(&self, from: u64) -> Result<Listing, BackupError> {
+    pub(crate) async fn list(&self, from: u64) -> Result<Listing, BackupError> {
         let mut listing = Listing::default();
         let after = (from > 1).then(|| self.segment_name(from - 1));
         let visit = |name: &str, size: u64| {
@@ -129,7 +129,7 @@ impl ShardFolder {
 
     /// The objects that begin at position `until` or earlier, by their [`Object::range`]. Unlike
     /// [`Self::list`], it has those that a pack makes redundant.
-    pub(in crate::backup) async fn list_all(&self, until: u64) -> Result<Vec<Object>, BackupError> {
+    pub(crate) async fn list_all(&self, until: u64) -> Result<Vec<Object>, BackupError> {
         let mut objects = Vec::new();
         let visit = |name: &str, size: u64| {
             objects.extend(Object::parse(name, size).filter(|object| object.first <= until));
@@ -140,17 +140,14 @@ impl ShardFolder {
     }
 
     /// Removes what interrupted writes have left of the objects that begin at position `until` or earlier.
-    pub(in crate::backup) async fn remove_partial_writes(
-        &self,
-        until: u64,
-    ) -> Result<(), BackupError> {
+    pub(crate) async fn remove_partial_writes(&self, until: u64) -> Result<(), BackupError> {
         let is_meant = move |name: &str| Object::parse(name, 0).is_some_and(|it| it.first <= until);
         let folder = self.name();
         self.store.remove_partial_writes(&folder, is_meant).await
     }
 
     /// The object that holds position 1, if there is one.
-    pub(in crate::backup) async fn oldest(&self) -> Result<Option<Segment>, BackupError> {
+    pub(crate) async fn oldest(&self) -> Result<Option<Segment>, BackupError> {
         let mut object = Object {
             first: 1,
             last: None,
@@ -168,10 +165,7 @@ impl ShardFolder {
     }
 
     /// The last object, if there is one. It is found sooner if it begins at position `hint` or later.
-    pub(in crate::backup) async fn newest(
-        &self,
-        hint: u64,
-    ) -> Result<Option<Segment>, BackupError> {
+    pub(crate) async fn newest(&self, hint: u64) -> Result<Option<Segment>, BackupError> {
         let mut newest = self.list(hint).await?.objects.pop();
         if newest.is_none() && hint > 1 {
             newest = self.list(0).await?.objects.pop();

@@ -6,11 +6,11 @@
 use bytes::{Buf as _, Bytes};
 use phalanx_actors::format::codec::HEADER_LEN;
 use phalanx_actors::format::record::Record;
+use phalanx_base::util::blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Object, ShardFolder};
-use crate::backup::error::BackupError;
-use crate::util::blocking;
+use crate::error::BackupError;
 
 const SEGMENT_MAGIC: &[u8] = b"PHXSEG1\n";
 const PURGED_MAGIC: &[u8] = b"PHXSEG2\n";
@@ -23,45 +23,42 @@ const MISPLACED: &str = "its positions do not match its name";
 
 /// The decoded content of a segment or pack: consecutive records of one shard; never none.
 #[derive(Debug)]
-pub(in crate::backup) struct Segment {
+pub(crate) struct Segment {
     /// The object's name in the store.
-    pub(in crate::backup) name: String,
-    pub(in crate::backup) records: Vec<Record>,
+    pub(crate) name: String,
+    pub(crate) records: Vec<Record>,
     /// What the next segment has as `previous`.
-    pub(in crate::backup) checksum: u64,
+    pub(crate) checksum: u64,
     /// The checksum of the segment before it; 0 for the first.
-    pub(in crate::backup) previous: u64,
+    pub(crate) previous: u64,
 }
 
 /// A range of a shard's positions, and the checksums that join it to its neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::backup) struct Span {
-    pub(in crate::backup) first: u64,
-    pub(in crate::backup) last: u64,
-    pub(in crate::backup) previous: u64,
-    pub(in crate::backup) checksum: u64,
+pub(crate) struct Span {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    pub(crate) previous: u64,
+    pub(crate) checksum: u64,
 }
 
 /// The content of a segment or pack with its records as stored, which is all that a merge needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::backup) struct Stretch {
-    pub(in crate::backup) span: Span,
-    pub(in crate::backup) records: Bytes,
+pub(crate) struct Stretch {
+    pub(crate) span: Span,
+    pub(crate) records: Bytes,
 }
 
 impl ShardFolder {
     /// The stored form of a segment, and its checksum.
-    pub(in crate::backup) fn seal(&self, previous: u64, records: &[Record]) -> (Vec<u8>, u64) {
+    pub(crate) fn seal(&self, previous: u64, records: &[Record]) -> (Vec<u8>, u64) {
         let records = records.iter().map(|record| &record.bytes);
         self.encode(SEGMENT_MAGIC, &[previous], records)
     }
 
     /// Stores a stretch as a pack, unless that exists, and reads it back. After this, and only then, the
     /// objects that it replaces may go.
-    pub(in crate::backup) async fn write_pack(
-        &self,
-        stretch: &Stretch,
-    ) -> Result<Object, BackupError> {
+    pub(crate) async fn write_pack(&self, stretch: &Stretch) -> Result<Object, BackupError> {
         let Stretch { span, records } = stretch;
         let links = [span.previous, span.checksum];
         let (bytes, _) = self.encode(PACK_MAGIC, &links, std::iter::once(records));
@@ -79,7 +76,7 @@ impl ShardFolder {
     }
 
     /// Overwrites an object with its redacted content.
-    pub(in crate::backup) async fn replace(
+    pub(crate) async fn replace(
         &self,
         object: Object,
         content: Segment,
@@ -103,7 +100,7 @@ impl ShardFolder {
     }
 
     /// Reads and checks an object, and decodes its records.
-    pub(in crate::backup) async fn read(&self, object: Object) -> Result<Segment, BackupError> {
+    pub(crate) async fn read(&self, object: Object) -> Result<Segment, BackupError> {
         let Stretch { span, records } = self.stretch(object).await?;
         Ok(Segment {
             name: self.object_name(object),
@@ -114,7 +111,7 @@ impl ShardFolder {
     }
 
     /// Reads and checks an object.
-    pub(in crate::backup) async fn stretch(&self, object: Object) -> Result<Stretch, BackupError> {
+    pub(crate) async fn stretch(&self, object: Object) -> Result<Stretch, BackupError> {
         let name = self.object_name(object);
         let Some(bytes) = self.store.get(&name).await? else {
             let object = self.store.locate(&name);
@@ -125,7 +122,7 @@ impl ShardFolder {
     }
 
     /// The error for an object whose `previous` is not the checksum of the one before it.
-    pub(in crate::backup) fn out_of_chain(&self, object: Object) -> BackupError {
+    pub(crate) fn out_of_chain(&self, object: Object) -> BackupError {
         self.damaged(object, "it does not continue the segment before it")
     }
 

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use phalanx_base::util::aligned_interval::AlignedInterval;
 
 use super::leaders::{CALL_TIMEOUT, CONCURRENT_CALLS, Question};
 use super::slot::Slot;
 use super::worker::Worker;
-use crate::backup::status::Lag;
-use crate::util::aligned_interval::AlignedInterval;
+use crate::status::Lag;
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Other leaders are asked every `interval_s`, but at least this often.

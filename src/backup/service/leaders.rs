@@ -7,12 +7,12 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_cluster::routing::Router;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::backup::status::ShardStatus;
-use crate::cluster::routing::Router;
+use crate::status::ShardStatus;
 
 pub(super) const SERVICE: &str = "backup";
 /// Leaders that are asked at once.

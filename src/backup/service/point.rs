@@ -9,18 +9,18 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::Failure;
+use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
 use super::leaders::{CONCURRENT_CALLS, Leaders, Question};
 use super::worker::Worker;
-use crate::backup::error::BackupError;
-use crate::backup::objects::{self, Point};
-use crate::backup::status::ShardStatus;
-use crate::util::Backoff;
+use crate::error::BackupError;
+use crate::objects::{self, Point};
+use crate::status::ShardStatus;
 
 /// Why there is no point.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PointError {
+pub enum PointError {
     #[error("this node has no backup.url")]
     Off,
     #[error("there is a point `{0}` already, and points never move")]

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
+use phalanx_base::util::Backoff;
 use tokio::sync::Mutex;
 
 use super::slot::Slot;
 use super::worker::{Worker, count_error};
-use crate::backup::erasure::{Marker, Purger};
-use crate::backup::error::BackupError;
-use crate::backup::history;
-use crate::util::Backoff;
+use crate::erasure::{Marker, Purger};
+use crate::error::BackupError;
+use crate::history;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 /// Between two looks at the store, however often the status is asked for.
@@ -21,12 +21,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 /// How far the backup of a shard is purged.
 #[derive(Debug)]
-pub(crate) struct Purged {
+pub struct Purged {
     /// This timeline's folder holds nothing that the purge records up to this position list. `u64::MAX`
     /// without a backup.
-    pub(crate) through: u64,
+    pub through: u64,
     /// The other timelines in the store. No node of this cluster purges them.
-    pub(crate) other_timelines: Vec<u64>,
+    pub other_timelines: Vec<u64>,
 }
 
 /// Works for one term, until the future is dropped. It holds `merging` while no segment may be merged.
@@ -62,7 +62,7 @@ pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
             Some(Err(error)) => {
                 // The shipper reports a store that is away.
                 if slot.progress().error.is_none() {
-                    tracing::warn!(shard = slot.shard, %error, "failed to purge the backup; retrying");
+                    phalanx_base::warn!(shard = slot.shard, %error, "failed to purge the backup; retrying");
                     count_error();
                 }
                 tokio::time::sleep(backoff.next_jittered()).await;

@@ -7,12 +7,12 @@ use jiff::Timestamp;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, JournalError};
+use phalanx_base::timeline;
+use phalanx_cluster::routing::Router;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::backup::status::{Lag, ShardStatus};
-use crate::cluster::routing::Router;
-use crate::timeline;
+use crate::status::{Lag, ShardStatus};
 
 /// How long one question waits for a check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_base::timeline;
+use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
 use super::slot::Slot;
 use super::worker::Worker;
-use crate::backup::error::BackupError;
-use crate::timeline;
-use crate::util::Backoff;
+use crate::error::BackupError;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// Of an error other than an outage of the store, which is retried until the deadline.
@@ -36,7 +36,7 @@ pub(super) async fn complete(worker: &Worker, slots: &[Slot], deadline: Instant)
         let events: u64 = short.iter().map(|shard| shard.events).sum();
         let is_exact = short.iter().all(|shard| shard.is_exact);
         let more = if is_exact { "" } else { " or more" };
-        tracing::error!(
+        phalanx_base::error!(
             shards = short.len(),
             %reason,
             "the backup lacks {events} events{more}; keep the data directory until a running node has copied them"

@@ -4,8 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::backup::store::Store;
-use crate::util::{blocking, files};
+use phalanx_base::util::{blocking, files};
+
+use crate::store::Store;
 
 /// In the data directory; holds the URL.
 const FILE: &str = "backup-url";
@@ -37,7 +38,7 @@ impl UsedDirectory {
         let (file, url) = (self.file.clone(), store.url().to_owned());
         let written = blocking::run(move || files::replace_synced(&file, url.as_bytes()));
         if let Err(error) = written.await {
-            tracing::warn!(%error, "failed to write {}", self.file.display());
+            phalanx_base::warn!(%error, "failed to write {}", self.file.display());
         }
     }
 }

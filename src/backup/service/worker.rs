@@ -11,6 +11,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use phalanx_actors::format::erasure::original_checksum;
 use phalanx_actors::names::ShardId;
+use phalanx_base::timeline::{self, Timeline};
+use phalanx_base::util::Backoff;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -18,14 +20,12 @@ use super::leaders::{Leaders, hash};
 use super::purging;
 use super::slot::Slot;
 use super::used_directory::UsedDirectory;
-use crate::backup::error::BackupError;
-use crate::backup::manifest::Manifest;
-use crate::backup::objects::ShardFolder;
-use crate::backup::shipper::Shipper;
-use crate::backup::store::Store;
-use crate::backup::upkeep::Upkeep;
-use crate::timeline::{self, Timeline};
-use crate::util::Backoff;
+use crate::error::BackupError;
+use crate::manifest::Manifest;
+use crate::objects::ShardFolder;
+use crate::shipper::Shipper;
+use crate::store::Store;
+use crate::upkeep::Upkeep;
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -94,7 +94,7 @@ impl Worker {
             match round {
                 Ok(resumed) => {
                     if backoff.failures() > 0 {
-                        tracing::info!(shard, "the backup works again");
+                        phalanx_base::info!(shard, "the backup works again");
                     }
                     backoff.reset();
                     shipper = Some(resumed);
@@ -106,7 +106,7 @@ impl Worker {
                 Err(error) => {
                     let error = self.explain(shard, &error);
                     if backoff.failures().is_multiple_of(60) {
-                        tracing::warn!(shard, %error, "the backup fails; retrying");
+                        phalanx_base::warn!(shard, %error, "the backup fails; retrying");
                     }
                     count_error();
                     slot.update(|progress| progress.error = Some(error));
@@ -157,7 +157,7 @@ impl Worker {
         let is_lost = before > Some(position);
         if is_lost {
             count_error();
-            tracing::warn!(
+            phalanx_base::warn!(
                 shard = slot.shard,
                 "the store has lost the backup from position {} on; copying it again",
                 position + 1
@@ -187,7 +187,7 @@ impl Worker {
             self.store.url(),
             limit.as_secs()
         );
-        tracing::warn!(shard = slot.shard, %error, "the backup stalls");
+        phalanx_base::warn!(shard = slot.shard, %error, "the backup stalls");
         count_error();
         slot.update(|progress| progress.error = Some(error));
         step.await
@@ -280,8 +280,10 @@ impl Worker {
         let shard = slot.shard;
         let finding = checked.err().map(|error| self.explain(shard, &error));
         match (&finding, slot.progress().finding) {
-            (Some(error), None) => tracing::error!(shard, %error, "the backup failed its check"),
-            (None, Some(_)) => tracing::info!(shard, "the backup passes its check again"),
+            (Some(error), None) => {
+                phalanx_base::error!(shard, %error, "the backup failed its check")
+            }
+            (None, Some(_)) => phalanx_base::info!(shard, "the backup passes its check again"),
             _ => {}
         }
         if finding.is_some() {
@@ -313,7 +315,7 @@ impl Worker {
         }
         for result in [compacted.map(drop), upkeep.scrub().await] {
             if let Err(error) = &result {
-                tracing::warn!(shard = slot.shard, %error, "failed to compact or reread the backup");
+                phalanx_base::warn!(shard = slot.shard, %error, "failed to compact or reread the backup");
             }
             if is_loss(&result) {
                 // Not at once, so that a finding which the check does not confirm cannot make a busy loop.

@@ -12,10 +12,10 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
 };
+use phalanx_base::settings::BackupSettings;
+use phalanx_net::http_client::{self, HttpClientError};
 
 use super::refusal::Refusal;
-use crate::net::http_client::{self, HttpClientError};
-use crate::settings::BackupSettings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For a request up to its response's head, and then for each part of the body, because many downloads may share

@@ -11,7 +11,7 @@ use object_store::aws::AwsCredential;
 
 /// Never shows the file's contents.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CredentialsError {
+pub enum CredentialsError {
     #[error(
         "S3 needs backup.credentials_file or backup.web_identity_token_file; no other source of keys is used"
     )]

@@ -6,8 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::backup::error::BackupError;
-use crate::util::mounts;
+use phalanx_base::util::mounts;
+
+use crate::error::BackupError;
 
 #[derive(Debug)]
 pub(super) struct Directory {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use object_store::client::{HttpError, HttpErrorKind};
 use parking_lot::Mutex;
+use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
 use super::refusal::{Refusal, cause};
-use crate::util::Backoff;
 
 /// How long one read is retried.
 const MAX_OUTAGE: Duration = Duration::from_secs(15 * 60);

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredentialProvider, Checksum};
+use phalanx_base::settings::BackupSettings;
 
 use super::client::Client;
 use super::credentials::CredentialsFile;
 use super::web_identity::WebIdentity;
-use crate::backup::error::BackupError;
-use crate::settings::BackupSettings;
+use crate::error::BackupError;
 
 /// Few and short, so that an outage is reported within seconds.
 const MAX_RETRIES: usize = 4;

@@ -15,13 +15,13 @@ use jiff::Timestamp;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use phalanx_base::settings::BackupSettings;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::client::Client;
 use super::credentials::CredentialsError;
 use super::refusal::Refusal;
-use crate::settings::BackupSettings;
 
 #[derive(Debug)]
 pub(super) struct WebIdentity {
@@ -187,10 +187,8 @@ mod tests {
     /// Compares text only; nothing is sent.
     #[test]
     fn the_endpoint_is_amazons_only_if_the_bucket_is() {
-        let mut settings = BackupSettings {
-            region: "eu-west-1".to_owned(),
-            ..BackupSettings::default()
-        };
+        let mut settings = BackupSettings::default();
+        settings.region = "eu-west-1".to_owned();
         assert_eq!(endpoint(&settings), "https://sts.eu-west-1.amazonaws.com");
         settings.endpoint = " http://127.0.0.1:1 ".to_owned();
         assert_eq!(endpoint(&settings), "http://127.0.0.1:1");

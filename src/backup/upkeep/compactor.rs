@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::inventory::{CONCURRENT_REQUESTS, Inventory};
 use super::is_loss;
-use crate::backup::error::BackupError;
-use crate::backup::objects::{Object, ShardFolder, Stretch};
+use crate::error::BackupError;
+use crate::objects::{Object, ShardFolder, Stretch};
 
 /// A pack ends with the segment that reaches this count or size.
 const PACK_SEGMENTS: usize = 256;
@@ -102,7 +102,7 @@ impl Compactor {
         while let Some(is_deleted) = deletes.try_next().await? {
             if !is_deleted {
                 if self.refused.replace(Instant::now()).is_none() {
-                    tracing::info!(
+                    phalanx_base::info!(
                         shard,
                         "the backup's store refuses deletes, so merged segments stay beside their packs"
                     );

@@ -10,8 +10,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
 use super::is_loss;
-use crate::backup::error::BackupError;
-use crate::backup::objects::{Object, ShardFolder, Span, Stretch};
+use crate::error::BackupError;
+use crate::objects::{Object, ShardFolder, Span, Stretch};
 
 /// The newest objects are read as soon as they are listed, up to this count and size.
 const RECENT_OBJECTS: usize = 512;

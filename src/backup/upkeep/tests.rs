@@ -5,14 +5,14 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use phalanx_actors::format::record::{Draft, Record, RecordHead};
+use phalanx_base::settings::BackupSettings;
 
 use super::Upkeep;
-use crate::backup::error::BackupError;
-use crate::backup::manifest::{FORMAT, Manifest};
-use crate::backup::objects::{self, Object, ShardFolder, Span, Stretch};
-use crate::backup::reader::{ReadAhead, ShardReader};
-use crate::backup::store::Store;
-use crate::settings::BackupSettings;
+use crate::error::BackupError;
+use crate::manifest::{FORMAT, Manifest};
+use crate::objects::{self, Object, ShardFolder, Span, Stretch};
+use crate::reader::{ReadAhead, ShardReader};
+use crate::store::Store;
 
 struct Shard {
     directory: tempfile::TempDir,
@@ -25,10 +25,8 @@ impl Shard {
     /// With this many segments of one record each.
     fn new(segments: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let settings = BackupSettings {
-            url: format!("file://{}", directory.path().display()),
-            ..BackupSettings::default()
-        };
+        let mut settings = BackupSettings::default();
+        settings.url = format!("file://{}", directory.path().display());
         let folder = ShardFolder {
             store: Store::open(&settings).unwrap(),
             timeline: 0,

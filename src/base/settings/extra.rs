@@ -37,7 +37,7 @@ pub struct ExtraSettings {
     /// `[modules]`: JavaScript modules.
     pub modules: ModuleSettings,
     #[cfg(test)]
-    pub(crate) actors: tests::Section,
+    pub actors: tests::Section,
     #[cfg(test)]
     pub(crate) test_section: tests::Section,
 }

@@ -11,8 +11,8 @@ mod sinks;
 mod tls;
 mod tracing;
 
-pub(crate) use self::auth::is_protected_url;
-pub(crate) use self::cluster::{LoopbackMember, is_host_port};
+pub use self::auth::is_protected_url;
+pub use self::cluster::{LoopbackMember, is_host_port};
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -333,7 +333,7 @@ fn elections(settings: &Settings, found: &mut Vec<Violation>) {
 }
 
 /// What replication reads from the log at once beside one whole entry, and headers.
-pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 2 << 20;
+pub const MESSAGE_OVERHEAD_BYTES: usize = 2 << 20;
 
 /// A log entry and a request's body must fit into a message between members, or they could be
 /// accepted and never be replicated or forwarded.

@@ -11,7 +11,7 @@ use super::sections::cluster::Peer;
 use super::{CallSettings, ExtraSettings, InboxSettings, Settings, SinkSettings, extra, tree};
 
 /// What the name of a variable starts with when it overrides a key.
-pub(crate) const VARIABLE_PREFIX: &str = "PHALANX__";
+pub const VARIABLE_PREFIX: &str = "PHALANX__";
 
 /// The key whose value may hold a password: no message and no report shows it as it is.
 pub(crate) const SECRET: &str = "projections.store";

@@ -10,7 +10,7 @@ use super::schema::{Schema, collect_values, variable_of};
 use super::*;
 
 fn shipped() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("config/node.toml")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/node.toml")
 }
 
 /// The keys of `extra/tests.rs` exist in unit tests only.

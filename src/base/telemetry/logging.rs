@@ -79,7 +79,7 @@ pub fn init(settings: &LogSettings) -> Result<(), LoggingError> {
 }
 
 /// Changes the level of the log that [`init`] started.
-pub(crate) fn set_level(level: &str) -> Result<(), LoggingError> {
+pub fn set_level(level: &str) -> Result<(), LoggingError> {
     let filter = filter(level)?;
     if let Some(handle) = FILTER.get() {
         // It fails only without a subscriber, and the global one is never dropped.

@@ -46,7 +46,7 @@ fn build() -> Result<PrometheusHandle, String> {
 }
 
 /// Describes the process metrics and names the build. `protocol` is the newest version that it speaks.
-pub(crate) fn describe_process(protocol: u32) {
+pub fn describe_process(protocol: u32) {
     metrics_process::Collector::default().describe();
     describe_gauge!(BUILD_INFO, "Always 1; the labels name the build");
     let version = env!("CARGO_PKG_VERSION");
@@ -54,7 +54,7 @@ pub(crate) fn describe_process(protocol: u32) {
 }
 
 /// Reads the `process_*` metrics from the operating system.
-pub(crate) fn measure_process() {
+pub fn measure_process() {
     metrics_process::Collector::default().collect();
 }
 

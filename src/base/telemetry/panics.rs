@@ -28,8 +28,8 @@ fn tell(info: &PanicHookInfo<'_>, throttle: &LogThrottle) {
     // Made only where RUST_BACKTRACE asks for it.
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        tracing::error!(reason, place, thread, %backtrace, "panicked");
+        crate::error!(reason, place, thread, %backtrace, "panicked");
     } else {
-        tracing::error!(reason, place, thread, "panicked");
+        crate::error!(reason, place, thread, "panicked");
     }
 }

@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use metrics::{Counter, counter, describe_counter};
-pub(crate) use opentelemetry::trace::SpanKind;
+pub use opentelemetry::trace::SpanKind;
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanContext, SpanId, Status, TraceContextExt as _, TraceFlags, TraceId,
     TraceState, Tracer as _, TracerProvider as _,
@@ -35,7 +35,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The ids and flags of a span, written as a W3C `traceparent`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TraceContext {
+pub struct TraceContext {
     trace: TraceId,
     span: SpanId,
     flags: TraceFlags,
@@ -43,7 +43,7 @@ pub(crate) struct TraceContext {
 
 impl TraceContext {
     /// Reads a `traceparent` of version 00, to which the HTTP layer normalises those of clients.
-    pub(crate) fn parse(traceparent: &str) -> Option<Self> {
+    pub fn parse(traceparent: &str) -> Option<Self> {
         let (trace, rest) = traceparent.strip_prefix("00-")?.split_once('-')?;
         let (span, flags) = rest.split_once('-')?;
         let context = Self {
@@ -64,7 +64,7 @@ impl fmt::Display for TraceContext {
 
 /// Starts the spans of one node. Clones share the queue and the exporter.
 #[derive(Debug, Clone)]
-pub(crate) struct Tracer {
+pub struct Tracer {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
     started: Counter,
@@ -72,7 +72,7 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// Starts the thread that hands batches of spans to `exporter`.
-    pub(crate) fn new(
+    pub fn new(
         settings: &Settings,
         export: &Export,
         exporter: impl SpanExporter + 'static,
@@ -98,7 +98,7 @@ impl Tracer {
     }
 
     /// Starts a span, or without a parent a trace. `None` if the trace is not sampled.
-    pub(crate) fn start(
+    pub fn start(
         &self,
         kind: SpanKind,
         parent: Option<TraceContext>,
@@ -122,11 +122,11 @@ impl Tracer {
     }
 
     /// Exports the spans that have ended. Later ones are not recorded.
-    pub(crate) async fn shutdown(&self) {
+    pub async fn shutdown(&self) {
         let provider = self.provider.clone();
         let flush = move || provider.shutdown_with_timeout(FLUSH_TIMEOUT);
         if !matches!(tokio::task::spawn_blocking(flush).await, Ok(Ok(()))) {
-            tracing::warn!("failed to export the last spans before shutdown");
+            crate::warn!("failed to export the last spans before shutdown");
         }
     }
 }
@@ -134,11 +134,11 @@ impl Tracer {
 /// A sampled span, which ends when it is dropped. Boxed, because the futures of requests hold an
 /// `Option` of it even while tracing is off.
 #[derive(Debug)]
-pub(crate) struct Span(Box<opentelemetry_sdk::trace::Span>);
+pub struct Span(Box<opentelemetry_sdk::trace::Span>);
 
 impl Span {
     /// What makes this span the parent of another.
-    pub(crate) fn context(&self) -> TraceContext {
+    pub fn context(&self) -> TraceContext {
         let context = self.0.span_context();
         TraceContext {
             trace: context.trace_id(),
@@ -148,12 +148,12 @@ impl Span {
     }
 
     /// Sets an attribute. As in logs, the value is never a body or a header's value.
-    pub(crate) fn set(&mut self, key: &'static str, value: impl Into<Value>) {
+    pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         self.0.set_attribute(KeyValue::new(key, value));
     }
 
     /// Marks the span as failed. `error_type` is one of a few names, not a message.
-    pub(crate) fn fail(&mut self, error_type: impl Into<Value>) {
+    pub fn fail(&mut self, error_type: impl Into<Value>) {
         self.set("error.type", error_type);
         self.0.set_status(Status::error(""));
     }

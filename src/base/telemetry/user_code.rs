@@ -20,7 +20,7 @@ const MAX_POLL_TIME: Duration = Duration::from_millis(500);
 
 /// What went wrong in an application's code.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Failure {
+pub enum Failure {
     Panic,
     Error,
     Timeout,
@@ -42,13 +42,13 @@ impl Failure {
 
 /// Watches one task, or the routes under one prefix.
 #[derive(Debug)]
-pub(crate) struct Monitor {
+pub struct Monitor {
     name: &'static str,
     log: LogThrottle,
 }
 
 impl Monitor {
-    pub(crate) fn new(name: &'static str) -> Self {
+    pub fn new(name: &'static str) -> Self {
         describe_counter!(
             FAILURES,
             "Failures of the application's own routes and tasks"
@@ -61,7 +61,7 @@ impl Monitor {
     }
 
     /// The output of `future`; `None` if it panicked. `place` names it in the log.
-    pub(crate) fn run<F: Future + Unpin>(
+    pub fn run<F: Future + Unpin>(
         &self,
         place: &'static str,
         mut future: F,
@@ -84,12 +84,12 @@ impl Monitor {
     }
 
     /// Counts a failure, and logs it once a minute for each place and reason.
-    pub(crate) fn report(&self, failure: Failure, place: &str, detail: &dyn Display) {
+    pub fn report(&self, failure: Failure, place: &str, detail: &dyn Display) {
         let reason = failure.label();
         counter!(FAILURES, "name" => self.name, "reason" => reason).increment(1);
         if self.log.is_news(&format!("{reason} {place}")) {
             let detail = detail.to_string();
-            tracing::warn!(place, reason, detail, "the application's code failed");
+            crate::warn!(place, reason, detail, "the application's code failed");
         }
     }
 }

@@ -29,15 +29,15 @@ const FIXED: [(&str, &str); 7] = [
 
 /// What the variables say beside the settings.
 #[derive(Debug)]
-pub(crate) struct OtelVariables {
+pub struct OtelVariables {
     /// `None` if no traces are exported.
-    pub(crate) export: Option<Export>,
-    pub(crate) warnings: Vec<String>,
+    pub export: Option<Export>,
+    pub warnings: Vec<String>,
 }
 
 /// How traces are exported. The endpoint is left to the SDK.
 #[derive(Debug)]
-pub(crate) struct Export {
+pub struct Export {
     pub(crate) sampler: Sampler,
     pub(crate) service_name: Option<String>,
     pub(crate) resource_attributes: Vec<(String, String)>,
@@ -45,15 +45,15 @@ pub(crate) struct Export {
     pub(crate) max_queue_size: usize,
     pub(crate) max_batch_size: usize,
     pub(crate) schedule_delay: Duration,
-    pub(crate) timeout: Duration,
-    pub(crate) headers: HeaderMap,
+    pub timeout: Duration,
+    pub headers: HeaderMap,
     /// The file that a variable names in place of `tracing.ca_file`.
-    pub(crate) ca_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
 }
 
 impl OtelVariables {
     /// Reads the environment of this process.
-    pub(crate) fn read(settings: &TracingSettings) -> Self {
+    pub fn read(settings: &TracingSettings) -> Self {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into()))
         });

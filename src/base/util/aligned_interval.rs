@@ -13,18 +13,18 @@ use tokio::time::Instant;
 
 /// What periods should be multiples of: the time between two heartbeats, and between two pings, with the default
 /// settings.
-pub(crate) const GRANULARITY: Duration = Duration::from_millis(200);
+pub const GRANULARITY: Duration = Duration::from_millis(200);
 
 /// A periodic timer whose ticks coincide with those of the node's other background tasks.
 #[derive(Debug, Clone)]
-pub(crate) struct AlignedInterval {
+pub struct AlignedInterval {
     period: Duration,
     due: Instant,
 }
 
 impl AlignedInterval {
     /// The first round is due at once, the others at multiples of `period` from now, which is not zero.
-    pub(crate) fn every(period: Duration) -> Self {
+    pub fn every(period: Duration) -> Self {
         Self {
             period,
             due: Instant::now(),
@@ -32,7 +32,7 @@ impl AlignedInterval {
     }
 
     /// Waits for the next round. Safe to cancel.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         tokio::time::sleep_until(self.due).await;
         let earliest = self.due.elapsed() + self.period / 2;
         let periods = earliest.as_nanos().div_ceil(self.period.as_nanos());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Pauses that start at `min` and double up to `max`. It reads no clock and never sleeps.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     min: Duration,
     max: Duration,
     failures: u32,
@@ -12,7 +12,7 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// No pause is longer than `max`, even if `min` is.
-    pub(crate) const fn new(min: Duration, max: Duration) -> Self {
+    pub const fn new(min: Duration, max: Duration) -> Self {
         Self {
             min,
             max,
@@ -21,7 +21,7 @@ impl Backoff {
     }
 
     /// Counts a failure and returns the pause before the next attempt.
-    pub(crate) fn next(&mut self) -> Duration {
+    pub fn next(&mut self) -> Duration {
         let pause = self.peek();
         self.failures = self.failures.saturating_add(1);
         pause
@@ -29,18 +29,18 @@ impl Backoff {
 
     /// Like [`Self::next`], scaled by a random factor from 0.5 to 1, so that callers that failed
     /// together do not retry together.
-    pub(crate) fn next_jittered(&mut self) -> Duration {
+    pub fn next_jittered(&mut self) -> Duration {
         self.next().mul_f64(rand::random_range(0.5..1.0))
     }
 
     /// The pause that [`Self::next`] would return.
-    pub(crate) fn peek(&self) -> Duration {
+    pub fn peek(&self) -> Duration {
         self.after(self.failures.saturating_add(1))
     }
 
     /// The pause after so many failures in a row, for callers that keep the count themselves. It is
     /// zero after none.
-    pub(crate) fn after(&self, failures: u32) -> Duration {
+    pub fn after(&self, failures: u32) -> Duration {
         failures.checked_sub(1).map_or(Duration::ZERO, |doublings| {
             let factor = 2_u32.saturating_pow(doublings);
             self.min.saturating_mul(factor).min(self.max)
@@ -48,12 +48,12 @@ impl Backoff {
     }
 
     /// Failures since the last reset.
-    pub(crate) fn failures(&self) -> u32 {
+    pub fn failures(&self) -> u32 {
         self.failures
     }
 
     /// Starts again at the shortest pause.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.failures = 0;
     }
 }

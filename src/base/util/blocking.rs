@@ -1,7 +1,7 @@
 //! Runs blocking work for a task without losing its panic.
 
 /// Runs `work` on a blocking thread. A panic continues in the caller, whose supervisor then sees it.
-pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {

@@ -17,14 +17,14 @@ pub(crate) fn memory_limit() -> Option<u64> {
 }
 
 /// The size of a buffer that has no setting: `bytes`, or less in proportion to a low limit.
-pub(crate) fn scaled(bytes: usize) -> usize {
+pub fn scaled(bytes: usize) -> usize {
     let limit = memory_limit().unwrap_or(AMPLE_BYTES).min(AMPLE_BYTES);
     (bytes as f64 * limit as f64 / AMPLE_BYTES as f64) as usize
 }
 
 /// Under a low limit, turns transparent huge pages off for the process. The allocator asks for them, and then
 /// each 2 MiB in which it has touched a byte counts in full: some 100 MiB more in a small node.
-pub(crate) fn avoid_huge_pages() -> io::Result<()> {
+pub fn avoid_huge_pages() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if memory_limit().is_some_and(|limit| limit < AMPLE_BYTES) {
         rustix::thread::disable_transparent_huge_pages(true)?;

@@ -20,7 +20,7 @@ const MAX_ARGUMENT: Duration = Duration::from_hours(36_500 * 24);
 /// (`PT90S`, `P1D`). A day has 24 hours. `None` for other text, months, years, a negative duration or an overflow.
 ///
 /// Only `0` needs no unit: a client that sends `delay=5000` may mean milliseconds.
-pub(crate) fn parse(text: &str) -> Option<Duration> {
+pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -33,7 +33,7 @@ pub(crate) fn parse(text: &str) -> Option<Duration> {
 }
 
 /// [`parse`] as the `value_parser` of a command-line option, where a bare number is seconds.
-pub(crate) fn parse_argument(text: &str) -> Result<Duration, &'static str> {
+pub fn parse_argument(text: &str) -> Result<Duration, &'static str> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
     parse(text)
         .or_else(seconds)

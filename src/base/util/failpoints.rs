@@ -11,14 +11,26 @@
 
 use std::ffi::OsStr;
 
+#[cfg(feature = "failpoints")]
+pub use fail::fail_point;
+
+pub use crate::crash_point;
+#[cfg(not(feature = "failpoints"))]
+pub use crate::no_fail_point as fail_point;
+
 /// Marks a step at which the process can be made to die.
+#[macro_export]
 macro_rules! crash_point {
     ($name:literal) => {
-        fail::fail_point!($name, |_| $crate::util::failpoints::die())
+        $crate::util::failpoints::fail_point!($name, |_| $crate::util::failpoints::die())
     };
 }
 
-pub(crate) use crash_point;
+/// Stands in for the macro of the crate `fail`, on which only a build with failpoints depends.
+#[macro_export]
+macro_rules! no_fail_point {
+    ($($arguments:tt)+) => {};
+}
 
 /// Names the crash points that are to fire in this process.
 const VARIABLE: &str = "FAILPOINTS";
@@ -26,7 +38,7 @@ const VARIABLE: &str = "FAILPOINTS";
 /// The crash points are armed while this lives.
 #[derive(Debug)]
 #[must_use]
-pub(crate) struct Armed {
+pub struct Armed {
     #[cfg(feature = "failpoints")]
     _scenario: fail::FailScenario<'static>,
 }
@@ -38,13 +50,13 @@ pub(crate) struct Armed {
      `--features phalanx/failpoints`, or unset the variable (`phalanx --version` says which build \
      it is)"
 )]
-pub(crate) struct NotCompiledIn;
+pub struct NotCompiledIn;
 
 /// Reads the variable.
 ///
 /// # Errors
 /// When it is set and this build has no crash points: whoever set it would wait for them in vain.
-pub(crate) fn arm() -> Result<Armed, NotCompiledIn> {
+pub fn arm() -> Result<Armed, NotCompiledIn> {
     may_fire(
         std::env::var_os(VARIABLE).as_deref(),
         cfg!(feature = "failpoints"),
@@ -64,10 +76,10 @@ fn may_fire(set: Option<&OsStr>, compiled_in: bool) -> Result<(), NotCompiledIn>
 
 /// Ends the process at once: no destructor runs and nothing is flushed.
 #[cfg(feature = "failpoints")]
-pub(crate) fn die() -> ! {
+pub fn die() -> ! {
     use rustix::process::{Signal, getpid, kill_process};
     if let Err(error) = kill_process(getpid(), Signal::KILL) {
-        tracing::error!(%error, "failed to kill this process");
+        crate::error!(%error, "failed to kill this process");
     }
     std::process::abort()
 }

@@ -15,20 +15,20 @@ const SETTLE_TIME: Duration = Duration::from_millis(250);
 
 /// The files, and a hash of what they held when a change was last reported.
 #[derive(Debug, Clone)]
-pub(crate) struct FileWatch {
+pub struct FileWatch {
     files: Vec<PathBuf>,
     reported: u64,
 }
 
 impl FileWatch {
     /// Starts from the present contents. Call it before the first load, so that no change is missed.
-    pub(crate) fn new(files: Vec<PathBuf>) -> Self {
+    pub fn new(files: Vec<PathBuf>) -> Self {
         let reported = hash(&files);
         Self { files, reported }
     }
 
     /// Returns when a file has other contents, or has become unreadable or readable.
-    pub(crate) async fn changed(&mut self) {
+    pub async fn changed(&mut self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let seen = self.look().await;

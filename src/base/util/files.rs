@@ -13,7 +13,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 /// Gives a file new contents, all or nothing, and puts that on disk.
-pub(crate) fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("new");
     let mut file = File::create(&draft)?;
     file.write_all(bytes)?;
@@ -24,18 +24,18 @@ pub(crate) fn replace_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Whether an entry leaves a directory as good as empty. A data directory may be a mount point, or the home of the
 /// node's user with its `.pgpass`; a node keeps no data in hidden files.
-pub(crate) fn is_ignored_entry(name: &OsStr) -> bool {
+pub fn is_ignored_entry(name: &OsStr) -> bool {
     name == "lost+found" || name.as_encoded_bytes().starts_with(b".")
 }
 
 /// The free space of the file system that holds a path.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 /// Deletes a file; one that does not exist is no error.
-pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
+pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -47,13 +47,13 @@ fn backup_of(path: &Path) -> PathBuf {
 }
 
 /// [`replace_synced`] for a file with a spare. Nobody waits for that one to be on disk: a start mends it.
-pub(crate) fn replace_with_backup(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_with_backup(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_synced(path, bytes)?;
     fs::write(backup_of(path), bytes)
 }
 
 /// The bytes of a file; those of its spare if only these can be read and `open` takes them. Changes nothing.
-pub(crate) fn read_or_backup<T, E>(
+pub fn read_or_backup<T, E>(
     path: &Path,
     open: impl Fn(&[u8]) -> Result<T, E>,
 ) -> io::Result<Vec<u8>> {
@@ -72,7 +72,7 @@ pub(crate) fn read_or_backup<T, E>(
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`], with what `open` says of the file, when neither is whole.
-pub(crate) fn open_and_restore<T, E: Display>(
+pub fn open_and_restore<T, E: Display>(
     path: &Path,
     open: impl Fn(&[u8]) -> Result<T, E>,
 ) -> io::Result<Option<T>> {
@@ -89,17 +89,17 @@ pub(crate) fn open_and_restore<T, E: Display>(
 }
 
 /// Sees to it that a file and its spare hold these bytes. A disk without space for that is no reason not to start.
-pub(crate) fn restore(path: &Path, bytes: &[u8]) {
+pub fn restore(path: &Path, bytes: &[u8]) {
     for file in [path, &backup_of(path)] {
         match fs::read(file) {
             Ok(found) if found == bytes => continue,
             Ok(_) => {
-                tracing::warn!(file = %file.display(), "the file is damaged or stale; rewriting it")
+                crate::warn!(file = %file.display(), "the file is damaged or stale; rewriting it")
             }
             Err(_) => {}
         }
         if let Err(error) = replace_synced(file, bytes) {
-            tracing::warn!(file = %file.display(), %error, "failed to rewrite the file");
+            crate::warn!(file = %file.display(), %error, "failed to rewrite the file");
         }
     }
 }

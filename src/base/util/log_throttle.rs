@@ -12,11 +12,11 @@ const MAX_ENTRIES: usize = 64;
 
 /// What was logged lately.
 #[derive(Debug, Default)]
-pub(crate) struct LogThrottle(Mutex<HashMap<String, Instant>>);
+pub struct LogThrottle(Mutex<HashMap<String, Instant>>);
 
 impl LogThrottle {
     /// Whether this is worth a line.
-    pub(crate) fn is_news(&self, text: &str) -> bool {
+    pub fn is_news(&self, text: &str) -> bool {
         let mut told = self.0.lock();
         told.retain(|_, at| at.elapsed() < THROTTLE_INTERVAL);
         if told.contains_key(text) || told.len() >= MAX_ENTRIES {

@@ -9,7 +9,7 @@ use std::path::{self, Path, PathBuf};
 const MAX_LINKS: u32 = 16;
 
 /// The mount point above `path` that is listed and not mounted. The path need not exist.
-pub(crate) fn unmounted_above(path: &Path) -> Option<PathBuf> {
+pub fn unmounted_above(path: &Path) -> Option<PathBuf> {
     let listed = mount_points(&fs::read("/etc/fstab").ok()?);
     let mounted = mount_points(&fs::read("/proc/self/mounts").ok()?);
     let path = resolve(&path::absolute(path).ok()?, MAX_LINKS);

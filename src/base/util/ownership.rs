@@ -12,7 +12,7 @@ use super::files::is_ignored_entry;
 
 /// The user to whom a data directory belongs.
 #[derive(Debug)]
-pub(crate) struct Owner {
+pub struct Owner {
     user: u32,
     group: u32,
     data_dir: PathBuf,
@@ -23,7 +23,7 @@ pub(crate) struct Owner {
 impl Owner {
     /// The owner of the directory, or of the nearest one above it that exists; if that is root, the owner of its
     /// format file. `None` unless this process is root and the owner is not.
-    pub(crate) fn of(data_dir: &Path) -> Option<Self> {
+    pub fn of(data_dir: &Path) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
@@ -42,7 +42,7 @@ impl Owner {
     }
 
     /// Changes the owner of all that belongs to root, but for what a node ignores.
-    pub(crate) fn hand_over(&self) -> io::Result<()> {
+    pub fn hand_over(&self) -> io::Result<()> {
         if !self.data_dir.exists() {
             return Ok(());
         }

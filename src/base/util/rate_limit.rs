@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Nanoseconds since the first call.
-pub(crate) fn now_ns() -> u64 {
+pub fn now_ns() -> u64 {
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
     let start = START.get_or_init(Instant::now);
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
@@ -13,23 +13,18 @@ pub(crate) fn now_ns() -> u64 {
 /// A token bucket that holds one second's worth, as one number: the moment at which it would be
 /// full again (the "generic cell rate algorithm").
 #[derive(Debug, Default)]
-pub(crate) struct Bucket(AtomicU64);
+pub struct Bucket(AtomicU64);
 
 const SECOND_NS: u64 = 1_000_000_000;
 
 impl Bucket {
     /// Takes a token, or says how long until there is one. `rate` is at least 1.
-    pub(crate) fn take(&self, rate: u32, now_ns: u64) -> Result<(), Duration> {
+    pub fn take(&self, rate: u32, now_ns: u64) -> Result<(), Duration> {
         self.take_leaving(rate, 0, now_ns)
     }
 
     /// The same if `reserve` tokens stay behind. A full bucket gives one whatever the reserve.
-    pub(crate) fn take_leaving(
-        &self,
-        rate: u32,
-        reserve: u64,
-        now_ns: u64,
-    ) -> Result<(), Duration> {
+    pub fn take_leaving(&self, rate: u32, reserve: u64, now_ns: u64) -> Result<(), Duration> {
         let token = token_ns(rate);
         let reserved = reserve.saturating_mul(token).min(SECOND_NS - token);
         let mut wait = 0;
@@ -44,7 +39,7 @@ impl Bucket {
     }
 
     /// Takes tokens whether they are there or not. The bucket gives none until the debt is refilled.
-    pub(crate) fn overdraw(&self, rate: u32, tokens: u64, now_ns: u64) {
+    pub fn overdraw(&self, rate: u32, tokens: u64, now_ns: u64) {
         let taken = tokens.saturating_mul(token_ns(rate));
         let later = |full_at: u64| Some(full_at.max(now_ns).saturating_add(taken));
         let _always_ok = self
@@ -53,7 +48,7 @@ impl Bucket {
     }
 
     /// Returns a token that was taken at this rate.
-    pub(crate) fn give_back(&self, rate: u32) {
+    pub fn give_back(&self, rate: u32) {
         let earlier = |full_at: u64| Some(full_at.saturating_sub(token_ns(rate)));
         let _always_ok = self
             .0

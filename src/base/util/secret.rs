@@ -15,7 +15,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why a file holds no usable secret.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SecretError {
+pub enum SecretError {
     #[error("failed to read {}: {source}", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{} is empty", .0.display())]
@@ -26,10 +26,10 @@ pub(crate) enum SecretError {
 
 /// What a file should have held: the rest of the sentence "FILE must hold ...". It never quotes the file.
 #[derive(Debug)]
-pub(crate) struct Expected(pub(crate) String);
+pub struct Expected(pub String);
 
 /// A file, and the last usable secret that it held.
-pub(crate) struct SecretFile<T = String> {
+pub struct SecretFile<T = String> {
     file: PathBuf,
     parse: fn(&str) -> Result<T, Expected>,
     state: Mutex<State<T>>,
@@ -49,17 +49,16 @@ impl<T> fmt::Debug for SecretFile<T> {
     }
 }
 
-#[cfg(any(test, feature = "kafka", feature = "nats"))]
 impl SecretFile {
     /// Reads a password or a token.
-    pub(crate) fn text(file: &Path) -> Result<Self, SecretError> {
+    pub fn text(file: &Path) -> Result<Self, SecretError> {
         Self::parsed(file, |text| Ok(text.to_owned()))
     }
 }
 
 impl<T> SecretFile<T> {
     /// Reads a file. `parse` gets its text without a byte order mark or surrounding white space.
-    pub(crate) fn parsed(
+    pub fn parsed(
         file: &Path,
         parse: fn(&str) -> Result<T, Expected>,
     ) -> Result<Self, SecretError> {
@@ -79,12 +78,12 @@ impl<T> SecretFile<T> {
 
     /// The secret. It is the same `Arc` until the text changes, so `Arc::ptr_eq` tells when to log in again.
     /// A file that has become unusable leaves the previous secret in use.
-    pub(crate) fn current(&self) -> Arc<T> {
+    pub fn current(&self) -> Arc<T> {
         let mut state = self.state.lock();
         if state.read_at.elapsed() >= RELOAD_INTERVAL {
             let reloaded = self.reload(&mut state);
             if let (Err(error), false) = (&reloaded, state.is_failing) {
-                tracing::warn!(%error, "keeping the previous secret");
+                crate::warn!(%error, "keeping the previous secret");
             }
             state.is_failing = reloaded.is_err();
             state.read_at = Instant::now();
@@ -97,7 +96,7 @@ impl<T> SecretFile<T> {
         if text != state.text {
             let secret = (self.parse)(&text).map_err(|expected| malformed(&self.file, expected))?;
             (state.text, state.secret) = (text, Arc::new(secret));
-            tracing::info!(file = %self.file.display(), "reloaded a secret");
+            crate::info!(file = %self.file.display(), "reloaded a secret");
         }
         Ok(())
     }

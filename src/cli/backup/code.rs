@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use phalanx_journal::Journal;
+use phalanx_modules::offline::{OfflineModules, OfflineTypes, Stored};
+use phalanx_modules::{LoadError, check_name};
+
 use crate::cli::modules::bundle::source_of;
 use crate::cli::output;
-use crate::journal::Journal;
-use crate::modules::offline::{OfflineModules, OfflineTypes, Stored};
-use crate::modules::{LoadError, check_name};
 use crate::node::NodeBuilder;
 
 /// The modules of a stopped node.

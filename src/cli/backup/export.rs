@@ -13,21 +13,21 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::{erasure, modules};
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::runtime::shapes::Shapes;
+use phalanx_backup::{BackupError, Cut, LeftOut, Store};
+use phalanx_base::settings::PublicUrl;
+use phalanx_base::util::Backoff;
+use phalanx_http::{ExportError, Exporter, Omitted, OmittedCounter};
+use phalanx_journal::{Journal, LogPayload, OpenError};
+use phalanx_modules::LoadError;
+use phalanx_modules::offline::Stored;
 
 use super::code;
 use super::offline::{self, Stopped, TargetArguments};
-use crate::backup::{BackupError, Cut, LeftOut, Store};
 use crate::cli::client::{self, AskError, NodeUrl, Page};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::cli::{output, refusal, settings};
-use crate::http::{ExportError, Exporter, Omitted, OmittedCounter};
-use crate::journal::{Journal, LogPayload, OpenError};
-use crate::modules::LoadError;
-use crate::modules::offline::Stored;
 use crate::node::NodeBuilder;
 use crate::node::shapes::{self, ShapeFailure};
-use crate::settings::PublicUrl;
-use crate::util::Backoff;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Attempts at one page while the node says that a retry may succeed.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use phalanx_backup::{Imported, Progress};
 
 use super::offline;
-use crate::backup::{self, Imported, Progress};
 use crate::cli::output;
 use crate::node::NodeBuilder;
 
@@ -62,7 +62,7 @@ impl Arguments {
             }
             None => line.show(&format!("{events} events")),
         };
-        let imported = offline::run(backup::import(
+        let imported = offline::run(phalanx_backup::import(
             input,
             &settings,
             types.get(),

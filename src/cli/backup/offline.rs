@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use phalanx_backup::{LeftOut, Progress, Store, Target};
+use phalanx_base::settings::Settings;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::backup::{LeftOut, Progress, Store, Target};
 use crate::cli::progress::{self, ProgressLine, WithoutTerminal};
 use crate::cli::{output, settings};
-use crate::settings::Settings;
 
 /// Exit code for a result that is usable, but lacks events within its target.
 pub(super) const EXIT_INCOMPLETE: u8 = 3;

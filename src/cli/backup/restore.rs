@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use phalanx_backup::{ErasureReport, RestoreOptions, Restored};
+use phalanx_base::settings::Settings;
+use phalanx_base::settings::values::store_address::StoreAddress;
 
 use super::offline::{self, TargetArguments};
-use crate::backup::{self, ErasureReport, RestoreOptions, Restored};
 use crate::cli::{self, output, table};
-use crate::settings::Settings;
-use crate::settings::values::store_address::StoreAddress;
 
 /// How many aggregates a warning names. `--json` has all.
 const NAMED_AGGREGATES: usize = 10;
@@ -60,7 +60,9 @@ impl Arguments {
         };
         let mut line = offline::progress_line();
         let mut show = |progress| offline::show(&mut line, progress);
-        let restored = offline::run(backup::restore(&store, &settings, &options, &mut show));
+        let restored = offline::run(phalanx_backup::restore(
+            &store, &settings, &options, &mut show,
+        ));
         line.erase();
         let restored =
             restored.map_err(|e| output::failed(&format_args!("nothing was restored: {e}")))?;

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use phalanx_backup::Verified;
 
 use super::offline;
-use crate::backup::{self, Verified};
 use crate::cli::output::{self, printable};
 
 #[derive(Debug, Args)]
@@ -48,7 +48,12 @@ impl Arguments {
         let mut line = offline::progress_line();
         let mut show = |progress| offline::show(&mut line, progress);
         let interval = Duration::from_secs(settings.backup.interval_s);
-        let found = offline::run(backup::verify(&store, self.timeline, interval, &mut show));
+        let found = offline::run(phalanx_backup::verify(
+            &store,
+            self.timeline,
+            interval,
+            &mut show,
+        ));
         line.erase();
         let found = found.map_err(|error| output::failed(&error))?;
         let written = offline::print(&found, self.json, |all| all.iter().map(describe).collect());

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-
-use crate::util::duration;
+use phalanx_base::util::duration;
 
 /// Measure a node (or any server with the same URLs) under load.
 ///

@@ -7,12 +7,12 @@
 //! excluding metadata, and no order grows beyond one line.
 
 use phalanx_actors::format::codec;
+use phalanx_domain::order::OrderEvent;
 
 use super::choice::Pairs;
 use super::plan::WeightedCommand;
 use super::run::BenchError;
 use super::template::{Shape, Template};
-use crate::domain::order::OrderEvent;
 
 /// The stored length of an order's events when nothing else is said.
 pub(crate) const EVENT_BYTES: usize = 100;

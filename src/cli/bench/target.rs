@@ -5,12 +5,12 @@ use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
+use phalanx_net::http_client;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::run::BenchError;
 use crate::cli::client;
-use crate::net::http_client;
 
 /// A server's address, resolved once.
 #[derive(Clone)]

@@ -7,8 +7,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use http::HeaderValue;
 use parking_lot::Mutex;
-
-use crate::net::http_client::HttpClientError;
+use phalanx_net::http_client::HttpClientError;
 
 /// Holds the token itself. It is no option, because other users can see command lines.
 const TOKEN_VARIABLE: &str = "PHALANX_TOKEN";

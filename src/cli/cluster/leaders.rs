@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use phalanx_net::NodeId;
+use phalanx_net::status::{Drained, Moved, Undrained};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::super::{output, refusal};
 use crate::cli::client::{AskError, delete, post};
-use crate::net::NodeId;
-use crate::net::status::{Drained, Moved, Undrained};
 
 /// A drain waits for copies that lag a little.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -168,8 +168,9 @@ fn drained_words(drained: &Drained, url: &str) -> (String, bool) {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_net::status::UndrainedShard;
+
     use super::*;
-    use crate::net::status::UndrainedShard;
 
     #[test]
     fn a_drain_is_done_when_the_node_leads_nothing() {

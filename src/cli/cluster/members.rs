@@ -10,18 +10,18 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use phalanx_base::util::duration;
+use phalanx_cluster::membership::advice::ClusterStatus;
+use phalanx_net::NodeId;
+use phalanx_net::status::{
+    ClusterView, MemberChange, MemberRole, MemberState, MemberView, MembershipStatus,
+};
 use serde_json::json;
 
 use super::super::{output, refusal, settings};
 use super::{REQUEST_TIMEOUT, role};
 use crate::cli::client::{AskError, delete, get, post};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
-use crate::cluster::membership::advice::ClusterStatus;
-use crate::net::NodeId;
-use crate::net::status::{
-    ClusterView, MemberChange, MemberRole, MemberState, MemberView, MembershipStatus,
-};
-use crate::util::duration;
 
 /// How often the cluster is asked how far it is.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use phalanx_base::settings::{LoadedSettings, SettingsError};
 use serde_json::{Value, json};
 
 use super::REQUEST_TIMEOUT;
 use super::local::{LocalCluster, LocalError, say};
 use crate::cli::client::{AskError, get, post};
 use crate::cli::output;
-use crate::settings::{LoadedSettings, SettingsError};
 
 /// How long a command may take after a leader has died.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use phalanx_actors::format::erasure::REFUSED_CODE;
 use phalanx_actors::names::StreamName;
+use phalanx_base::util::duration;
 use serde::Deserialize;
 
 use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, obstacles};
 use crate::cli::entity::{self, aggregate_path, encoded};
 use crate::cli::output::printable;
-use crate::util::duration;
 
 /// For the erasure's effects: a purge that starts before a cascade has arrived does not cover it.
 const EFFECTS_WAIT: &str = "5s";

@@ -7,9 +7,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use phalanx_modules::{InvalidName, check_name};
+
 use super::tool::ToolError;
 use super::{esbuild, imports};
-use crate::modules::{InvalidName, check_name};
 
 const TYPESCRIPT_EXTENSIONS: [&str; 4] = ["ts", "mts", "cts", "tsx"];
 

@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, ValueHint};
+use phalanx_base::settings::{LoadedSettings, Settings, SettingsError, VARIABLE_PREFIX};
+use phalanx_base::telemetry;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::client_types::{ClientTypes, ClientTypesError};
@@ -24,8 +26,6 @@ use super::bundle::{self, BundleError};
 use crate::cli::client::ClientOptions;
 use crate::cli::output;
 use crate::node::{NodeBuilder, NodeError};
-use crate::settings::{LoadedSettings, Settings, SettingsError, VARIABLE_PREFIX};
-use crate::{journal, telemetry};
 
 /// Settings that the environment may change. Others could lead to a real database or backup store.
 const OVERRIDABLE: [&str; 5] = [
@@ -141,7 +141,7 @@ impl Arguments {
         data::prepare(self.reset)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
-            .on_thread_start(journal::mark_runtime_thread)
+            .on_thread_start(phalanx_journal::mark_runtime_thread)
             .build()?;
         let outcome = runtime.block_on(until_stopped(node, settings, reloader));
         runtime.shutdown_background();

@@ -24,8 +24,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::schedule_id;
 use phalanx_actors::names::ShardId;
-
-use crate::journal::queue_key;
+use phalanx_journal::queue_key;
 
 /// Entries after which a destination gets only its reserve.
 const CAPACITY: usize = 50_000;

@@ -8,10 +8,10 @@
 //! Invariants: every attempt of a call has the same key; the first stored outcome is the one that the source is
 //! told; no attempt starts after `give_up_after_s`, unless an operator has retried the call since.
 
-pub(crate) mod outcomes;
+pub mod outcomes;
 mod provider;
 mod runner;
-pub(crate) mod status;
+pub mod status;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,6 +26,8 @@ use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{CallSetupError, TypeRegistry};
+use phalanx_base::settings::CallSettings;
+use phalanx_base::util::Backoff;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -33,8 +35,6 @@ use self::outcomes::Outcomes;
 use self::provider::{Claim, Lane, Provider, Slot};
 use self::status::CallStatus;
 use super::delivery::Undeliverable;
-use crate::settings::CallSettings;
-use crate::util::Backoff;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
@@ -42,7 +42,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration
 type Attempted = Result<Option<Outcome>, Undeliverable>;
 
 /// Refuses a section that would be ignored, as after a typing error.
-pub(crate) fn check_settings(
+pub fn check_settings(
     types: &TypeRegistry,
     settings: &BTreeMap<String, CallSettings>,
 ) -> Result<(), CallSetupError> {

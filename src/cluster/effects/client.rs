@@ -8,13 +8,13 @@ use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_journal::EffectCounts;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Step;
 use super::schedule::listing::Search;
-use crate::cluster::routing::Router;
-use crate::journal::EffectCounts;
+use crate::routing::Router;
 
 pub(super) const SERVICE: &str = "effects";
 
@@ -45,7 +45,7 @@ pub(super) enum Call {
 
 /// Which effects to list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Listing {
+pub enum Listing {
     Pending,
     Parked,
     /// Those of one aggregate, pending or parked.
@@ -63,14 +63,14 @@ pub(super) struct Page {
 
 /// What an operator does with a parked effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Resolution {
+pub enum Resolution {
     Retry,
     Discard,
 }
 
 /// The result of a [`Resolution`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Resolved {
+pub enum Resolved {
     Done,
     NotFound,
     NotParked,
@@ -78,29 +78,29 @@ pub(crate) enum Resolved {
 
 /// A place in a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Cursor {
-    pub(crate) shard: ShardId,
-    pub(crate) key: Vec<u8>,
+pub struct Cursor {
+    pub shard: ShardId,
+    pub key: Vec<u8>,
 }
 
 /// A page of a listing.
 #[derive(Debug, Default)]
-pub(crate) struct Listed {
-    pub(crate) effects: Vec<PendingEffect>,
-    pub(crate) next: Option<Cursor>,
+pub struct Listed {
+    pub effects: Vec<PendingEffect>,
+    pub next: Option<Cursor>,
 }
 
 /// The way to the effects of all shards.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct EffectsClient<'a> {
-    pub(crate) router: &'a Router,
+pub struct EffectsClient<'a> {
+    pub router: &'a Router,
     /// The time for one operation.
-    pub(crate) within: Duration,
+    pub within: Duration,
 }
 
 impl EffectsClient<'_> {
     /// At most `limit` effects, shard by shard.
-    pub(crate) async fn list(
+    pub async fn list(
         &self,
         listing: &Listing,
         mut cursor: Cursor,
@@ -129,7 +129,7 @@ impl EffectsClient<'_> {
     }
 
     /// The sums over all shards; `paused` if any shard is.
-    pub(crate) async fn counts(&self) -> Result<EffectCounts, Failure> {
+    pub async fn counts(&self) -> Result<EffectCounts, Failure> {
         let pages: Vec<Page> = self
             .call_all(&Call::List(Listing::Parked, Vec::new(), 0))
             .await?;
@@ -143,18 +143,14 @@ impl EffectsClient<'_> {
         Ok(total)
     }
 
-    pub(crate) async fn resolve(
-        &self,
-        id: EffectId,
-        resolution: Resolution,
-    ) -> Result<Resolved, Failure> {
+    pub async fn resolve(&self, id: EffectId, resolution: Resolution) -> Result<Resolved, Failure> {
         self.router.check_id(&id.source)?;
         let shard = id.source.shard(self.router.shards());
         (self.call(shard, &Call::Resolve(id, resolution), self.within)).await
     }
 
     /// Retries or discards every parked effect, and returns their number. After a failure, some may have been.
-    pub(crate) async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
+    pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
         self.router.require_format_3().await?;
         let call = Call::ResolveAll(resolution);
         let shards = 0..self.router.shards();
@@ -165,14 +161,14 @@ impl EffectsClient<'_> {
 
     /// Gives a parked effect the rejection `given-up` unless it has an outcome, and tells its source. After a
     /// failure it may have its outcome and still be parked.
-    pub(crate) async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
+    pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
         self.router.require_format_3().await?;
         let shard = id.source.shard(self.router.shards());
         self.call(shard, &Call::Reject(id), self.within).await
     }
 
     /// Pauses or resumes every shard. After a failure, some may have changed.
-    pub(crate) async fn set_paused(&self, paused: bool) -> Result<(), Failure> {
+    pub async fn set_paused(&self, paused: bool) -> Result<(), Failure> {
         self.call_all::<()>(&Call::Pause(paused)).await.map(drop)
     }
 
@@ -193,10 +189,10 @@ impl EffectsClient<'_> {
     }
 }
 
-pub(crate) fn internal(error: impl ToString) -> Failure {
+pub fn internal(error: impl ToString) -> Failure {
     Failure::new(FailureKind::Internal, error.to_string())
 }
 
-pub(crate) fn unreadable(error: impl ToString) -> Failure {
+pub fn unreadable(error: impl ToString) -> Failure {
     Failure::new(FailureKind::NotReady, error.to_string())
 }

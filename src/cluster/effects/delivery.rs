@@ -14,15 +14,15 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext};
+use phalanx_base::util::Backoff;
 
 use super::calls::Calls;
 use super::calls::outcomes::Outcomes;
 use super::guard;
 use super::metrics::EffectMetrics;
-use crate::cluster::protocol::RequestError;
-use crate::cluster::routing::Router;
-use crate::telemetry::trace::{Span, SpanKind, TraceContext};
-use crate::util::Backoff;
+use crate::protocol::RequestError;
+use crate::routing::Router;
 
 /// The time for one attempt.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -309,7 +309,7 @@ impl Deliverer {
         let replied = self.send(&id.source, &reply).await;
         if let Some(refusal) = replied.map_err(Undeliverable::Reply)?.refusal {
             let rejection = refusal.code();
-            tracing::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
+            phalanx_base::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
         }
         Ok(())
     }
@@ -339,7 +339,7 @@ impl Deliverer {
         {
             self.metrics.erasures_refused.increment(1);
         }
-        if let Some(due_us) = crate::journal::queued_at_us(effect) {
+        if let Some(due_us) = phalanx_journal::queued_at_us(effect) {
             let late_us = self.clock.now().as_microsecond().saturating_sub(due_us);
             self.metrics.lateness.record(late_us.max(0) as f64 / 1e6);
         }
@@ -381,7 +381,7 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
             return Err(failure);
         }
         let kind = failure.kind();
-        tracing::debug!(%target, ?kind, "failed to deliver an effect; trying again");
+        phalanx_base::debug!(%target, ?kind, "failed to deliver an effect; trying again");
         tokio::time::sleep(backoff.next()).await;
     }
 }

@@ -14,6 +14,7 @@ use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_journal::{EffectCounts, EffectRange, Journal, queued_at_us};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -23,7 +24,6 @@ use super::loops::Loops;
 use super::metrics::ShardGauges;
 use super::parked;
 use super::service::Effects;
-use crate::journal::{EffectCounts, EffectRange, Journal, queued_at_us};
 
 /// How far ahead timers are looked for. It also bounds how late a change of the clock is noticed.
 const TIMER_HORIZON: Duration = Duration::from_secs(1);
@@ -297,7 +297,7 @@ impl<'a> Dispatcher<'a> {
             if let Err(reason) = result {
                 if !matches!(reason, Undeliverable::Behind) {
                     let reason = reason.summary();
-                    tracing::warn!(effect = %entry.id, %reason, "an effect is parked");
+                    phalanx_base::warn!(effect = %entry.id, %reason, "an effect is parked");
                 }
                 backlog.advance(&entry);
             }
@@ -348,7 +348,7 @@ async fn settle(leadership: Leadership, batch: Vec<Finished>) -> Vec<Finished> {
         });
     }
     while let Err(failure) = (leadership.update_effects(updates.clone(), outcomes.clone())).await {
-        tracing::debug!(%failure, "failed to settle effects; trying again");
+        phalanx_base::debug!(%failure, "failed to settle effects; trying again");
         tokio::time::sleep(SETTLE_RETRY_PAUSE).await;
     }
     batch

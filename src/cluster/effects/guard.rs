@@ -5,8 +5,8 @@ use std::time::Duration;
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
 use phalanx_actors::request::{Answer, Precondition};
 
-use crate::cluster::protocol::RequestError;
-use crate::cluster::routing::Router;
+use crate::protocol::RequestError;
+use crate::routing::Router;
 
 /// The command to send to the effect's target, with its precondition. Each read may take `within`.
 pub(super) async fn apply(

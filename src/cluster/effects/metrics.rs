@@ -3,8 +3,7 @@
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 use phalanx_actors::names::ShardId;
-
-use crate::journal::EffectCounts;
+use phalanx_journal::EffectCounts;
 
 const PENDING: &str = "phalanx_effects_pending";
 const PARKED: &str = "phalanx_effects_parked";

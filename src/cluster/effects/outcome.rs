@@ -14,12 +14,12 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _, JournalError};
 use phalanx_actors::request::{Accepted, Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_base::timeline::record_at;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::client::{Call, EffectsClient, internal, unreadable};
 use super::service::Effects;
-use crate::timeline::record_at;
 
 /// Records that one waiting request follows at the same time.
 const CONCURRENT_STEPS: usize = 16;
@@ -112,7 +112,7 @@ impl Sent {
 
 /// How far the effects of a command have come.
 #[derive(Debug)]
-pub(crate) enum Settlement {
+pub enum Settlement {
     /// One is parked, or the time is up.
     Unsettled,
     /// All have their outcomes. There is no sum if some leader could not tell its part.
@@ -121,16 +121,16 @@ pub(crate) enum Settlement {
 
 /// What a command's effects, and theirs, have led to.
 #[derive(Debug)]
-pub(crate) struct SagaOutcome {
+pub struct SagaOutcome {
     /// That of the addressed aggregate after the last of `events`.
-    pub(crate) sequence_number: u64,
+    pub sequence_number: u64,
     /// The types of the events that they have stored in the addressed aggregate, by their record's last
     /// sequence number.
-    pub(crate) events: BTreeMap<u64, Vec<String>>,
+    pub events: BTreeMap<u64, Vec<String>>,
     /// Each code once, the earlier steps first.
-    pub(crate) rejections: Vec<String>,
+    pub rejections: Vec<String>,
     /// The last position of each shard in which a step has stored events.
-    pub(crate) positions: BTreeMap<ShardId, u64>,
+    pub positions: BTreeMap<ShardId, u64>,
 }
 
 /// A walk through the steps of one saga.
@@ -229,7 +229,7 @@ impl<'a> Walk<'a> {
 
 /// Waits until the commands that a command sent, and all that those sent, have their outcomes. Timers are not
 /// waited for.
-pub(crate) async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settlement {
+pub async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settlement {
     let (addressed, deadline) = (&accepted.stream, Instant::now() + client.within);
     let shards = client.router.shards();
     let mut walk = Walk::new(

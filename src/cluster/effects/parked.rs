@@ -13,11 +13,11 @@ use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_journal::{EffectRange, Journal};
 
 use super::client::{Resolution, Resolved, unreadable};
 use super::dispatcher::MAX_UPDATES;
 use super::service::Effects;
-use crate::journal::{EffectRange, Journal};
 
 /// The time for the target and the source of a rejected effect.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);

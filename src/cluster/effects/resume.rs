@@ -10,13 +10,13 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed as _, Journal as _};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
+use phalanx_journal::EffectRange;
 
 use super::backlog::hash;
 use super::client::unreadable;
 use super::delivery::Undeliverable;
 use super::parked;
 use super::service::Effects;
-use crate::journal::EffectRange;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Parked effects that one round looks at.
@@ -35,7 +35,9 @@ pub(super) async fn run(effects: &Effects, leadership: &Leadership) {
             Ok(true) => {}
             Ok(false) if news.changed().await.is_ok() => {}
             Ok(false) => return,
-            Err(failure) => tracing::debug!(%failure, "failed to resume effects; trying again"),
+            Err(failure) => {
+                phalanx_base::debug!(%failure, "failed to resume effects; trying again")
+            }
         }
     }
 }
@@ -75,7 +77,7 @@ async fn round(
     if !ready.is_empty() {
         let _stopped = effects.interrupt(leadership).await?;
         parked::unpark(effects, leadership, &ready).await?;
-        tracing::info!(shard, count = ready.len(), "parked effects are resumed");
+        phalanx_base::info!(shard, count = ready.len(), "parked effects are resumed");
     }
     Ok(true)
 }

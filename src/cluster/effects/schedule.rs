@@ -8,7 +8,7 @@
 //! All schedules of a target are [in its shard](phalanx_actors::format::schedule_id), where the dispatcher
 //! treats them as one source. So their timers fire by due time, and their commands follow in that order.
 
-pub(crate) mod listing;
+pub mod listing;
 
 use jiff::Timestamp;
 use phalanx_actors::effects::Effects;
@@ -28,21 +28,21 @@ const TIMER: &str = "due";
 
 /// One scheduled command.
 #[derive(Debug)]
-pub(crate) struct Schedule;
+pub struct Schedule;
 
 /// What a client has asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScheduledCommand {
+pub struct ScheduledCommand {
     #[schemars(with = "String")]
-    pub(crate) target: StreamName,
-    pub(crate) command: String,
+    pub target: StreamName,
+    pub command: String,
     /// The command's fields, as JSON text.
-    pub(crate) body: String,
+    pub body: String,
     #[schemars(with = "String")]
-    pub(crate) precondition: Precondition,
-    pub(crate) occurred_at_us: Option<i64>,
-    pub(crate) when: When,
-    pub(crate) principal: Option<String>,
+    pub precondition: Precondition,
+    pub occurred_at_us: Option<i64>,
+    pub when: When,
+    pub principal: Option<String>,
 }
 
 impl ScheduledCommand {
@@ -65,7 +65,7 @@ impl ScheduledCommand {
 
 /// When a command is due, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum When {
+pub enum When {
     /// Since the Unix epoch.
     At(i64),
     /// After it is scheduled.
@@ -73,23 +73,23 @@ pub(crate) enum When {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ScheduleState {
-    pub(crate) command: Option<ScheduledCommand>,
-    pub(crate) due_us: i64,
-    pub(crate) is_sent: bool,
-    pub(crate) is_cancelled: bool,
+pub struct ScheduleState {
+    pub command: Option<ScheduledCommand>,
+    pub due_us: i64,
+    pub is_sent: bool,
+    pub is_cancelled: bool,
     /// The command's `Outcome` as JSON text, once it has one.
-    pub(crate) outcome: Option<String>,
+    pub outcome: Option<String>,
 }
 
 impl ScheduleState {
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.is_cancelled || self.outcome.is_some()
     }
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum ScheduleCommand {
+pub enum ScheduleCommand {
     Schedule { command: ScheduledCommand },
     Cancel {},
     Send {},
@@ -97,7 +97,7 @@ pub(crate) enum ScheduleCommand {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum ScheduleEvent {
+pub enum ScheduleEvent {
     Scheduled {
         command: ScheduledCommand,
         due_us: i64,
@@ -111,7 +111,7 @@ pub(crate) enum ScheduleEvent {
 
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum ScheduleRejection {
+pub enum ScheduleRejection {
     #[error("the Idempotency-Key was used for another command, body or time")]
     KeyReused {},
     #[error("the command has been sent or cancelled")]
@@ -201,7 +201,7 @@ impl Aggregate for Schedule {
 }
 
 /// The target and command of a schedule whose events are known to be readable.
-pub(crate) fn command_of(
+pub fn command_of(
     journal: &dyn Journal,
     shard: ShardId,
     stream: &StreamName,

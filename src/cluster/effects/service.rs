@@ -15,6 +15,8 @@ use phalanx_actors::replay::ports::{BoxFuture, Clock, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::{CallSettings, EffectSettings};
+use phalanx_journal::{EffectRange, Journal};
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::task::JoinHandle;
 
@@ -26,10 +28,8 @@ use super::metrics::{EffectMetrics, ShardGauges};
 use super::outcome::{self, Course};
 use super::schedule::listing;
 use super::{parked, resume};
-use crate::cluster::manager::ClusterManager;
-use crate::cluster::routing::{LeaderService, Router};
-use crate::journal::{EffectRange, Journal};
-use crate::settings::{CallSettings, EffectSettings};
+use crate::manager::ClusterManager;
+use crate::routing::{LeaderService, Router};
 
 /// A leader whose clock is further ahead of most members goes by theirs for its timers.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(5);
@@ -37,12 +37,12 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the delivery of effects stands on.
 #[derive(Debug)]
-pub(crate) struct EffectsDeps {
-    pub(crate) router: Router,
-    pub(crate) manager: Arc<ClusterManager>,
-    pub(crate) journal: Journal,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) calls: BTreeMap<String, CallSettings>,
+pub struct EffectsDeps {
+    pub router: Router,
+    pub manager: Arc<ClusterManager>,
+    pub journal: Journal,
+    pub clock: Arc<dyn Clock>,
+    pub calls: BTreeMap<String, CallSettings>,
 }
 
 /// What all shards' dispatchers share.
@@ -66,7 +66,7 @@ struct Turn {
 }
 
 /// Starts one task for each shard. They run until they are aborted.
-pub(crate) fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>> {
+pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>> {
     let shards = 0..deps.router.shards();
     let router = deps.router.clone();
     let effects = Arc::new(Effects {
@@ -140,7 +140,7 @@ impl Effects {
                 () = turn.wanted.notified() => {}
                 stopped = Box::pin(Dispatcher::new(self, leadership, &gauges).run()) => {
                     if let Err(error) = stopped {
-                        tracing::warn!(shard, %error, "failed to dispatch effects; trying again");
+                        phalanx_base::warn!(shard, %error, "failed to dispatch effects; trying again");
                     }
                     tokio::time::sleep(RESTART_PAUSE).await;
                 }

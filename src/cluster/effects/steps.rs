@@ -51,7 +51,7 @@ struct Sent {
 /// What has become of a command that a saga sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum StepState {
+pub enum StepState {
     Pending,
     Parked,
     Done,
@@ -61,37 +61,36 @@ pub(crate) enum StepState {
 
 /// One command of a saga.
 #[derive(Debug)]
-pub(crate) struct SagaStep {
-    pub(crate) effect: PendingEffect,
-    pub(crate) state: StepState,
+pub struct SagaStep {
+    pub effect: PendingEffect,
+    pub state: StepState,
     /// When its target decided it.
-    pub(crate) time_us: Option<i64>,
-    pub(crate) refusal: Option<Refusal>,
+    pub time_us: Option<i64>,
+    pub refusal: Option<Refusal>,
     /// The first event that it stored in its target.
-    pub(crate) target_sequence: Option<u64>,
+    pub target_sequence: Option<u64>,
     /// The first event that the reply stored in its source.
-    pub(crate) reply_sequence: Option<u64>,
+    pub reply_sequence: Option<u64>,
     /// Why its source did not accept the reply.
-    pub(crate) reply_refusal: Option<Refusal>,
+    pub reply_refusal: Option<Refusal>,
 }
 
 /// All that follows from one command, timers aside.
 #[derive(Debug, Default)]
-pub(crate) struct Saga {
+pub struct Saga {
     /// Each after the one that led to it.
-    pub(crate) steps: Vec<SagaStep>,
+    pub steps: Vec<SagaStep>,
     /// The type of the last event that it has stored in the aggregate where it began.
-    pub(crate) last_event: Option<String>,
+    pub last_event: Option<String>,
     /// Whether it has more steps than are followed.
-    pub(crate) is_cut: bool,
+    pub is_cut: bool,
 }
 
 impl Saga {
-    pub(crate) const STATUSES: [&'static str; 5] =
-        ["running", "parked", "rejected", "done", "unknown"];
+    pub const STATUSES: [&'static str; 5] = ["running", "parked", "rejected", "done", "unknown"];
 
     /// One of [`Self::STATUSES`].
-    pub(crate) fn status(&self) -> &'static str {
+    pub fn status(&self) -> &'static str {
         let has = |state| self.steps.iter().any(|step| step.state == state);
         if has(StepState::Parked) {
             "parked"
@@ -107,7 +106,7 @@ impl Saga {
     }
 
     /// As in a command's `outcome`: each code once, the earlier steps first.
-    pub(crate) fn rejections(&self) -> Vec<&str> {
+    pub fn rejections(&self) -> Vec<&str> {
         let mut codes = Vec::new();
         for step in &self.steps {
             let refusals = step.refusal.iter().chain(&step.reply_refusal);
@@ -123,7 +122,7 @@ impl Saga {
 }
 
 /// Whether a record begins a saga: it sends a command, and is not itself a later step of an aggregate's saga.
-pub(crate) fn begins_saga(record: &Record) -> bool {
+pub fn begins_saga(record: &Record) -> bool {
     if record.stream.aggregate_type().starts_with('_') {
         return false;
     }
@@ -141,7 +140,7 @@ pub(crate) fn begins_saga(record: &Record) -> bool {
 }
 
 /// The saga that follows from the command which stored this event; `None` if there is no such event.
-pub(crate) async fn follow(
+pub async fn follow(
     client: EffectsClient<'_>,
     stream: &StreamName,
     sequence: u64,

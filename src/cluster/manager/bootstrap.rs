@@ -20,13 +20,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::PeerState;
+use phalanx_net::status::{NodeView, ShardView};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::local_node::LocalNode;
-use crate::net::NodeId;
-use crate::net::rpc::transport::PeerState;
-use crate::net::status::{NodeView, ShardView};
 
 /// How often the founders are asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,7 +38,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The backup and the memory of a node that has never had a log. Objections are texts for the operator.
-pub(crate) trait FoundingGuard: Debug + Send + Sync {
+pub trait FoundingGuard: Debug + Send + Sync {
     /// Where it remembers.
     fn file(&self) -> PathBuf;
 
@@ -227,7 +227,7 @@ impl Bootstrap {
     fn tell(&self, reason: Option<String>) {
         let mut told = self.unfounding.lock();
         if let Some(news) = reason.as_ref().filter(|_| reason != *told) {
-            tracing::error!("{news}");
+            phalanx_base::error!("{news}");
         }
         *told = reason;
     }

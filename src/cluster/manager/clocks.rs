@@ -13,10 +13,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_net::NodeId;
 use tokio::time::Instant;
-
-use crate::net::NodeId;
-use crate::util::log_throttle::LogThrottle;
 
 /// Two clocks that differ by more are worth a warning.
 const SKEW_WARNING_THRESHOLD: SignedDuration = SignedDuration::from_secs(5);
@@ -60,7 +59,7 @@ impl Clocks {
         self.behind
             .insert(peer, behind.try_into().unwrap_or_default());
         if behind.abs() > SKEW_WARNING_THRESHOLD && self.told.is_news(&peer.to_string()) {
-            tracing::warn!(peer, peer_behind_s = behind.as_secs(), "{DIFFER}");
+            phalanx_base::warn!(peer, peer_behind_s = behind.as_secs(), "{DIFFER}");
         }
     }
 

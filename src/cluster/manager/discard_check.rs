@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderHint;
+use phalanx_net::status::{LogEnd, NodeView, ShardView};
 
 use super::local_node::LocalNode;
 use super::rebalancer::{damaged, leader_view};
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderHint;
-use crate::net::status::{LogEnd, NodeView, ShardView};
 
 /// Decides whether a damaged replica may be discarded.
 pub(super) struct DiscardCheck {

@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::CallKind;
+use phalanx_net::status::{Drained, MoveError, StaysDrained, Undrained, UndrainedShard};
 use tokio::time::Instant;
 
 use super::leader_transfer::{HandedOver, LeaderTransfer, Need, TRANSFER_TIMEOUT};
 use super::local_node::{LocalNode, Reasons};
 use super::rebalancer::leader_view;
 use super::relay::Relay;
-use crate::net::NodeId;
-use crate::net::rpc::transport::CallKind;
-use crate::net::status::{Drained, MoveError, StaysDrained, Undrained, UndrainedShard};
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// How often a node that drains looks whether some shard needs it.
 const POLL_INTERVAL: Duration = GRANULARITY;
@@ -134,7 +134,7 @@ impl Drain {
             .for_each(|shard| self.node.groups.stand_aside(shard, false));
         drop(reasons);
         if was_draining {
-            tracing::info!("drain ended: accepting leaderships again");
+            phalanx_base::info!("drain ended: accepting leaderships again");
         }
         Ok(Undrained {
             node,
@@ -158,7 +158,7 @@ impl Drain {
     /// Hands over what this node leads, for it is to leave.
     pub(super) async fn leave(&self) {
         if self.stay_away(|reasons| reasons.leaving = true) {
-            tracing::info!(
+            phalanx_base::info!(
                 "leaving the cluster: transferring all leaderships and accepting no new ones"
             );
         }
@@ -212,7 +212,7 @@ impl Drain {
             // Somebody may have brought it back meanwhile.
             let draining = self.node.is_draining();
             if done || !draining || Instant::now() >= deadline {
-                tracing::info!(moved = moved.len(), kept = kept.len(), "drained");
+                phalanx_base::info!(moved = moved.len(), kept = kept.len(), "drained");
                 return Drained {
                     node: me,
                     draining,
@@ -269,7 +269,7 @@ impl Drain {
             let needed = leaderless.lasts(shard, patience, now);
             self.node.groups.stand_aside(shard, !needed);
             if needed && !waited {
-                tracing::warn!(
+                phalanx_base::warn!(
                     shard,
                     "the shard has no leader: standing for election despite the drain"
                 );
@@ -289,7 +289,7 @@ impl Drain {
         let HandedOver { moved, kept, .. } = self.transfers.hand_over_all(Need::Wanted).await;
         if !moved.is_empty() {
             let (moved, kept) = (moved.len(), kept.len());
-            tracing::info!(
+            phalanx_base::info!(
                 moved,
                 kept,
                 "transferred leaderships that no other node could take before"

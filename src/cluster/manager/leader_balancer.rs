@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::status::MoveError;
 
 use super::leader_transfer::{LeaderTransfer, Need, as_asked};
 use super::local_node::LocalNode;
-use crate::net::NodeId;
-use crate::net::status::MoveError;
 
 /// A node with this many more leaders than another one gives it some.
 const IMBALANCE: usize = 2;
@@ -150,17 +150,17 @@ impl LeaderBalancer {
             let moved = self.transfers.move_away(from, shard, to, Need::None).await;
             match moved.and_then(|moved| as_asked(moved, to)) {
                 Ok(moved) => {
-                    tracing::info!(shard, from = me, to = moved.to, "rebalanced leaders");
+                    phalanx_base::info!(shard, from = me, to = moved.to, "rebalanced leaders");
                     backoffs.0.remove(&to);
                 }
                 Err(error @ (MoveError::TooSlow { .. } | MoveError::Elsewhere { .. })) => {
-                    tracing::warn!(shard, to, %error, "the target node did not take over leadership");
+                    phalanx_base::warn!(shard, to, %error, "the target node did not take over leadership");
                     backoffs.failed(to);
                     candidates.remove(&to);
                 }
                 Err(error) => {
                     // It lags, or drains, or is gone: another look in the next round.
-                    tracing::debug!(shard, to, %error, "leader transfer failed");
+                    phalanx_base::debug!(shard, to, %error, "leader transfer failed");
                     candidates.remove(&to);
                 }
             }

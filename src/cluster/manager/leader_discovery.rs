@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderHint;
+use phalanx_net::status::{LogEnd, NodeView, ShardView};
 use tokio::time::Instant;
 
 use super::local_node::LocalNode;
 use super::rebalancer::leader_view;
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderHint;
-use crate::net::status::{LogEnd, NodeView, ShardView};
 
 /// Learns the leader and voters of shards about which the local replica cannot tell.
 pub(super) struct LeaderDiscovery {

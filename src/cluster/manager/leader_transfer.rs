@@ -10,18 +10,18 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderHint;
+use phalanx_net::rpc::transport::{CallKind, PeerState};
+use phalanx_net::status::{
+    MAX_LAG, MembershipStatus, MoveError, Moved, NodeView, ShardView, UndrainedShard,
+};
 use tokio::time::Instant;
 
 use super::local_node::LocalNode;
 use super::ping::Pinger;
 use super::relay::Relay;
-use crate::cluster::protocol;
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderHint;
-use crate::net::rpc::transport::{CallKind, PeerState};
-use crate::net::status::{
-    MAX_LAG, MembershipStatus, MoveError, Moved, NodeView, ShardView, UndrainedShard,
-};
+use crate::protocol;
 
 /// How long a new leader may take to be known.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -181,7 +181,7 @@ impl LeaderTransfer {
         });
         let moves: Vec<_> = moves.collect();
         for Moved { shard, to, .. } in join_all(moves).await.into_iter().flatten() {
-            tracing::info!(
+            phalanx_base::info!(
                 shard,
                 to,
                 "handed a shard over: the replica here is damaged"

@@ -12,16 +12,16 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_base::settings::values::roles::{self, Role};
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::{LeaderCache, LeaderHint};
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::{CallKind, Lane, PeerState};
+use phalanx_net::status::{Moved, NodeView, ShardView};
 
 use super::rebalancer::leader_view;
 use super::{Groups, Membership};
-use crate::cluster::protocol;
-use crate::net::NodeId;
-use crate::net::leader_cache::{LeaderCache, LeaderHint};
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::{CallKind, Lane, PeerState};
-use crate::net::status::{Moved, NodeView, ShardView};
-use crate::settings::values::roles::{self, Role};
+use crate::protocol;
 
 /// What every part needs: this node, its groups, its peers and their leaders.
 #[derive(Debug)]

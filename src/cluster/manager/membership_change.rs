@@ -10,19 +10,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::PeerState;
+use phalanx_net::status::{MemberChange, MembershipStatus};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::bootstrap::Bootstrap;
 use super::local_node::LocalNode;
-use crate::cluster::membership::cache::MembershipSnapshot;
-use crate::cluster::membership::members::{
-    Members, MembersCommand, MembersRejection, MembersState,
-};
-use crate::cluster::routing::Router;
-use crate::net::NodeId;
-use crate::net::rpc::transport::PeerState;
-use crate::net::status::{MemberChange, MembershipStatus};
+use crate::membership::cache::MembershipSnapshot;
+use crate::membership::members::{Members, MembersCommand, MembersRejection, MembersState};
+use crate::routing::Router;
 
 /// How long the leader of the members may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -291,10 +289,10 @@ impl MembersClient {
             Ok(false) => {}
             Ok(true) => {
                 let members = self.node.membership.roster.members();
-                tracing::info!(?members, "the members of the cluster");
+                phalanx_base::info!(?members, "the members of the cluster");
                 let left_out = self.node.membership.roster.left_out();
                 if !left_out.is_empty() {
-                    tracing::error!(
+                    phalanx_base::error!(
                         ?left_out,
                         "the cluster was bootstrapped without some nodes that [[cluster.peers]] \
                          names here: the initial members' configurations differed. Let those \
@@ -309,7 +307,7 @@ impl MembersClient {
                 if removed == Some(MembershipStatus::Removed)
                     && let Err(reason) = self.belongs()
                 {
-                    tracing::error!("{reason}");
+                    phalanx_base::error!("{reason}");
                     // The others end the connections, once they have answered what is on its way.
                     return;
                 }
@@ -317,7 +315,9 @@ impl MembersClient {
                     .peers
                     .follow(&self.node.membership.roster.contacts());
             }
-            Err(error) => tracing::error!(%error, "failed to persist the members of the cluster"),
+            Err(error) => {
+                phalanx_base::error!(%error, "failed to persist the members of the cluster")
+            }
         }
     }
 }

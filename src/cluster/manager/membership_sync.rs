@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use phalanx_base::settings::values::roles;
+use phalanx_net::status::MembershipStatus;
 use tokio::time::Instant;
 
 use super::drain::Drain;
@@ -17,10 +19,8 @@ use super::leader_discovery::LeaderDiscovery;
 use super::local_node::LocalNode;
 use super::membership_change::MembersClient;
 use super::rebalancer::{Rebalancer, Round};
-use crate::cluster::membership::members::{Members, MembersCommand};
-use crate::cluster::routing::Router;
-use crate::net::status::MembershipStatus;
-use crate::settings::values::roles;
+use crate::membership::members::{Members, MembersCommand};
+use crate::routing::Router;
 
 /// The pause between two looks while copies are being moved.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
@@ -102,7 +102,7 @@ impl MembershipSync {
             Ok(None) => self.found(router).await,
             Err(failure) => {
                 let reason = failure.detail;
-                tracing::debug!(%reason, "failed to read the cluster membership");
+                phalanx_base::debug!(%reason, "failed to read the cluster membership");
             }
         }
         let standing = self.node.membership.roster.standing(me);
@@ -115,7 +115,7 @@ impl MembershipSync {
             Some(MembershipStatus::Removed) => {}
             None if !*waiting => {
                 if let Err(reason) = self.members.belongs() {
-                    tracing::info!("{reason}");
+                    phalanx_base::info!("{reason}");
                 }
             }
             None => {}
@@ -140,7 +140,7 @@ impl MembershipSync {
                 .await
             {
                 Ok(()) => self.members.nudge.notify_one(),
-                Err(error) => tracing::warn!(id, %error, "failed to remove a lost member"),
+                Err(error) => phalanx_base::warn!(id, %error, "failed to remove a lost member"),
             }
         }
     }
@@ -164,7 +164,7 @@ impl MembershipSync {
             .await
         {
             Ok(()) => self.members.nudge.notify_one(),
-            Err(error) => tracing::debug!(%error, "failed to record the initial members"),
+            Err(error) => phalanx_base::debug!(%error, "failed to record the initial members"),
         }
     }
 
@@ -205,7 +205,7 @@ impl MembershipSync {
         match self.members.command(router, &command).await {
             Ok(()) => self.members.nudge.notify_one(),
             Err(error) => {
-                tracing::warn!(%error, "failed to announce this node's address, zone and roles")
+                phalanx_base::warn!(%error, "failed to announce this node's address, zone and roles")
             }
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 use tokio::time::Instant;
 
-use crate::cluster::membership::placement::{MAX_CONCURRENT_MOVES, Move, ReplicaSet};
+use crate::membership::placement::{MAX_CONCURRENT_MOVES, Move, ReplicaSet};
 
 /// How long a copy that is being built may come no nearer before other steps go first.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -95,9 +95,10 @@ impl MoveScheduler {
 mod tests {
     use std::collections::BTreeSet;
 
+    use phalanx_net::NodeId;
+
     use super::*;
-    use crate::cluster::membership::placement::{Member, next_moves};
-    use crate::net::NodeId;
+    use crate::membership::placement::{Member, next_moves};
 
     /// The node that is new, gets the log and never catches up.
     const SLOW: NodeId = 4;

@@ -18,15 +18,15 @@ use futures_util::future::{FutureExt as _, join_all};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
+use phalanx_net::status::NodeView;
 
 use super::clocks::Clocks;
 use super::local_node::{LocalNode, STATUS_TIMEOUT};
 use super::membership_change::MembersClient;
-use crate::cluster::protocol::{self, WireError};
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallError, CallKind, Lane};
-use crate::net::status::NodeView;
-use crate::util::aligned_interval::AlignedInterval;
+use crate::protocol::{self, WireError};
 
 /// Rounds without an answer after which a peer is silent.
 const MAX_MISSED_PINGS: u32 = 3;
@@ -155,7 +155,7 @@ impl Pinger {
         let mut reached = peers.filter(|peer| self.node.reaches(*peer)).peekable();
         let is_unreachable = reached.peek().is_some() && reached.all(has_stopped);
         if !self.is_unreachable.swap(is_unreachable, Ordering::Relaxed) && is_unreachable {
-            tracing::warn!(
+            phalanx_base::warn!(
                 "this node reaches other members, but none of them reaches it: check firewalls, \
                  cluster.listen, cluster.advertise and the open-file limit"
             );

@@ -13,24 +13,22 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::CallKind;
+use phalanx_net::status::{
+    FollowerView, MembershipChangeOutcome, MembershipStatus, NodeView, ShardView,
+};
 
 use super::leader_transfer::{LeaderTransfer, Need};
 use super::local_node::LocalNode;
 use super::membership_change::MembersClient;
 use super::move_scheduler::MoveScheduler;
 use super::relay::Relay;
-use crate::cluster::membership::cache::MembershipSnapshot;
-use crate::cluster::membership::members::{MemberState, Members, MembersCommand};
-use crate::cluster::membership::placement::{
-    MAX_CONCURRENT_MOVES, Member, Move, ReplicaSet, next_moves,
-};
-use crate::cluster::protocol;
-use crate::cluster::routing::Router;
-use crate::net::NodeId;
-use crate::net::rpc::transport::CallKind;
-use crate::net::status::{
-    FollowerView, MembershipChangeOutcome, MembershipStatus, NodeView, ShardView,
-};
+use crate::membership::cache::MembershipSnapshot;
+use crate::membership::members::{MemberState, Members, MembersCommand};
+use crate::membership::placement::{MAX_CONCURRENT_MOVES, Member, Move, ReplicaSet, next_moves};
+use crate::protocol;
+use crate::routing::Router;
 
 /// How long the leader of a shard may take for a step.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -112,7 +110,7 @@ impl Rebalancer {
         let steps = join_all(steps.map(|step| self.take_step(step))).await;
         let mut progress = steps.into_iter().any(|moved| moved);
         for Move { shard, .. } in put_off {
-            tracing::warn!(
+            phalanx_base::warn!(
                 shard,
                 "a new replica is not catching up; postponing it until other moves finish"
             );
@@ -152,7 +150,7 @@ impl Rebalancer {
                 Ok(()) => *progress = true,
                 Err(error) => {
                     waiting = true;
-                    tracing::warn!(?command, %error, "failed to confirm a member's join or removal");
+                    phalanx_base::warn!(?command, %error, "failed to confirm a member's join or removal");
                 }
             }
         }
@@ -180,16 +178,16 @@ impl Rebalancer {
         self.turns.lock().note(shard, outcome.is_err());
         match outcome {
             Ok(MembershipChangeOutcome::Done) => {
-                tracing::info!(shard, ?voters, "moved a replica");
+                phalanx_base::info!(shard, ?voters, "moved a replica");
                 true
             }
             Ok(MembershipChangeOutcome::HandOver { .. }) => true,
             Ok(MembershipChangeOutcome::Unfinished { reason }) => {
-                tracing::info!(shard, ?voters, %reason, "a replica move is in progress");
+                phalanx_base::info!(shard, ?voters, %reason, "a replica move is in progress");
                 false
             }
             Err(reason) => {
-                tracing::warn!(shard, ?voters, %reason, "failed to move a replica");
+                phalanx_base::warn!(shard, ?voters, %reason, "failed to move a replica");
                 false
             }
         }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
+use phalanx_net::status::MoveError;
 use serde::de::DeserializeOwned;
 
 use super::local_node::{LocalNode, STATUS_TIMEOUT};
-use crate::cluster::protocol::{self, Relayed, Unanswered, WireError};
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallError, CallKind, Lane};
-use crate::net::status::MoveError;
+use crate::protocol::{self, Relayed, Unanswered, WireError};
 
 /// What is handed on.
 const KINDS: [CallKind; 4] = [

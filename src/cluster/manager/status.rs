@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::PeerState;
+use phalanx_net::status::{
+    ClusterView, MemberRole, MemberState, MemberView, MembershipStatus, NodeView, ShardView,
+};
+
 use super::local_node::LocalNode;
 use super::ping::Pinger;
 use super::rebalancer::Rebalancer;
-use crate::cluster::membership::placement::{ReplicaSet, pending};
-use crate::cluster::remote::feed::ReplicaState;
-use crate::net::NodeId;
-use crate::net::rpc::transport::PeerState;
-use crate::net::status::{
-    ClusterView, MemberRole, MemberState, MemberView, MembershipStatus, NodeView, ShardView,
-};
+use crate::membership::placement::{ReplicaSet, pending};
+use crate::remote::feed::ReplicaState;
 
 /// Builds the status of the members, shards and replicas as this node sees them.
 pub(super) struct StatusReporter {

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_net::NodeId;
+use phalanx_net::status::{MAX_LAG, NodeView, ShardView};
 
 use super::leader_transfer::{HandedOver, LeaderTransfer, Need};
 use super::local_node::LocalNode;
 use super::ping::Pinger;
 use super::rebalancer::leader_view;
-use crate::net::NodeId;
-use crate::net::status::{MAX_LAG, NodeView, ShardView};
-use crate::util::aligned_interval::AlignedInterval;
 
 /// Looks at this node's own space for each look at that of the others, which asks them.
 const LOCAL_CHECKS_PER_POLL: u32 = 5;
@@ -126,14 +126,14 @@ impl StepDown {
         }
         let HandedOver { moved, kept, .. } = self.transfers.hand_over_all(Need::None).await;
         if moved.is_empty() {
-            tracing::debug!(
+            phalanx_base::debug!(
                 ?kept,
                 why,
                 "this node is unfit to lead, but no other node can take over"
             );
         } else {
             let (moved, kept) = (moved.len(), kept.len());
-            tracing::info!(
+            phalanx_base::info!(
                 moved,
                 kept,
                 why,

@@ -5,25 +5,23 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use phalanx_actors::names::Position;
 use phalanx_actors::request::{Accepted, Answer, FailureKind};
+use phalanx_base::settings::values::roles;
+use phalanx_net::handshake::peer_addresses::PeerAddresses;
+use phalanx_net::leader_cache::LeaderInfo;
+use phalanx_net::rpc::peers::NoPeers;
+use phalanx_net::rpc::transport::{CallError, Lane};
+use phalanx_net::status::{FollowerView, MemberRole, MemberState, MembershipStatus, Moved};
 use tokio::time::Instant;
 
 use super::leader_balancer::Backoffs;
 use super::local_node::STATUS_TIMEOUT;
 use super::*;
-use crate::cluster::membership::cache::MembershipSnapshot;
-use crate::cluster::membership::members::{
-    MemberState as MemberNote, MembersCommand, MembersState,
-};
-use crate::cluster::protocol::Response;
-use crate::cluster::routing::tests::support::{Options, World};
-use crate::cluster::routing::{Router, RouterLimits};
-use crate::net::handshake::peer_addresses::PeerAddresses;
-use crate::net::leader_cache::LeaderInfo;
-use crate::net::rpc::peers::NoPeers;
-use crate::net::rpc::peers::answering::Answering;
-use crate::net::rpc::transport::{CallError, Lane};
-use crate::net::status::{FollowerView, MemberRole, MemberState, MembershipStatus, Moved};
-use crate::settings::values::roles;
+use crate::membership::cache::MembershipSnapshot;
+use crate::membership::members::{MemberState as MemberNote, MembersCommand, MembersState};
+use crate::protocol::Response;
+use crate::routing::tests::support::{Options, World};
+use crate::routing::{Router, RouterLimits};
+use crate::test_peers::{Answering, impl_peers};
 
 /// The other nodes, 2 and 3.
 #[derive(Debug)]
@@ -56,6 +54,8 @@ struct There {
     /// Lets them answer the pings that wait for it; the others are lost.
     pong: tokio::sync::Notify,
 }
+
+impl_peers!(There);
 
 impl Answering for There {
     fn members(&self) -> Vec<NodeId> {

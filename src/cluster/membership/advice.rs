@@ -1,24 +1,23 @@
 //! Advice on the shape of a healthy cluster, which `GET /v1/cluster` gives with the members.
 
+use phalanx_base::settings::values::roles::Role;
+use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::net::status::{ClusterView, MemberRole, MemberState, MemberView};
-use crate::settings::values::roles::Role;
 
 /// `GET /v1/cluster`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Cluster")]
-pub(crate) struct ClusterStatus {
+pub struct ClusterStatus {
     #[serde(flatten)]
-    pub(crate) view: ClusterView,
+    pub view: ClusterView,
     /// What an operator could improve, such as too few shards for the members. None of it is a fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) advice: Vec<String>,
+    pub advice: Vec<String>,
 }
 
 impl ClusterStatus {
-    pub(crate) fn new(view: ClusterView, replication_factor: usize) -> Self {
+    pub fn new(view: ClusterView, replication_factor: usize) -> Self {
         let advice = Vec::from_iter(too_few_shards(&view, replication_factor));
         Self { view, advice }
     }

@@ -14,15 +14,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_base::util::files::{open_and_restore, read_or_backup, replace_with_backup};
+use phalanx_net::NodeId;
+use phalanx_net::handshake::peer_addresses::{PeerAddress, PeerAddresses};
+use phalanx_net::status::MembershipStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::members::{InitialMember, MemberState, MembersState};
-use crate::net::NodeId;
-use crate::net::handshake::peer_addresses::{PeerAddress, PeerAddresses};
-use crate::net::status::MembershipStatus;
-use crate::util::files::{open_and_restore, read_or_backup, replace_with_backup};
 
 const FILE: &str = "members";
 /// The members that `phalanx recover` gave up. They count as removed even before `_members/cluster` says so.
@@ -136,13 +136,13 @@ impl MembershipCache {
     }
 
     /// The membership that a data directory has cached. Changes nothing.
-    pub(crate) fn cached_in(dir: &Path) -> Option<MembersState> {
+    pub fn cached_in(dir: &Path) -> Option<MembersState> {
         let bytes = read_or_backup(&dir.join(FILE), Stored::read).ok()?;
         Some(Stored::read(&bytes).ok()?.heard?.members)
     }
 
     /// Whether a data directory was founded by this node alone, and has heard of no membership.
-    pub(crate) fn has_only_run_alone(dir: &Path, me: NodeId) -> bool {
+    pub fn has_only_run_alone(dir: &Path, me: NodeId) -> bool {
         let bytes = read_or_backup(&dir.join(FILE), Stored::read).unwrap_or_default();
         let is_alone = |stored: Stored| stored.heard.is_none() && stored.founders == [me].into();
         Stored::read(&bytes).is_ok_and(is_alone) && !dir.join(LOST_FILE).exists()
@@ -150,7 +150,7 @@ impl MembershipCache {
 
     /// Makes a data directory that of a cluster of one, which never again admits the `lost` members. The cached
     /// membership goes, because it may be newer than the log that survived.
-    pub(crate) fn isolate(dir: &Path, me: NodeId, lost: &BTreeSet<NodeId>) -> io::Result<()> {
+    pub fn isolate(dir: &Path, me: NodeId, lost: &BTreeSet<NodeId>) -> io::Result<()> {
         let lost = &read_lost(dir)? | lost;
         let bytes = codec::seal(ValueType::Members, SCHEMA, &lost).map_err(io::Error::other)?;
         replace_with_backup(&dir.join(LOST_FILE), &bytes)?;
@@ -162,7 +162,7 @@ impl MembershipCache {
     }
 
     /// Whether a data directory was [isolated](Self::isolate) and has heard of no membership since.
-    pub(crate) fn is_isolated(dir: &Path) -> bool {
+    pub fn is_isolated(dir: &Path) -> bool {
         dir.join(LOST_FILE).exists() && Self::cached_in(dir).is_none()
     }
 
@@ -172,7 +172,7 @@ impl MembershipCache {
     }
 
     /// The members that a recovery gave up.
-    pub(crate) fn lost(&self) -> &BTreeSet<NodeId> {
+    pub fn lost(&self) -> &BTreeSet<NodeId> {
         &self.lost
     }
 
@@ -364,8 +364,9 @@ fn read_lost(dir: &Path) -> io::Result<BTreeSet<NodeId>> {
 mod tests {
     use std::fs;
 
+    use phalanx_base::settings::values::roles::Role;
+
     use super::*;
-    use crate::settings::values::roles::Role;
 
     fn configured(ids: &[NodeId]) -> BTreeMap<NodeId, String> {
         ids.iter().map(|id| (*id, format!("host-{id}:1"))).collect()

@@ -14,12 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::{Aggregate, Context};
+use phalanx_base::settings::values::roles::{self, Role};
+use phalanx_net::NodeId;
+use phalanx_net::status::MembershipStatus;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::net::NodeId;
-use crate::net::status::MembershipStatus;
-use crate::settings::values::roles::{self, Role};
 
 /// The members of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

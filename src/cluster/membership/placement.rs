@@ -10,7 +10,7 @@ mod moves;
 use phalanx_actors::names::ShardId;
 
 pub use self::moves::{MAX_CONCURRENT_MOVES, Member, Move, ReplicaSet, next_moves, pending};
-use crate::net::NodeId;
+use phalanx_net::NodeId;
 
 /// The replicas of every shard, by shard. The first of each is the node that should lead it.
 ///

@@ -4,29 +4,28 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use phalanx_base::util::files::{remove_if_present, replace_synced};
+use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
-
-use crate::net::NodeId;
-use crate::util::files::{remove_if_present, replace_synced};
 
 /// Hidden, so that the directory still counts as empty for a restore.
 const FILE: &str = ".founding-refused";
 
 /// The reasons for which a node has refused to found a cluster. The default is none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FoundingRefusal {
+pub struct FoundingRefusal {
     /// The URL of a backup that held a history.
-    pub(crate) backup: Option<String>,
+    pub backup: Option<String>,
     /// The initial members whose last answer was that they have a cluster without this data directory.
-    pub(crate) peers: BTreeSet<NodeId>,
+    pub peers: BTreeSet<NodeId>,
 }
 
 impl FoundingRefusal {
-    pub(crate) fn path(data_dir: &Path) -> PathBuf {
+    pub fn path(data_dir: &Path) -> PathBuf {
         data_dir.join(FILE)
     }
 
-    pub(crate) fn read(data_dir: &Path) -> io::Result<Self> {
+    pub fn read(data_dir: &Path) -> io::Result<Self> {
         match fs::read(Self::path(data_dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             read => Ok(serde_json::from_slice(&read?)?),
@@ -34,7 +33,7 @@ impl FoundingRefusal {
     }
 
     /// Without any reason, there is no file.
-    pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
+    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let path = Self::path(data_dir);
         if *self == Self::default() {
             return remove_if_present(&path);

@@ -10,7 +10,7 @@ const STATE_POINTER: &str = "/state";
 
 /// Why a request has no answer.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum RequestError {
+pub enum RequestError {
     /// The command needs a stored form that some member may be unable to read.
     #[error("{}", Failure::format_gate())]
     FormatGate,
@@ -31,7 +31,7 @@ impl RequestError {
     }
 
     /// The released kind, which decides about retries and is all that an older caller knows.
-    pub(crate) fn kind(&self) -> FailureKind {
+    pub fn kind(&self) -> FailureKind {
         match self {
             Self::FormatGate => FailureKind::NotReady,
             Self::StateTooLarge { .. } | Self::ModuleFailed { .. } => FailureKind::Internal,
@@ -45,7 +45,7 @@ impl RequestError {
     }
 
     /// Takes the failure out of an answer. `Ok` never holds [`Answer::Failed`].
-    pub(crate) fn check(answer: Answer) -> Result<Answer, Self> {
+    pub fn check(answer: Answer) -> Result<Answer, Self> {
         match answer {
             Answer::Failed(failure) => Err(failure.into()),
             answer => Ok(answer),

@@ -116,8 +116,8 @@ pub fn read_records(message: &Bytes) -> Result<RecordsResponse, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::protocol::golden::Golden;
-    use crate::cluster::protocol::{housekeeping, read_housekeeping};
+    use crate::protocol::golden::Golden;
+    use crate::protocol::{housekeeping, read_housekeeping};
 
     #[test]
     fn streams_of_version_5() {

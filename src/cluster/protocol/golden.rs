@@ -5,71 +5,27 @@
 //! changes gets a new version of the protocol, and lines in that version's file.
 
 use std::collections::BTreeSet;
-use std::fmt::{Debug, Write as _};
+use std::fmt::Debug;
 
 use bytes::Bytes;
+pub(crate) use harness::golden::Golden;
 use jiff::Timestamp;
 use phalanx_actors::names::Position;
 use phalanx_actors::replay::history::RecordedEvent;
+use phalanx_net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
+use phalanx_net::rpc::transport::CallKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::*;
-use crate::net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
-use crate::net::rpc::transport::CallKind;
 
-/// The lines of one version.
-pub(crate) struct Golden {
-    lines: &'static str,
-    missing: String,
-}
-
-impl Golden {
-    pub(crate) fn version(version: u32) -> Self {
-        let lines = match version {
-            // Version 6 differs in the ids that it accepts, and in no message. The leader calls of
-            // version 7 are pinned in `leader_calls`, and version 8 keeps their envelope.
-            5..=7 => include_str!("../../../tests/golden/protocol_5.txt"),
-            8 => concat!(
-                include_str!("../../../tests/golden/protocol_5.txt"),
-                include_str!("../../../tests/golden/protocol_8.txt"),
-            ),
-            _ => panic!("version {version} has no file"),
-        };
-        Self {
-            lines,
-            missing: String::new(),
-        }
-    }
-
-    /// Compares with the line of that name and gives what stands there.
-    pub(crate) fn check(&mut self, name: &str, written: &[u8]) -> Bytes {
-        let hex: String = written.iter().map(|byte| format!("{byte:02x}")).collect();
-        let stored = self.lines.lines().find_map(|line| {
-            let (found, bytes) = line.split_once(' ')?;
-            (found == name).then_some(bytes)
-        });
-        if stored != Some(&hex) {
-            writeln!(self.missing, "{name} {hex}").unwrap();
-        }
-        let digits = stored.unwrap_or(&hex).as_bytes().chunks(2);
-        let byte =
-            |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
-        digits.map(byte).collect::<Vec<u8>>().into()
-    }
-
-    fn housekeeping<T>(&mut self, name: &str, value: &T)
-    where
-        T: Serialize + DeserializeOwned + PartialEq + Debug,
-    {
-        let stored = self.check(name, &housekeeping(value).unwrap());
-        assert_eq!(read_housekeeping::<T>(&stored).unwrap(), *value, "{name}");
-    }
-
-    pub(crate) fn end(self) {
-        assert!(self.missing.is_empty(), "not as pinned:\n{}", self.missing);
-    }
+fn check_housekeeping<T>(golden: &mut Golden, name: &str, value: &T)
+where
+    T: Serialize + DeserializeOwned + PartialEq + Debug,
+{
+    let stored = golden.check(name, &housekeeping(value).unwrap());
+    assert_eq!(read_housekeeping::<T>(&stored).unwrap(), *value, "{name}");
 }
 
 /// How many forms a message has, by what reading one says: the first place at which nothing can stand.

@@ -6,10 +6,9 @@ use phalanx_actors::request::{Accepted, Answer};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
-
-use crate::net::handshake::{PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
-use crate::net::leader_cache::LeaderHint;
-use crate::net::rpc::transport::{CallKind, Lane};
+use phalanx_net::handshake::{PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
+use phalanx_net::leader_cache::LeaderHint;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 
 /// What a node is asked about a stream.
 #[derive(Debug, Clone, Copy)]

@@ -87,8 +87,8 @@ pub fn read_query_answer(message: &Bytes) -> Result<QueryResponse, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::protocol::golden::Golden;
-    use crate::cluster::protocol::{housekeeping, read_housekeeping};
+    use crate::protocol::golden::Golden;
+    use crate::protocol::{housekeeping, read_housekeeping};
 
     #[test]
     fn queries_of_version_5() {

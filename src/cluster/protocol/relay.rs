@@ -1,11 +1,10 @@
 //! A control-plane request relayed by a third node. Its response is a
 //! `Result<Vec<u8>, Unanswered>`.
 
+use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::net::NodeId;
-
-/// What [`CallKind::Relay`](crate::net::rpc::transport::CallKind::Relay) asks.
+/// What [`CallKind::Relay`](phalanx_net::rpc::transport::CallKind::Relay) asks.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Relayed {
     pub(crate) to: NodeId,

@@ -8,10 +8,10 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::CommandRequest;
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 
 use super::{Operation, Reply, RequestHeader, Response, WireError, requests, responses};
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallKind, Lane};
 
 /// What a node is asked about a stream.
 #[derive(Debug, Clone, Copy)]

@@ -11,13 +11,13 @@ use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind, StateView};
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderHint;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::{Reply, Response, WireError, open, seal};
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderHint;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Message<'a> {

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
+use phalanx_net::status::NodeView;
 
 use super::{WireError, housekeeping, read_housekeeping};
-use crate::cluster::membership::cache::MembershipSnapshot;
-use crate::net::status::NodeView;
+use crate::membership::cache::MembershipSnapshot;
 
 /// What a node with damaged copies says when it asks others how they are; the others ask without a word.
 pub const WITH_DAMAGE: Bytes = Bytes::from_static(b"damaged");

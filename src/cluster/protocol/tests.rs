@@ -11,13 +11,13 @@ use phalanx_actors::request::{
     Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin, Precondition,
     StateView,
 };
+use phalanx_net::handshake::PROTOCOL_MAX;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::strategy::LazyJust;
 use serde_json::value::RawValue;
 
 use super::*;
-use crate::net::handshake::PROTOCOL_MAX;
 
 fn stream() -> StreamName {
     StreamName::new("account", "a-1").unwrap()

@@ -2,9 +2,9 @@
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_net::rpc::transport::CallError;
 
-use crate::cluster::protocol::WireError;
-use crate::net::rpc::transport::CallError;
+use crate::protocol::WireError;
 
 /// Why a remote read failed, on either side of the call. A peer receives the text.
 #[derive(Debug, thiserror::Error)]

@@ -36,17 +36,17 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_net::NodeId;
+use phalanx_net::metrics::FeedMetrics;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::CallKind;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::pages::Pages;
 use self::sources::Following;
-use crate::cluster::protocol::{self, RecordsRequest, RecordsResponse, ReplicasRequest};
-use crate::cluster::remote::error::RemoteError;
-use crate::net::NodeId;
-use crate::net::metrics::FeedMetrics;
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::CallKind;
+use crate::protocol::{self, RecordsRequest, RecordsResponse, ReplicasRequest};
+use crate::remote::error::RemoteError;
 
 /// What the pages of all shards may weigh together.
 const TOTAL_BYTES: usize = 64 << 20;
@@ -180,7 +180,7 @@ impl ClusterFeed {
         copies: Arc<dyn LocalReplicas>,
         peers: Arc<dyn Peers>,
     ) -> Self {
-        let total = crate::util::cgroup::scaled(TOTAL_BYTES);
+        let total = phalanx_base::util::cgroup::scaled(TOTAL_BYTES);
         let share = total / usize::try_from(shards).unwrap_or(usize::MAX).max(1);
         let remote = |_| Remote {
             state: Mutex::default(),

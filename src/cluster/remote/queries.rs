@@ -21,16 +21,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_net::NodeId;
+use phalanx_net::metrics::ForwardMetrics;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::cluster::protocol::{self, Header, QueryRequest, QueryResponse};
-use crate::cluster::remote::error::RemoteError;
-use crate::net::NodeId;
-use crate::net::metrics::ForwardMetrics;
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::{CallError, CallKind, Lane};
-use crate::settings::values::roles::Role;
+use crate::protocol::{self, Header, QueryRequest, QueryResponse};
+use crate::remote::error::RemoteError;
 
 /// The header by which a member names another one that can answer what it cannot. It travels between
 /// nodes only.
@@ -174,7 +174,7 @@ impl Queries {
     }
 
     /// [`Self::ask`] for a read, which passes over the members whose answers are not usable.
-    pub(crate) async fn ask_until(
+    pub async fn ask_until(
         &self,
         query: &Query,
         whom: QueryTarget,
@@ -219,7 +219,7 @@ impl Queries {
                 Step::Lost(reason) if query.posts => return Err(Unanswered::Unknown(reason)),
                 Step::Lost(reason) => last = reason,
             }
-            tracing::debug!(member, "a forwarded query failed; trying another member");
+            phalanx_base::debug!(member, "a forwarded query failed; trying another member");
         }
         // What a member says of itself is worth more than that others cannot be asked.
         match said {

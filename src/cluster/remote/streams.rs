@@ -13,13 +13,13 @@ use bytes::Bytes;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{BoxFuture, Journal, Streams};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 
 use super::feed::LocalReplicas;
-use crate::cluster::protocol::{self, RecordsResponse, StreamRequest};
-use crate::cluster::remote::error::RemoteError;
-use crate::net::NodeId;
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::{CallKind, Lane};
+use crate::protocol::{self, RecordsResponse, StreamRequest};
+use crate::remote::error::RemoteError;
 
 /// Records that are read at once, at most.
 const MAX_BATCH_RECORDS: usize = 512;

@@ -13,19 +13,17 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::admission::Permit;
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::transaction::TransactionAnswer;
+use phalanx_base::util::Backoff;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::{LeaderHint, LeaderInfo};
+use phalanx_net::rpc::transport::CallError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::versions::{id_too_new, too_old};
 use super::writes::stores_nothing;
 use super::{Cluster, Router, no_majority, removed};
-use crate::cluster::protocol::{
-    self, OperationRef, OperationResult, Reply, RequestError, RequestHeader,
-};
-use crate::net::NodeId;
-use crate::net::leader_cache::{LeaderHint, LeaderInfo};
-use crate::net::rpc::transport::CallError;
-use crate::util::Backoff;
+use crate::protocol::{self, OperationRef, OperationResult, Reply, RequestError, RequestHeader};
 
 /// The first pause between two attempts; each further one is twice as long.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);

@@ -10,13 +10,13 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::At;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 use tokio::time::Instant;
 
 use super::Router;
-use crate::cluster::membership::members::Members;
-use crate::cluster::protocol::{self, ReplicasRequest, ReplicasResponse};
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallKind, Lane};
+use crate::membership::members::Members;
+use crate::protocol::{self, ReplicasRequest, ReplicasResponse};
 
 impl Router {
     /// The last position of a shard according to its leader. It is at least every position that any
@@ -24,7 +24,7 @@ impl Router {
     ///
     /// # Errors
     /// When no leader can be asked.
-    pub(crate) async fn head(&self, shard: ShardId, within: Duration) -> Result<u64, Failure> {
+    pub async fn head(&self, shard: ShardId, within: Duration) -> Result<u64, Failure> {
         let deadline = Instant::now() + within;
         let unavailable = || {
             let detail =

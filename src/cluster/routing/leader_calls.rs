@@ -15,14 +15,14 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_net::NodeId;
+use phalanx_net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
 use tokio::time::Instant;
 
 use super::forwarding::superseded;
 use super::{Cluster, Router};
-use crate::cluster::protocol::leader_calls::{self, LeaderCall};
-use crate::net::NodeId;
-use crate::net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
-use crate::net::rpc::transport::{CallError, CallKind, Lane};
+use crate::protocol::leader_calls::{self, LeaderCall};
 
 /// The pause between two attempts at a call.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
@@ -33,7 +33,7 @@ const RESUME_PAUSE: Duration = Duration::from_millis(50);
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers calls on a shard's leader.
-pub(crate) trait LeaderService: Debug + Send + Sync + 'static {
+pub trait LeaderService: Debug + Send + Sync + 'static {
     /// Answers one call. It is dropped if the term ends, and [`FailureKind::NoLeader`] makes the caller
     /// try again.
     fn call(
@@ -64,7 +64,7 @@ pub(super) type LeaderServices = RwLock<BTreeMap<&'static str, Weak<dyn LeaderSe
 
 impl Router {
     /// Runs `work` whenever this node serves the shard, and drops it when the term ends. Never returns.
-    pub(crate) async fn while_leading<F: Future<Output = ()>>(
+    pub async fn while_leading<F: Future<Output = ()>>(
         &self,
         shard: ShardId,
         mut work: impl FnMut(Leadership) -> F,
@@ -83,17 +83,17 @@ impl Router {
     }
 
     /// Lets `service` answer the calls for `name`, as long as somebody holds it.
-    pub(crate) fn serve_leader_calls(&self, name: &'static str, service: Weak<dyn LeaderService>) {
+    pub fn serve_leader_calls(&self, name: &'static str, service: Weak<dyn LeaderService>) {
         self.0.leader_services.write().insert(name, service);
     }
 
     /// Whether this node has started the service `name`.
-    pub(crate) fn serves_leader_calls(&self, name: &str) -> bool {
+    pub fn serves_leader_calls(&self, name: &str) -> bool {
         self.0.leader_services.read().contains_key(name)
     }
 
     /// See [`LeaderService::prepare_transfer`].
-    pub(crate) async fn prepare_transfer(&self, shard: ShardId) {
+    pub async fn prepare_transfer(&self, shard: ShardId) {
         let preparations: Vec<_> = {
             let services = self.0.leader_services.read();
             let services = services.values().filter_map(Weak::upgrade);
@@ -106,7 +106,7 @@ impl Router {
     ///
     /// # Errors
     /// The service's own failure, or [`FailureKind::NoLeader`] when no leader answered in time.
-    pub(crate) async fn call_leader(
+    pub async fn call_leader(
         &self,
         shard: ShardId,
         service: &str,
@@ -160,7 +160,7 @@ impl Router {
     ///
     /// # Errors
     /// The service's own failure, or [`FailureKind::NotReady`] when the member did not answer in time.
-    pub(crate) async fn call_member(
+    pub async fn call_member(
         &self,
         node: NodeId,
         shard: ShardId,

@@ -22,12 +22,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderCache;
 use tokio::time::Instant;
 
 use super::{Cluster, Router};
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderCache;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// How often the shards are looked at, whether anybody asks or not.
 const POLL_INTERVAL: Duration = GRANULARITY;
@@ -43,7 +43,7 @@ impl Router {
     }
 
     /// The failed checks that only a restart can mend; none on a healthy node.
-    pub(crate) fn liveness(&self) -> Vec<(String, Result<(), String>)> {
+    pub fn liveness(&self) -> Vec<(String, Result<(), String>)> {
         let panics = self.0.tasks.first_panic().into_iter();
         panics
             .map(|panic| ("tasks".to_owned(), Err(panic.to_string())))

@@ -11,17 +11,15 @@ use bytes::Bytes;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Answer, EventView, FailureKind};
 use phalanx_actors::runtime::admission::Charge;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::LeaderHint;
+use phalanx_net::rpc::transport::CallError;
 use tokio::time::Instant;
 
 use super::forwarding::{TERM_START_TIMEOUT, superseded};
 use super::versions::too_old;
 use super::{Cluster, Router};
-use crate::cluster::protocol::{
-    self, Operation, OperationResult, Reply, RequestError, RequestHeader,
-};
-use crate::net::NodeId;
-use crate::net::leader_cache::LeaderHint;
-use crate::net::rpc::transport::CallError;
+use crate::protocol::{self, Operation, OperationResult, Reply, RequestError, RequestHeader};
 
 /// Why a forwarded request gets no response. The peer receives the text.
 #[derive(Debug, thiserror::Error)]
@@ -124,7 +122,7 @@ impl Router {
             ),
             Err(error) => error.to_string(),
         };
-        tracing::warn!(%reason, "a response is too long to send to another node");
+        phalanx_base::warn!(%reason, "a response is too long to send to another node");
         let Some(results) = said.as_mut().ok().and_then(Reply::results_mut) else {
             return self.written(&Err(RequestError::new(FailureKind::Internal, reason)));
         };

@@ -6,9 +6,9 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Compared, Comparison};
 use phalanx_actors::request::{Answer, CommandRequest, Failure, StateView};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_net::NodeId;
 
 use super::Router;
-use crate::net::NodeId;
 
 impl Router {
     /// Decides a command wherever its shard is led, within this time. Dropping the future does not

@@ -7,21 +7,21 @@ use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
+use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext, Tracer};
+use phalanx_net::NodeId;
 
 use super::Router;
 use super::writes::Write;
-use crate::cluster::protocol::{OperationResult, Reply};
-use crate::net::NodeId;
-use crate::telemetry::trace::{Span, SpanKind, TraceContext, Tracer};
+use crate::protocol::{OperationResult, Reply};
 
 impl Router {
     /// Turns tracing on for this node. A second call has no effect.
-    pub(crate) fn trace_with(&self, tracer: Tracer) {
+    pub fn trace_with(&self, tracer: Tracer) {
         self.0.tracer.get_or_init(|| tracer);
     }
 
     /// `None` while tracing is off.
-    pub(crate) fn tracer(&self) -> Option<&Tracer> {
+    pub fn tracer(&self) -> Option<&Tracer> {
         self.0.tracer.get()
     }
 

@@ -6,7 +6,7 @@
 use phalanx_actors::request::Answer;
 
 use super::Cluster;
-use crate::cluster::protocol::{OperationResult, Reply, RequestError};
+use crate::protocol::{OperationResult, Reply, RequestError};
 
 /// An upper bound for what a message holds besides its states, and for each event of a comparison.
 const ENVELOPE_BYTES: usize = 1024;

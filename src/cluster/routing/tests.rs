@@ -19,13 +19,14 @@ mod outcomes;
 mod readiness;
 mod transactions;
 
+use phalanx_net::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_FORMAT_2};
+use phalanx_net::leader_cache::LeaderInfo;
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
+
 use self::support::{MemoryJournal, Options, World};
 use super::*;
-use crate::cluster::protocol::{self, RequestHeader, RequestRef, Response};
-use crate::net::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_FORMAT_2};
-use crate::net::leader_cache::LeaderInfo;
-use crate::net::rpc::peers::answering::Answering;
-use crate::net::rpc::transport::{CallError, CallKind, Lane};
+use crate::protocol::{self, RequestHeader, RequestRef, Response};
+use crate::test_peers::{Answering, impl_peers};
 
 #[path = "../../../actors/tests/integration/support/mod.rs"]
 pub(crate) mod support;
@@ -60,6 +61,8 @@ struct Net {
     /// Whom it has called.
     calls: Mutex<Vec<NodeId>>,
 }
+
+impl_peers!(Net);
 
 impl Answering for Net {
     fn members(&self) -> Vec<NodeId> {

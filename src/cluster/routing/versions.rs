@@ -6,23 +6,23 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_net::NodeId;
+use phalanx_net::handshake::{
+    PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_WIDE_IDS,
+};
 use tokio::time::Instant;
 
 use super::forwarding::FORMAT_GATE_WAIT;
 use super::{Cluster, Router};
-use crate::cluster::membership::members::Members;
-use crate::cluster::protocol::OperationRef;
-use crate::net::NodeId;
-use crate::net::handshake::{
-    PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_WIDE_IDS,
-};
+use crate::membership::members::Members;
+use crate::protocol::OperationRef;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Router {
     /// Whether every member is known to read data format 3. A new cluster, which knows of no format yet, is
     /// given a moment to find out.
-    pub(crate) async fn accepts_format_3(&self) -> bool {
+    pub async fn accepts_format_3(&self) -> bool {
         let deadline = Instant::now() + FORMAT_GATE_WAIT;
         while self.0.model.accepted_format() < 2 && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -32,7 +32,7 @@ impl Router {
 
     /// # Errors
     /// [`FailureKind::NotReady`], unless [`Self::accepts_format_3`].
-    pub(crate) async fn require_format_3(&self) -> Result<(), Failure> {
+    pub async fn require_format_3(&self) -> Result<(), Failure> {
         if self.accepts_format_3().await {
             return Ok(());
         }

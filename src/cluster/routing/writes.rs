@@ -7,11 +7,11 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+use phalanx_base::telemetry::trace::SpanKind;
 
 use super::forwarding::{ForwardingAttempts, Span};
 use super::{Router, expect_answer, failed, mixed_up, spans, versions};
-use crate::cluster::protocol::{OperationRef, OperationResult, Reply, RequestError};
-use crate::telemetry::trace::SpanKind;
+use crate::protocol::{OperationRef, OperationResult, Reply, RequestError};
 
 /// A request that may store events.
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ impl Write {
 impl Router {
     /// Decides a command wherever its shard is led, within this time. Dropping the future does not
     /// undo the command.
-    pub(crate) async fn submit(
+    pub async fn submit(
         &self,
         stream: &StreamName,
         command: &CommandEnvelope,
@@ -71,7 +71,7 @@ impl Router {
 
     /// The same for a transaction, which goes where its first participant is. `Ok` never holds
     /// [`TransactionAnswer::Failed`].
-    pub(crate) async fn transact(
+    pub async fn transact(
         &self,
         transaction: &TransactionEnvelope,
         within: Duration,

@@ -5,7 +5,7 @@ use phalanx_actors::Aggregate;
 use proptest::prelude::*;
 
 use super::{Account, AccountCommand, AccountEvent, AccountRejection, AccountStatus};
-use crate::domain::random_commands;
+use crate::random_commands;
 
 /// Small amounts that meet often, and the ends of the range.
 fn amount_cents() -> impl Strategy<Value = i64> {

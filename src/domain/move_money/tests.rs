@@ -3,7 +3,7 @@
 use phalanx_actors::testkit::{TransactionError, World, world};
 
 use super::*;
-use crate::domain::AccountEvent;
+use crate::AccountEvent;
 
 const ACCOUNTS: [&str; 4] = ["acme!ada", "acme!grace", "acme!dollars", "acme!full"];
 

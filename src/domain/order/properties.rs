@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::{Order, OrderCommand, OrderEvent, OrderRejection, OrderStatus};
-use crate::domain::random_commands;
+use crate::random_commands;
 
 /// Few products at few prices, so that lines meet; now and then the end of the range.
 fn command() -> impl Strategy<Value = OrderCommand> {

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::{Prescription, PrescriptionCommand, PrescriptionEvent, PrescriptionStatus};
-use crate::domain::random_commands;
+use crate::random_commands;
 
 fn command() -> impl Strategy<Value = PrescriptionCommand> {
     let text = || "[a-z]{0,3}";

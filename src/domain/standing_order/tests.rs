@@ -5,8 +5,8 @@ use std::time::Duration;
 use phalanx_actors::testkit::{World, given, world};
 
 use super::*;
-use crate::domain::transfer::TransferStatus;
-use crate::domain::{Account, AccountCommand};
+use crate::transfer::TransferStatus;
+use crate::{Account, AccountCommand};
 
 const MINUTE: Duration = Duration::from_mins(1);
 

@@ -7,7 +7,7 @@ use super::TransferEvent::{
     TransferRefunded, TransferStarted,
 };
 use super::*;
-use crate::domain::AccountEvent;
+use crate::AccountEvent;
 
 fn start(from: &str, to: &str, amount_cents: i64) -> TransferCommand {
     TransferCommand::StartTransfer {

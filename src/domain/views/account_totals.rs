@@ -8,7 +8,7 @@ use phalanx_actors::projection::{
 
 use super::accounts::change_cents;
 use super::own_row;
-use crate::domain::{Account, AccountEvent};
+use crate::{Account, AccountEvent};
 
 /// Account totals per currency.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 
 use super::{own_row, sequence};
-use crate::domain::{Account, AccountEvent};
+use crate::{Account, AccountEvent};
 
 /// Every savings account.
 #[derive(Debug)]

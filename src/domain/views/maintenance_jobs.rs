@@ -8,7 +8,7 @@ use phalanx_actors::projection::{
 };
 
 use super::sequence;
-use crate::domain::{WorkshopDay, WorkshopDayEvent};
+use crate::{WorkshopDay, WorkshopDayEvent};
 
 /// Every maintenance job.
 #[derive(Debug)]

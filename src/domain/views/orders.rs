@@ -10,7 +10,7 @@ use phalanx_actors::projection::{
 };
 
 use super::sequence;
-use crate::domain::{Order, OrderEvent, OrderState};
+use crate::{Order, OrderEvent, OrderState};
 
 /// Every order.
 #[derive(Debug)]

@@ -3,8 +3,8 @@
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 
 use super::{own_row, sequence};
-use crate::domain::prescription::PrescriptionStatus;
-use crate::domain::{Prescription, PrescriptionEvent};
+use crate::prescription::PrescriptionStatus;
+use crate::{Prescription, PrescriptionEvent};
 
 /// Every prescription.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use phalanx_actors::projection::{
 };
 
 use super::{own_row, sequence};
-use crate::domain::{StandingOrder, StandingOrderEvent};
+use crate::{StandingOrder, StandingOrderEvent};
 
 /// Every standing order.
 #[derive(Debug)]

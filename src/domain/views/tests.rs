@@ -5,7 +5,7 @@ use phalanx_actors::projection::{Projection, Row, Subscriptions, Table, Value};
 use phalanx_actors::testkit::projecting;
 
 use super::*;
-use crate::domain::{Account, AccountEvent, Order, OrderEvent};
+use crate::{Account, AccountEvent, Order, OrderEvent};
 
 fn opened(owner: &str, currency: &str) -> AccountEvent {
     AccountEvent::AccountOpened {
@@ -210,8 +210,8 @@ mod folds {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::prescription::PrescriptionCommand;
-    use crate::domain::{
+    use crate::prescription::PrescriptionCommand;
+    use crate::{
         AccountCommand, OrderCommand, Prescription, WorkshopDay, WorkshopDayCommand,
         random_commands,
     };
@@ -430,9 +430,9 @@ mod folds {
                 let sequence = sequences.entry(id).or_insert(0_i64);
                 *sequence += 1;
                 let job_id = match &event {
-                    crate::domain::WorkshopDayEvent::MaintenanceJobPlanned { job_id, .. }
-                    | crate::domain::WorkshopDayEvent::MaintenanceJobFinished { job_id, .. }
-                    | crate::domain::WorkshopDayEvent::MaintenanceJobCancelled { job_id } => job_id,
+                    crate::WorkshopDayEvent::MaintenanceJobPlanned { job_id, .. }
+                    | crate::WorkshopDayEvent::MaintenanceJobFinished { job_id, .. }
+                    | crate::WorkshopDayEvent::MaintenanceJobCancelled { job_id } => job_id,
                 };
                 touched.insert((id, job_id.clone()), *sequence);
                 jobs = jobs.given::<WorkshopDay>(id, [event]);

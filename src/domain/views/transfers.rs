@@ -3,7 +3,7 @@
 use phalanx_actors::projection::{EventMeta, Handled, Projection, Row, Rows, Subscriptions, Table};
 
 use super::{own_row, sequence};
-use crate::domain::{Transfer, TransferEvent};
+use crate::{Transfer, TransferEvent};
 
 /// Every transfer.
 #[derive(Debug)]

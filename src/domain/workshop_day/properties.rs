@@ -8,7 +8,7 @@ use super::{
     Job, JobStatus, WORKSTATIONS, WorkshopDay, WorkshopDayCommand, WorkshopDayRejection,
     WorkshopDayState,
 };
-use crate::domain::random_commands;
+use crate::random_commands;
 
 /// The length of the generated days.
 const MINUTES: i64 = 24;

@@ -25,20 +25,21 @@ use serde_json::json;
 pub(crate) use self::commands::{may_send, require_body, require_transaction};
 pub(crate) use self::ids::EventFilter;
 pub(crate) use self::rows::hide_foreign_row;
+use phalanx_auth::{Caller, Denial, Need};
+
 use super::app::App;
 use super::inbox;
-use crate::auth::{Caller, Denial, Need};
-use crate::http::api::Endpoint;
-use crate::http::api::extract::AppState;
-use crate::http::metrics::denials;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, rendered};
-use crate::http::routes::Rules;
-use crate::http::routes::operation::{Tag, array, nullable_string, object, query, string};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::extract::AppState;
+use crate::metrics::denials;
+use crate::request::connection_state::ConnectionState;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, rendered};
+use crate::routes::Rules;
+use crate::routes::operation::{Tag, array, nullable_string, object, query, string};
+use crate::routes::{NodeRole, Permission};
 
 const INVALID_TOKEN: &str = r#"Bearer realm="phalanx", error="invalid_token""#;
 
@@ -310,7 +311,7 @@ fn note_unauthenticated(
     let from = from.map(|peer| peer.ip().to_string()).unwrap_or_default();
     let route = rules.map(|rules| rules.template);
     if app.unauthenticated_log.is_news(&format!("{from} {reason}")) {
-        tracing::warn!(%from, route, %reason, "refused an unauthenticated request");
+        phalanx_base::warn!(%from, route, %reason, "refused an unauthenticated request");
     }
 }
 
@@ -318,7 +319,7 @@ fn note_unauthenticated(
 fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
     denials(outcome).increment(1);
     if app.denial_log.is_news(&format!("{outcome} {principal}")) {
-        tracing::warn!(principal, outcome, reason, "refused a request");
+        phalanx_base::warn!(principal, outcome, reason, "refused a request");
     }
 }
 

@@ -12,7 +12,7 @@ pub(crate) mod types;
 
 use serde_json::{Value, json};
 
-use crate::http::routes::operation::{Response, header};
+use crate::routes::operation::{Response, header};
 
 /// The schema of `*`, or of a list of entity tags.
 fn entity_tags() -> Value {

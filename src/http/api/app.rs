@@ -1,7 +1,9 @@
 //! The state shared by all requests of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -9,10 +11,20 @@ use parking_lot::Mutex;
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_auth::usage::Pools;
+use phalanx_backup::Backup;
+use phalanx_base::settings::Settings;
+use phalanx_base::settings::values::public_url::PublicUrl;
+use phalanx_base::settings::values::roles::{self, Role};
+use phalanx_base::timeline::Timeline;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::remote::queries::Queries;
+use phalanx_cluster::routing::Router;
+use phalanx_modules::Modules;
+use phalanx_outbox::Outbox;
+use phalanx_projection::{Views, ViewsHandle};
 use tokio::sync::{Semaphore, watch};
-
-use std::sync::Arc;
-use std::time::Duration;
 
 use super::access::audit::Auditor;
 use super::access::tickets::Tickets;
@@ -20,26 +32,13 @@ use super::aggregates::after_write::AfterWrite;
 use super::aggregates::types;
 use super::inbox::Inboxes;
 use super::streams::watch::Hub;
-use crate::auth::usage::Pools;
-use crate::backup::Backup;
-use crate::cluster::manager::ClusterManager;
-use crate::cluster::remote::queries::Queries;
-use crate::cluster::routing::Router;
-use crate::http::docs::openapi;
-use crate::http::metrics::HttpMetrics;
-use crate::http::request::buffers::Buffers;
-use crate::http::request::callers::Callers;
-use crate::http::request::limits::HttpLimits;
-use crate::http::request::reasons::Reasons;
-use crate::http::response::{Reply, json};
-use crate::modules::Modules;
-use crate::outbox::Outbox;
-use crate::projection::{Views, ViewsHandle};
-use crate::settings::Settings;
-use crate::settings::values::public_url::PublicUrl;
-use crate::settings::values::roles::{self, Role};
-use crate::timeline::Timeline;
-use crate::util::log_throttle::LogThrottle;
+use crate::docs::openapi;
+use crate::metrics::HttpMetrics;
+use crate::request::buffers::Buffers;
+use crate::request::callers::Callers;
+use crate::request::limits::HttpLimits;
+use crate::request::reasons::Reasons;
+use crate::response::{Reply, json};
 
 /// What the HTTP layer serves.
 #[derive(Debug, Clone)]
@@ -48,7 +47,7 @@ pub struct HttpApp {
     pub router: Router,
     /// Members, shards, and who leads them.
     pub steward: Arc<ClusterManager>,
-    /// Renders `/metrics`. Its recorder must be installed before [`crate::http::server::accept::serve`] is called, and
+    /// Renders `/metrics`. Its recorder must be installed before [`crate::server::accept::serve`] is called, and
     /// its owner folds samples together from time to time (`run_upkeep`).
     pub metrics: PrometheusHandle,
     /// Read models; `None` when this node has none.
@@ -91,16 +90,16 @@ impl HttpApp {
 
 /// The shared parts, made once per node.
 #[derive(Debug)]
-pub(crate) struct App {
-    pub(crate) router: Router,
-    pub(crate) manager: Arc<ClusterManager>,
-    pub(crate) views: ViewsHandle,
+pub struct App {
+    pub router: Router,
+    pub manager: Arc<ClusterManager>,
+    pub views: ViewsHandle,
     /// `None` in a server that no node has started.
-    pub(crate) modules: Option<Arc<Modules>>,
+    pub modules: Option<Arc<Modules>>,
     pub(crate) queries: Option<Queries>,
     /// `None` in a server that no node has started.
-    pub(crate) outbox: Option<Arc<Outbox>>,
-    pub(crate) inboxes: Inboxes,
+    pub outbox: Option<Arc<Outbox>>,
+    pub inboxes: Inboxes,
     pub(crate) max_wait: Duration,
     pub(crate) node_id: u64,
     pub(crate) prometheus: PrometheusHandle,
@@ -110,7 +109,7 @@ pub(crate) struct App {
     /// The program's own views.
     definitions: Vec<Arc<ProjectionDefinition>>,
     /// Whether it answers for the views of modules, too.
-    pub(crate) describes_views: bool,
+    pub describes_views: bool,
     /// Of each revision that a request has met.
     served: boxcar::Vec<Served>,
     /// Of the newest one, and held while it is added to `served`.
@@ -122,7 +121,7 @@ pub(crate) struct App {
     pub(crate) callers: Callers,
     pub(crate) auditor: Auditor,
     /// What callers share under `[auth]`. A node sizes them by its settings.
-    pub(crate) pools: Pools,
+    pub pools: Pools,
     pub(crate) tickets: Tickets,
     pub(crate) after_write: Arc<AfterWrite>,
     /// Apart, so that strangers cannot crowd the denials of known callers out of the log.
@@ -144,7 +143,7 @@ pub(crate) struct App {
 
 impl App {
     /// Prepares what does not change while the node runs.
-    pub(crate) fn new(app: HttpApp, limits: HttpLimits) -> Self {
+    pub fn new(app: HttpApp, limits: HttpLimits) -> Self {
         let streams = limits.max_event_streams.min(Semaphore::MAX_PERMITS);
         let streams = Arc::new(Semaphore::new(streams));
         let farewell = watch::Sender::new(false);
@@ -198,7 +197,7 @@ impl App {
     }
 
     /// What follows from the types and views that this node has now.
-    pub(crate) fn served(&self) -> &Served {
+    pub fn served(&self) -> &Served {
         let newest = || self.served.get(self.served.count().checked_sub(1)?);
         let number = self.router.revision().map_or(0, |revision| revision.number);
         let is_current = |served: &&Served| served.revision >= number;
@@ -233,7 +232,7 @@ impl App {
     }
 
     /// The same with the node's backup and timeline.
-    pub(crate) fn with_backup(self, backup: Arc<Backup>) -> Self {
+    pub fn with_backup(self, backup: Arc<Backup>) -> Self {
         Self {
             timeline: backup.timeline().clone(),
             backup: Some(backup),
@@ -244,7 +243,7 @@ impl App {
 
 /// What requests look up about the types and views of one revision of the modules.
 #[derive(Debug)]
-pub(crate) struct Served {
+pub struct Served {
     revision: u64,
     pub(crate) reasons: Reasons,
     /// The key column of each view.

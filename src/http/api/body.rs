@@ -11,10 +11,10 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 
 use super::app::App;
-use crate::http::request::connection_state::LINGER_BYTES;
-use crate::http::request::timer::LazyTimer;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::request::connection_state::LINGER_BYTES;
+use crate::request::timer::LazyTimer;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// The most of a body that is read and thrown away before an answer leaves.
 const MAX_DISCARDED_BYTES: usize = 256 * 1024;

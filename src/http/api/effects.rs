@@ -8,8 +8,9 @@ pub(crate) mod sagas;
 pub(crate) mod scheduled;
 pub(crate) mod wait;
 
+use phalanx_cluster::effects::client::EffectsClient;
+
 use super::app::App;
-use crate::cluster::effects::client::EffectsClient;
 
 pub(super) fn client(app: &App) -> EffectsClient<'_> {
     EffectsClient {

@@ -16,21 +16,21 @@ use phalanx_actors::replay::ports::FeedCursor;
 use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::omitted::{Omitted, OmittedCounter};
+pub use self::omitted::{Omitted, OmittedCounter};
 use super::access::EventFilter;
 use super::aggregates::history::put_event;
 use super::app::App;
 use super::effects;
 use super::positions::{require_reached, require_resumable};
 use super::streams::events::{UNREADABLE_JOURNAL, nothing_to_read};
-use crate::http::api::Endpoint;
-use crate::http::api::extract::AppState;
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, typed};
-use crate::http::routes::operation::{Response, Tag, at_least, query, string};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::extract::AppState;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, typed};
+use crate::routes::operation::{Response, Tag, at_least, query, string};
+use crate::routes::{NodeRole, Permission};
 
 /// Stored bytes that one page covers.
 const PAGE_BYTES: usize = 256 << 10;
@@ -71,7 +71,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 /// Why events cannot be exported.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ExportError {
+pub enum ExportError {
     #[error("there is no aggregate type `{0}`")]
     UnknownFilter(String),
     #[error(
@@ -84,7 +84,7 @@ pub(crate) enum ExportError {
 
 /// Renders the records of some aggregate types.
 #[derive(Debug)]
-pub(crate) struct Exporter<'a> {
+pub struct Exporter<'a> {
     types: &'a TypeRegistry,
     /// Empty for all.
     wanted: Vec<&'a str>,
@@ -94,7 +94,7 @@ pub(crate) struct Exporter<'a> {
 
 impl<'a> Exporter<'a> {
     /// `wanted` is a list of types with commas between; empty for all.
-    pub(crate) fn new(
+    pub fn new(
         types: &'a TypeRegistry,
         wanted: &'a str,
         url: &'a str,
@@ -108,7 +108,7 @@ impl<'a> Exporter<'a> {
     }
 
     /// Appends a line for each event of a record, in the event's current form.
-    pub(crate) fn put(
+    pub fn put(
         &self,
         out: &mut BytesMut,
         shard: ShardId,
@@ -226,7 +226,7 @@ pub(super) async fn read(
         let records = feed.fetch_committed(cursor, PAGE_BYTES).await;
         let records = records.map_err(|error| {
             if is_filtered {
-                tracing::error!(%error, "an export failed");
+                phalanx_base::error!(%error, "an export failed");
                 return Problem::new(Code::NotReady, UNREADABLE_JOURNAL);
             }
             Problem::new(Code::NotReady, error.to_string())

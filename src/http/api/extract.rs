@@ -11,11 +11,11 @@ use serde::de::DeserializeOwned;
 
 use super::app::App;
 use super::segments;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::{headers, query};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::Rules;
+use crate::request::connection_state::ConnectionState;
+use crate::request::{headers, query};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::Rules;
 
 /// Extracts the node's shared state: `State(app): AppState`.
 pub(crate) type AppState = axum::extract::State<Arc<App>>;

@@ -19,19 +19,20 @@ use serde_json::{Value, json};
 
 use self::cloud_event::{Event, Form};
 use self::registry::ServedInbox;
-pub(crate) use self::registry::{InboxSetupError, Inboxes};
+pub use self::registry::{InboxSetupError, Inboxes};
+use phalanx_auth::Need;
+use phalanx_net::webhook_signature;
+
 use self::run::{CommandResult, Run};
-use crate::auth::Need;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, NoQuery, Segments};
-use crate::http::api::{Endpoint, access};
-use crate::http::metrics::inbox_events;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, any_object, array, object, string};
-use crate::http::routes::{NodeRole, Permission, Rules};
-use crate::net::webhook_signature;
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery, Segments};
+use crate::api::{Endpoint, access};
+use crate::metrics::inbox_events;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, any_object, array, object, string};
+use crate::routes::{NodeRole, Permission, Rules};
 
 /// The most commands that the events of one request may give.
 const MAX_COMMANDS: usize = 10_000;
@@ -209,7 +210,7 @@ fn unmapped(inbox: &InboxDefinition, event: &Event, error: MappingError) -> Box<
         MappingError::Refused(_) => (Code::MalformedBody, ""),
         MappingError::Id(_) => (Code::InvalidId, ""),
         _ => {
-            tracing::error!(inbox = inbox.name, event_type, %error, "failed to map an event");
+            phalanx_base::error!(inbox = inbox.name, event_type, %error, "failed to map an event");
             let detail = format!("the inbox failed to map `{event_type}`: {error}");
             return Box::new(Problem::new(Code::Internal, detail));
         }

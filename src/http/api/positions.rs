@@ -5,7 +5,7 @@
 //! record agree up to it. That tells apart other clusters, wiped directories and the branches after
 //! a restore, and it is the same on every replica without anything being stored for it.
 //!
-//! Plain positions have no checksum, but those that a restore has lost lie in a gap (`crate::timeline`).
+//! Plain positions have no checksum, but those that a restore has lost lie in a gap (`phalanx_base::timeline`).
 //!
 //! Invariant: `position-unknown` is decided by the shard's leader or by a committed record, never
 //! because this node lags.
@@ -19,13 +19,13 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_base::timeline;
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::app::App;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::timeline;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// How long a new id waits for a record that is on its way to this node. After that it is sent without
 /// a checksum.

@@ -2,10 +2,10 @@
 
 use http::request;
 
-use crate::http::request::headers;
-use crate::http::request::trace::new_trace_id;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Content, Reply};
+use crate::request::headers;
+use crate::request::trace::new_trace_id;
+use crate::response::problem::Problem;
+use crate::response::{Content, Reply};
 
 /// Renders a problem with the request's trace id. `prefix` is the path of `http.public_url`.
 pub(crate) fn problem_reply_under(

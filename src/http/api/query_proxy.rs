@@ -11,20 +11,20 @@ use std::time::Duration;
 use axum::body::Body;
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, request};
+use phalanx_base::settings::values::roles::Role;
+use phalanx_cluster::protocol::{Header, QueryRequest, QueryResponse};
+use phalanx_cluster::remote::queries::{self, Query, QueryTarget, Unanswered};
+use phalanx_projection::{LinkGrants, RowFilter};
 use tokio::time::Instant;
 
 use super::admin::cluster::unknown_node;
 use super::app::App;
-use crate::cluster::protocol::{Header, QueryRequest, QueryResponse};
-use crate::cluster::remote::queries::{self, Query, QueryTarget, Unanswered};
-use crate::http::request::query;
-use crate::http::response::answers::timed_out;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, reply};
-use crate::http::routes::{NodeRole, Rules};
-use crate::projection::{LinkGrants, RowFilter};
-use crate::settings::values::roles::Role;
+use crate::request::query;
+use crate::response::answers::timed_out;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, reply};
+use crate::routes::{NodeRole, Rules};
 
 /// For how long a page of changes may wait for some, in milliseconds. Between nodes only.
 pub(crate) const PAGE_WAIT: HeaderName = HeaderName::from_static("phalanx-page-wait");
@@ -261,7 +261,7 @@ pub(crate) async fn ask_until(
             }
             Unanswered::Busy => Problem::new(Code::Overloaded, detail),
             Unanswered::Late(reason) => {
-                tracing::debug!(%reason, "no member has answered in time");
+                phalanx_base::debug!(%reason, "no member has answered in time");
                 timed_out(false, app.limits.answer_within())
             }
             Unanswered::Unknown(_) => Problem::new(Code::OutcomeUnknown, detail),
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_member_applies_a_row_filter_or_refuses_the_request() {
-        let filter = Arc::new(RowFilter(vec![crate::projection::ColumnFilter {
+        let filter = Arc::new(RowFilter(vec![phalanx_projection::ColumnFilter {
             column: "owner".to_owned(),
             values: vec!["a b#c?".to_owned()],
             prefixes: vec!["é:".to_owned()],

@@ -4,12 +4,13 @@
 //! Every node serves health, metrics, and node and cluster administration. A node that only keeps
 //! views also serves them and the events they are built from.
 
+use phalanx_base::settings::values::roles::Role;
+use phalanx_cluster::routing::removed;
+
 use super::app::App;
-use crate::cluster::routing::removed;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::NodeRole;
-use crate::settings::values::roles::Role;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::NodeRole;
 
 /// Refuses a request to a route that needs a role which this node has not, or events which come here no more.
 ///

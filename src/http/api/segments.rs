@@ -6,8 +6,8 @@ use percent_encoding::percent_decode_str;
 use phalanx_actors::names::{InvalidId, StreamName};
 
 use super::app::App;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// Finds the stream that a path names.
 ///

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use http::StatusCode;
 use phalanx_actors::names::Position;
+use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
+use phalanx_cluster::remote::queries::Query;
+use phalanx_projection::{Freshness, SqlQuery, SqlRows, Views};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
@@ -14,12 +17,9 @@ use super::app::App;
 use super::positions::require_kept;
 use super::query_proxy::{self, HandedOn};
 use super::views::source::{self, WHOLE};
-use crate::cluster::protocol::{QueryRequest, QueryResponse};
-use crate::cluster::remote::queries::Query;
-use crate::http::response::answers::timed_out;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::projection::{Freshness, SqlQuery, SqlRows, Views};
+use crate::response::answers::timed_out;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// The target of a forwarded statement.
 pub(crate) const TARGET: &str = "<sql>";

@@ -23,11 +23,12 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, Interval, interval_at};
 
 pub(crate) use self::options::{LastEventId, Options, is_polyfill_parameter, resume_parameters};
+use phalanx_cluster::routing::Router;
+
 use super::app::App;
-use crate::cluster::routing::Router;
-use crate::http::request::connection_state::{Answering, ConnectionState};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::request::connection_state::{Answering, ConnectionState};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// With `no`, nginx passes each piece on at once and does not wait for its buffer to fill.

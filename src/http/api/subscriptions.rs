@@ -11,6 +11,7 @@ use axum::extract::State;
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
+use phalanx_outbox::{AckToken, Operations, OutboxError, Parked, Pull, Pulled, Refusal, StartAt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,18 +19,17 @@ use serde_json::{Value, json};
 use super::access;
 use super::app::App;
 use super::segments::decode;
-use crate::http::api::Endpoint;
-use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{
+use crate::api::Endpoint;
+use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
+use crate::request::connection_state::ConnectionState;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{
     Tag, any_object, array, integer, limit, nullable_string, object, query, reference, string,
 };
-use crate::http::routes::{NodeRole, Permission};
-use crate::outbox::{AckToken, Operations, OutboxError, Parked, Pull, Pulled, Refusal, StartAt};
+use crate::routes::{NodeRole, Permission};
 
 /// A longer `wait` is cut to this.
 const MAX_WAIT: Duration = Duration::from_secs(60);

@@ -5,8 +5,8 @@
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::app::App;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 const TIMELINE: HeaderName = HeaderName::from_static("phalanx-timeline");
 

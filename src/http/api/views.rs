@@ -13,25 +13,25 @@ use std::time::Duration;
 use axum::extract::State;
 use http::{HeaderMap, HeaderValue, StatusCode, request};
 use phalanx_actors::names::Position;
+use phalanx_projection::{Access, Freshness, Lag, MAX_OFFSET, MAX_TOTAL, ViewError, Views};
 use serde_json::Value;
 use serde_json::json;
 
 use super::app::App;
 use super::query_proxy::{HandedOn, link_grants, row_filter};
 use super::segments::decode;
-use crate::http::api::Endpoint;
-use crate::http::api::extract::{AppState, Segments};
-use crate::http::api::positions::require_kept;
-use crate::http::request::headers::{PREFER, PREFERENCE_APPLIED};
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, typed};
-use crate::http::routes::operation::{
+use crate::api::Endpoint;
+use crate::api::extract::{AppState, Segments};
+use crate::api::positions::require_kept;
+use crate::request::headers::{PREFER, PREFERENCE_APPLIED};
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, typed};
+use crate::routes::operation::{
     JSON, Response, Tag, array, cursor, header, limit, object, query, reference, slot, string,
 };
-use crate::http::routes::{NodeRole, Permission};
-use crate::projection::{Access, Freshness, Lag, MAX_OFFSET, MAX_TOTAL, ViewError, Views};
+use crate::routes::{NodeRole, Permission};
 
 /// How long a view may take to reach `after` when the query does not say.
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
@@ -132,7 +132,7 @@ async fn list(
         views.page(view, rest, fresh, access).await
     }));
     let listed = tokio::time::timeout(limit, page).await;
-    let page = listed.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
+    let page = listed.map_err(|_| crate::response::answers::timed_out(false, limit))??;
     Ok(rendered(page.to_json(), applied))
 }
 
@@ -157,7 +157,7 @@ async fn row(
         .views
         .query(|views| async move { views.look_up(view, key, fresh).await });
     let found = tokio::time::timeout(limit, found).await;
-    let found = found.map_err(|_| crate::http::response::answers::timed_out(false, limit))??;
+    let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))??;
     let mut body = Vec::with_capacity(found.members.len() + 64);
     body.push(b'{');
     body.extend_from_slice(&found.members);
@@ -177,7 +177,7 @@ fn name<'v>(app: &App, view: &'v str) -> Result<Cow<'v, str>, Problem> {
 pub(crate) async fn running(app: &App) -> Result<Option<Views>, Problem> {
     let limit = app.limits.answer_within();
     let views = tokio::time::timeout(limit, app.views.running()).await;
-    views.map_err(|_| crate::http::response::answers::timed_out(false, limit))
+    views.map_err(|_| crate::response::answers::timed_out(false, limit))
 }
 
 /// What must be in the rows, what else the query says, and how long a preference let it wait.

@@ -6,10 +6,10 @@ use axum::extract::State;
 use http::header::{CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, StatusCode};
 
-use crate::http::api::extract::{AppState, Segments};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, typed};
+use crate::api::extract::{AppState, Segments};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, typed};
 
 const PAGE: &str = include_str!("console/index.html");
 /// The hash is that of the page's one inline script.

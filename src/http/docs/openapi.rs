@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, TypeRegistry};
+use phalanx_base::settings::values::public_url::PublicUrl;
 use serde_json::{Value, json};
 
 use self::operations::{Renderer, problem_responses};
 use super::schema::{Components, folded};
-use crate::http::api::Endpoint;
-use crate::http::request::callers::Callers;
-use crate::http::routes::operation::{SLOT, Tag};
-use crate::settings::values::public_url::PublicUrl;
+use crate::api::Endpoint;
+use crate::request::callers::Callers;
+use crate::routes::operation::{SLOT, Tag};
 
 /// Makes the document.
 pub(crate) fn document(
@@ -30,7 +30,7 @@ pub(crate) fn document(
     callers: &Callers,
     public_url: &PublicUrl,
 ) -> Value {
-    let endpoints = crate::http::endpoints();
+    let endpoints = crate::endpoints();
     let mut renderer = Renderer::new(callers);
     let operations: Vec<Rendered<'_>> = endpoints
         .iter()

@@ -10,10 +10,10 @@ use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, VARY};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
-use crate::http::api::extract::{AppState, Segments};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, json as json_reply, typed};
+use crate::api::extract::{AppState, Segments};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, json as json_reply, typed};
 
 const STYLE: &str = include_str!("assets/page.css");
 const SCRIPT: &str = include_str!("assets/page.js");

@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
 use self::simplify::{simplified, subschemas};
-use crate::http::routes::operation::{COMPONENTS, reference};
+use crate::routes::operation::{COMPONENTS, reference};
 
 /// The named schemas of a document.
 ///

@@ -14,15 +14,15 @@ use http::header::{
     ACCESS_CONTROL_REQUEST_METHOD, ALLOW, HOST, ORIGIN, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
-
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::Permission;
-use crate::settings::HttpSettings;
-use crate::settings::values::public_url::PublicUrl;
-use crate::settings::values::web_origin::{
+use phalanx_base::settings::HttpSettings;
+use phalanx_base::settings::values::public_url::PublicUrl;
+use phalanx_base::settings::values::web_origin::{
     WebOrigin, is_address_or_localhost, parse_host, split_port,
 };
+
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::Permission;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");

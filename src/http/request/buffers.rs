@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// Answers up to this size are not counted: connections and streams bound them well enough.
 pub(crate) const SMALL_ANSWER_BYTES: usize = 4 * 1024;

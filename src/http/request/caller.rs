@@ -7,8 +7,6 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 
-use crate::auth;
-
 /// Who sends a request: an axum extractor for the handlers of
 /// [`NodeBuilder::routes`](crate::node::NodeBuilder::routes).
 ///
@@ -21,7 +19,7 @@ pub struct Caller {
 
 #[derive(Clone)]
 enum Identity {
-    Token(Arc<auth::Caller>),
+    Token(Arc<phalanx_auth::Caller>),
     Proxy(NamedByProxy),
     Anonymous,
 }
@@ -77,7 +75,7 @@ impl<S: Sync> FromRequestParts<S> for Caller {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        if let Some(caller) = parts.extensions.get::<Arc<auth::Caller>>() {
+        if let Some(caller) = parts.extensions.get::<Arc<phalanx_auth::Caller>>() {
             return Ok(Self {
                 roles: caller.role_names().into_iter().map(str::to_owned).collect(),
                 identity: Identity::Token(Arc::clone(caller)),

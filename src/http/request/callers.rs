@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, request};
+use phalanx_auth::{Authenticator, Caller, is_fit_for_principal};
+use phalanx_base::settings::HttpSettings;
+use phalanx_base::settings::values::principal_header::principal_header;
+use phalanx_net::tls::HttpsCertificate;
 
 use super::browsers::BrowserPolicy;
-use crate::auth::{Authenticator, Caller, is_fit_for_principal};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::Permission;
-use crate::net::tls::HttpsCertificate;
-use crate::settings::HttpSettings;
-use crate::settings::values::principal_header::principal_header;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::Permission;
 
 /// The longest name of a principal, in bytes.
 pub(crate) const MAX_BYTES: usize = 255;
@@ -29,7 +29,7 @@ pub struct Callers {
     required: bool,
     pub(crate) browsers: BrowserPolicy,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
-    pub(crate) certificate: Option<Arc<HttpsCertificate>>,
+    pub certificate: Option<Arc<HttpsCertificate>>,
     pub(crate) after_write_window: Option<Duration>,
 }
 
@@ -50,7 +50,7 @@ impl From<&HttpSettings> for Callers {
 
 impl Callers {
     /// Demands tokens. The proxy's header is no longer read, or it would override them.
-    pub(crate) fn authenticate_with(&mut self, authenticator: Arc<Authenticator>) {
+    pub fn authenticate_with(&mut self, authenticator: Arc<Authenticator>) {
         self.authenticator = Some(authenticator);
         self.header = None;
         self.required = false;

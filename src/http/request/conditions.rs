@@ -7,8 +7,8 @@ use http::HeaderMap;
 use http::header::IF_MATCH;
 use phalanx_actors::request::Precondition;
 
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// `*`, or a list of entity tags.
 #[derive(Debug, Clone, PartialEq, Eq)]

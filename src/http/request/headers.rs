@@ -13,7 +13,7 @@ use phalanx_actors::request::Origin;
 use super::conditions::{CommandCondition, Tags};
 use super::time;
 use super::trace::TraceParent;
-use crate::http::response::problem::Problem;
+use crate::response::problem::Problem;
 
 /// Makes retries of one command recognisable.
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -202,7 +202,7 @@ fn join_tags(
 ///
 /// # Errors
 /// 400 `invalid-header`.
-pub(crate) fn read_idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub fn read_idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let first = values.next();
     if values.next().is_some() {
@@ -221,7 +221,7 @@ fn idempotency_key(value: &HeaderValue) -> Result<String, Problem> {
 ///
 /// # Errors
 /// 400 `invalid-header`.
-pub(crate) fn check_idempotency_key(key: &str) -> Result<(), Problem> {
+pub fn check_idempotency_key(key: &str) -> Result<(), Problem> {
     let visible = |b: &u8| (0x21..=0x7e).contains(b);
     let fits = |key: &str| (1..=255).contains(&key.len());
     let fits = |key: &str| fits(key) || idempotency::unquote(key).is_some_and(|key| fits(&key));
@@ -328,7 +328,7 @@ fn prefer(value: &[u8]) -> Option<Return> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::response::code::Code;
+    use crate::response::code::Code;
     use phalanx_actors::request::Precondition;
 
     fn command(lines: &[(&'static str, &str)]) -> Result<CommandHeaders, Problem> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::settings::HttpSettings;
+use phalanx_base::settings::HttpSettings;
 
 /// Limits of the HTTP layer. Times are in milliseconds, sizes in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]

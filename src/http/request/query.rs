@@ -12,7 +12,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 use phalanx_actors::names::ShardId;
 
-use crate::http::response::problem::Problem;
+use crate::response::problem::Problem;
 
 /// Values in the order of the names that a route knows.
 pub(crate) type Values<'a, const N: usize> = [Option<Cow<'a, str>>; N];
@@ -139,13 +139,13 @@ pub(crate) fn boolean(name: &'static str, value: &str) -> Result<bool, Problem> 
 /// A parameter that is a duration.
 pub(crate) fn duration(name: &'static str, value: &str) -> Result<Duration, Problem> {
     let detail = || format!("`{name}` is a time such as 2s or 250ms");
-    crate::util::duration::parse(value).ok_or_else(|| Problem::query(name, detail()))
+    phalanx_base::util::duration::parse(value).ok_or_else(|| Problem::query(name, detail()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::response::code::Code;
+    use crate::response::code::Code;
 
     #[test]
     fn known_parameters_are_read_once_each() {

@@ -8,14 +8,14 @@ use std::time::Duration;
 use metrics::Counter;
 use phalanx_actors::Justification;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
+use phalanx_auth::Caller;
+use phalanx_auth::usage::SharedRate;
+use phalanx_base::util::rate_limit::now_ns;
 use serde_json::{Value, json};
 
-use crate::auth::Caller;
-use crate::auth::usage::SharedRate;
-use crate::http::metrics::fresh_reads;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::util::rate_limit::now_ns;
+use crate::metrics::fresh_reads;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// The reason of a read that names the position of a reply.
 pub(crate) const AFTER_WRITE: &str = "after-write";

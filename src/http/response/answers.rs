@@ -6,10 +6,10 @@ use phalanx_actors::format::erasure::{NOT_FOUND_CODE, REFUSED_CODE};
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
 use phalanx_actors::runtime::types::InvalidTransaction;
+use phalanx_cluster::protocol::RequestError;
 
 use super::code::Code;
 use super::problem::Problem;
-use crate::cluster::protocol::RequestError;
 
 /// The code of each kind of failure.
 pub(crate) fn code_of(kind: FailureKind) -> Code {
@@ -66,7 +66,7 @@ impl From<RequestError> for Problem {
 }
 
 /// The problem of an answer that is neither a state nor an acceptance.
-pub(crate) fn refusal(answer: Answer) -> Problem {
+pub fn refusal(answer: Answer) -> Problem {
     match answer {
         Answer::Rejected {
             code,
@@ -96,7 +96,7 @@ pub(crate) fn refusal(answer: Answer) -> Problem {
 }
 
 /// The problem of an erasure that was not accepted. A scheduled one stores "not found" as a rejection.
-pub(crate) fn erasure_refusal(answer: Answer) -> Problem {
+pub fn erasure_refusal(answer: Answer) -> Problem {
     match answer {
         Answer::Rejected { code, detail, .. } if code == REFUSED_CODE => {
             Problem::new(Code::ErasureRefused, detail)
@@ -121,7 +121,7 @@ impl From<InvalidTransaction> for Problem {
 }
 
 /// The problem of a transaction that was not accepted.
-pub(crate) fn transaction_refusal(answer: TransactionAnswer) -> Problem {
+pub fn transaction_refusal(answer: TransactionAnswer) -> Problem {
     match answer {
         TransactionAnswer::Aborted { item, answer } => {
             with_index(refusal(answer), item.map(|(index, _)| index))
@@ -167,7 +167,7 @@ pub(crate) fn not_reached(current: u64) -> Problem {
 }
 
 /// 412 with the sequence number that the aggregate is at.
-pub(crate) fn sequence_mismatch(current_sequence_number: u64) -> Problem {
+pub fn sequence_mismatch(current_sequence_number: u64) -> Problem {
     let detail = if current_sequence_number == 0 {
         "the aggregate does not exist yet".to_owned()
     } else {

@@ -26,11 +26,11 @@ impl Outcome {
 
 /// What a code means and what to do about it.
 #[derive(Debug)]
-pub(crate) struct CodeDescription {
+pub struct CodeDescription {
     /// The last part of the problem's `type`, and its `code`.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The HTTP status.
-    pub(crate) status: StatusCode,
+    pub status: StatusCode,
     /// Whether the same request may succeed later.
     pub(crate) retryable: bool,
     /// The effect of the request.
@@ -48,7 +48,7 @@ macro_rules! codes {
         $title:literal $cause:literal $remedy:literal;)*) => {
         /// Everything that can go wrong, as clients see it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Code {
+        pub enum Code {
             $(#[doc = $title] $variant,)*
         }
 
@@ -57,7 +57,7 @@ macro_rules! codes {
             pub(crate) const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
             /// What the code means.
-            pub(crate) fn describe(self) -> &'static CodeDescription {
+            pub fn describe(self) -> &'static CodeDescription {
                 match self {
                     $(Self::$variant => {
                         const DESCRIPTION: CodeDescription = CodeDescription {

@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
+use phalanx_base::settings::values::public_url::id_in_url;
 use serde_json::{Map, Value};
 
 use super::code::{Code, Outcome};
-use crate::settings::values::public_url::id_in_url;
 
 /// The media type of problems.
 pub(crate) const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
@@ -22,7 +22,7 @@ const INSUFFICIENT_SCOPE: &str = r#"Bearer realm="phalanx", error="insufficient_
 
 /// An error on its way to the client.
 #[derive(Debug, Clone)]
-pub(crate) struct Problem {
+pub struct Problem {
     code: Code,
     detail: Cow<'static, str>,
     retryable: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Problem {
 
 impl Problem {
     /// A problem of this code. `detail` is for the person who reads the client's log.
-    pub(crate) fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
         let described = code.describe();
         let waits = matches!(
             described.status,
@@ -72,7 +72,7 @@ impl Problem {
     }
 
     /// A query parameter is wrong.
-    pub(crate) fn query(parameter: &str, detail: impl Into<Cow<'static, str>>) -> Self {
+    pub fn query(parameter: &str, detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::InvalidQuery, detail).with("parameter", parameter)
     }
 
@@ -131,7 +131,7 @@ impl Problem {
 
     /// Says that nothing was done, where a code leaves that open.
     #[must_use]
-    pub(crate) fn not_applied(mut self) -> Self {
+    pub fn not_applied(mut self) -> Self {
         self.outcome = Outcome::NotApplied;
         self
     }
@@ -144,7 +144,7 @@ impl Problem {
     }
 
     /// Whether something may have been stored.
-    pub(crate) fn may_be_applied(&self) -> bool {
+    pub fn may_be_applied(&self) -> bool {
         self.outcome == Outcome::Unknown
     }
 
@@ -163,22 +163,22 @@ impl Problem {
     }
 
     /// What kind of problem it is.
-    pub(crate) fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         self.code
     }
 
     /// What it says to the person who reads the client's log.
-    pub(crate) fn detail(&self) -> &str {
+    pub fn detail(&self) -> &str {
         &self.detail
     }
 
     /// One of its own members.
-    pub(crate) fn member(&self, name: &str) -> Option<&Value> {
+    pub fn member(&self, name: &str) -> Option<&Value> {
         self.members.get(name)
     }
 
     /// Whether the same request may succeed later.
-    pub(crate) fn is_retryable(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         self.retryable
     }
 

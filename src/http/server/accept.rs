@@ -13,6 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_net::tls::HttpsCertificate;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -25,15 +27,13 @@ use super::mounts::Mounts;
 use super::query_handler::SiteQueryHandler;
 use super::service::Site;
 use super::tls::{self, Spoken};
-use crate::http::api::app::{App, HttpApp};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::limits::HttpLimits;
-use crate::http::request::trace::new_trace_id;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::render_and_close;
-use crate::net::tls::HttpsCertificate;
-use crate::util::log_throttle::LogThrottle;
+use crate::api::app::{App, HttpApp};
+use crate::request::connection_state::ConnectionState;
+use crate::request::limits::HttpLimits;
+use crate::request::trace::new_trace_id;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::render_and_close;
 
 /// Connections over the limit that may be open at the same time; the oldest is closed for a new one.
 const MAX_SURPLUS: usize = 64;
@@ -61,7 +61,7 @@ pub async fn serve(
 }
 
 /// [`serve`] for a node, which has more to offer than an [`HttpApp`] can hold.
-pub(crate) async fn serve_app(
+pub async fn serve_app(
     listener: TcpListener,
     app: Arc<App>,
     mounts: Mounts,
@@ -186,8 +186,8 @@ async fn serve_tls(
             answer_and_close(socket, &site.app, problem).await;
         }
         Err(error) => {
-            let peer = state.peer.get().map(tracing::field::display);
-            tracing::debug!(peer, %error, "a client's TLS handshake failed");
+            let peer = state.peer.get().map(ToString::to_string);
+            phalanx_base::debug!(peer, %error, "a client's TLS handshake failed");
         }
     }
 }
@@ -242,7 +242,7 @@ async fn pause_after(error: &io::Error, told: &LogThrottle) {
     );
     if !of_one_connection {
         if told.is_news(&error.to_string()) {
-            tracing::warn!(%error, "failed to accept a connection");
+            phalanx_base::warn!(%error, "failed to accept a connection");
         }
         tokio::time::sleep(ACCEPT_BACKOFF).await;
     }

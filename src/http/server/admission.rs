@@ -3,14 +3,14 @@
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, Method, Version, request};
 
-use crate::http::api::admin::health::RESTART_PROBES;
-use crate::http::api::app::App;
-use crate::http::api::{access, inbox, roles, timeline};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::Rules;
+use crate::api::admin::health::RESTART_PROBES;
+use crate::api::app::App;
+use crate::api::{access, inbox, roles, timeline};
+use crate::request::connection_state::ConnectionState;
+use crate::request::framing::{MAX_FIELDS, MAX_TARGET_BYTES, Violation, is_authority};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::Rules;
 
 /// What every request must pass first.
 pub(super) async fn admit(

@@ -21,8 +21,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::frames::{FrameGuard, PREFACE};
 use super::guard::{Guard, Socket};
 use super::service::{Outgoing, Site};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::h2_streams::Streams;
+use crate::request::connection_state::ConnectionState;
+use crate::request::h2_streams::Streams;
 
 /// Requests of one HTTP/2 connection that may be in progress at the same time.
 const MAX_STREAMS: u32 = 64;
@@ -148,7 +148,7 @@ where
     .await;
     if let Err(error) = &ended {
         // The client went away or broke the protocol: its affair, and the log is not its diary.
-        tracing::debug!(%error, "a connection ended early");
+        phalanx_base::debug!(%error, "a connection ended early");
     }
     ended.is_ok()
 }

@@ -13,9 +13,9 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::limits::FrameLimits;
-use crate::http::request::timer::{LazyTimer, Stall};
+use crate::request::connection_state::ConnectionState;
+use crate::request::limits::FrameLimits;
+use crate::request::timer::{LazyTimer, Stall};
 
 /// What an HTTP/2 client says first.
 pub(crate) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -22,10 +22,10 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::chunks::ChunkTracker;
-use crate::http::request::connection_state::{ConnectionState, LINGER_BYTES, Refusal};
-use crate::http::request::framing::{Framing, HeadScanner, Scanned, Violation, target_of};
-use crate::http::request::limits::GuardLimits;
-use crate::http::request::timer::{LazyTimer, Stall};
+use crate::request::connection_state::{ConnectionState, LINGER_BYTES, Refusal};
+use crate::request::framing::{Framing, HeadScanner, Scanned, Violation, target_of};
+use crate::request::limits::GuardLimits;
+use crate::request::timer::{LazyTimer, Stall};
 
 /// The method of the request that stands for a refused head.
 pub(crate) const REFUSED: &str = "PHALANX-REFUSED";

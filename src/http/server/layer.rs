@@ -18,27 +18,27 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Version};
 use http_body_util::Either;
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_cluster::remote::queries::QueryTarget;
+use phalanx_cluster::routing::removed;
 
 use super::admission::admit;
 use super::guard::REFUSED;
 use super::pieces::Pieces;
 use super::spans;
-use crate::cluster::remote::queries::QueryTarget;
-use crate::cluster::routing::removed;
-use crate::http::api::access::{self, audit};
-use crate::http::api::app::App;
-use crate::http::api::problem_reply::problem_reply_under;
-use crate::http::api::views::etag;
-use crate::http::api::views::source::{self, Source};
-use crate::http::api::{body, query_proxy};
-use crate::http::metrics::RouteMetrics;
-use crate::http::request::buffers::SMALL_ANSWER_BYTES;
-use crate::http::request::conditions;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Content, Reply};
-use crate::http::routes::{NodeRole, Permission, Rules};
+use crate::api::access::{self, audit};
+use crate::api::app::App;
+use crate::api::problem_reply::problem_reply_under;
+use crate::api::views::etag;
+use crate::api::views::source::{self, Source};
+use crate::api::{body, query_proxy};
+use crate::metrics::RouteMetrics;
+use crate::request::buffers::SMALL_ANSWER_BYTES;
+use crate::request::conditions;
+use crate::request::connection_state::ConnectionState;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Content, Reply};
+use crate::routes::{NodeRole, Permission, Rules};
 
 /// An endpoint on a running node.
 #[derive(Debug)]

@@ -12,22 +12,22 @@ use phalanx_actors::names::{InvalidId, Position, StreamName};
 use phalanx_actors::request::{Answer, StateView};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+use phalanx_cluster::effects::outcome::Settlement;
+use phalanx_projection::{Freshness, SqlQuery, SqlRows};
 use tokio::time::{Instant, timeout};
 use tower_service::Service as _;
 
 use super::router;
-use crate::cluster::effects::outcome::Settlement;
-use crate::http::api::aggregates::{command, erasure, state, transaction};
-use crate::http::api::app::App;
-use crate::http::api::effects::wait;
-use crate::http::api::query_proxy::{InProcess, MAX_ANSWER};
-use crate::http::api::{roles, sql, views};
-use crate::http::request::headers::TRACEPARENT;
-use crate::http::request::trace::current_traceparent;
-use crate::http::response::answers::timed_out;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::projection::{Freshness, SqlQuery, SqlRows};
+use crate::api::aggregates::{command, erasure, state, transaction};
+use crate::api::app::App;
+use crate::api::effects::wait;
+use crate::api::query_proxy::{InProcess, MAX_ANSWER};
+use crate::api::{roles, sql, views};
+use crate::request::headers::TRACEPARENT;
+use crate::request::trace::current_traceparent;
+use crate::response::answers::timed_out;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 tokio::task_local! {
     /// Whether a command of the handler that this task runs may be stored.
@@ -73,20 +73,20 @@ impl Drop for InFlight {
 
 /// Serves trusted code on any node, whatever its roles.
 #[derive(Debug)]
-pub(crate) struct LocalApi {
+pub struct LocalApi {
     app: Arc<App>,
     /// The endpoints of rows and pages, with the layer that forwards them.
     views: axum::Router,
 }
 
 impl LocalApi {
-    pub(crate) fn new(app: Arc<App>) -> Self {
+    pub fn new(app: Arc<App>) -> Self {
         let (views, _) = router::build(&app, views::endpoints());
         Self { app, views }
     }
 
     /// The stream of an aggregate whose type is registered and not hidden.
-    pub(crate) fn stream(&self, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
+    pub fn stream(&self, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
         if self.app.router.types().get(aggregate_type).is_none() {
             let detail = format!("this node has no aggregate type `{aggregate_type}`");
             return Err(Problem::new(Code::UnknownAggregateType, detail));
@@ -96,7 +96,7 @@ impl LocalApi {
     }
 
     /// Sends a command, and waits for its effects if it is accepted.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         stream: StreamName,
         mut envelope: CommandEnvelope,
@@ -131,7 +131,7 @@ impl LocalApi {
     }
 
     /// Runs a transaction. `Err` is a failure of the whole request.
-    pub(crate) async fn transact(
+    pub async fn transact(
         &self,
         mut envelope: TransactionEnvelope,
     ) -> Result<TransactionAnswer, Box<Problem>> {
@@ -161,7 +161,7 @@ impl LocalApi {
     }
 
     /// Reads a fresh state. Any write justifies that, also one to another aggregate.
-    pub(crate) async fn state(
+    pub async fn state(
         &self,
         stream: &StreamName,
         after: &[Position],
@@ -184,13 +184,13 @@ impl LocalApi {
     }
 
     /// Whether no file holds the data of an erased aggregate any more.
-    pub(crate) async fn is_purged(&self, stream: &StreamName) -> Result<bool, Problem> {
+    pub async fn is_purged(&self, stream: &StreamName) -> Result<bool, Problem> {
         let status = erasure::status(&self.app, stream).await?;
         Ok(status.waiting_for.is_empty())
     }
 
     /// The last position of every shard, according to its leader.
-    pub(crate) async fn heads(&self) -> Result<Vec<Position>, Box<Problem>> {
+    pub async fn heads(&self) -> Result<Vec<Position>, Box<Problem>> {
         let (router, limits) = (&self.app.router, &self.app.limits);
         let head = |shard| async move {
             let number = router.head(shard, limits.answer_within()).await;
@@ -203,13 +203,13 @@ impl LocalApi {
     }
 
     /// As much of a wait for a view as is allowed.
-    pub(crate) fn view_wait(&self, wanted: Duration) -> Duration {
+    pub fn view_wait(&self, wanted: Duration) -> Duration {
         let most = self.app.max_wait.min(self.app.limits.answer_within());
         wanted.min(most)
     }
 
     /// The body of a row or a page.
-    pub(crate) async fn view(&self, target: String) -> Result<Bytes, Box<Problem>> {
+    pub async fn view(&self, target: String) -> Result<Bytes, Box<Problem>> {
         roles::require_membership(&self.app)?;
         let mut request = Request::get(target).extension(InProcess);
         if let Some(traceparent) = current_traceparent() {
@@ -230,11 +230,7 @@ impl LocalApi {
     }
 
     /// The rows of a statement.
-    pub(crate) async fn sql(
-        &self,
-        query: &SqlQuery,
-        fresh: &Freshness,
-    ) -> Result<SqlRows, Box<Problem>> {
+    pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, Box<Problem>> {
         roles::require_membership(&self.app)?;
         sql::run(&self.app, query, fresh).await
     }

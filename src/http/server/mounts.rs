@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use tower_service::Service as _;
 
 use self::gate::Gate;
-use crate::http::api::app::App;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::Permission;
+use crate::api::app::App;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::Permission;
 
 /// What axum's extractors accept unless they are told otherwise.
 const AXUM_BODY_LIMIT_BYTES: usize = 2 * 1024 * 1024;
@@ -34,16 +34,16 @@ const ANY_METHOD: HeaderValue =
 
 /// A router, and where it is served.
 #[derive(Debug)]
-pub(crate) struct OwnRoutes {
+pub struct OwnRoutes {
     /// Valid, not reserved, and without a slash at its end.
-    pub(crate) prefix: String,
-    pub(crate) is_public: bool,
-    pub(crate) router: axum::Router,
+    pub prefix: String,
+    pub is_public: bool,
+    pub router: axum::Router,
 }
 
 /// The own routes of a node. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Mounts {
+pub struct Mounts {
     /// The longest prefix first.
     all: Arc<Vec<Mount>>,
     /// Set when no handler may run any more.
@@ -59,7 +59,7 @@ pub(super) struct Mount {
 
 impl Mounts {
     /// A handler has `timeout` for its response.
-    pub(crate) fn new(app: &Arc<App>, routes: Vec<OwnRoutes>, timeout: Duration) -> Self {
+    pub fn new(app: &Arc<App>, routes: Vec<OwnRoutes>, timeout: Duration) -> Self {
         let closed = watch::Sender::new(false);
         // Handlers that hang leave half of the connections to the node, and other prefixes their part.
         let capacity = (app.limits.max_connections / 2 / routes.len().max(1)).max(1);
@@ -90,8 +90,8 @@ impl Mounts {
     }
 
     /// Whether the node has routes of its own under the first segment of `prefix`.
-    pub(crate) fn is_reserved(prefix: &str) -> bool {
-        let endpoints = crate::http::endpoints();
+    pub fn is_reserved(prefix: &str) -> bool {
+        let endpoints = crate::endpoints();
         let mut templates = endpoints.iter().map(|it| it.rules.template);
         templates.any(|template| template.split('/').nth(1) == prefix.split('/').nth(1))
     }
@@ -104,7 +104,7 @@ impl Mounts {
     }
 
     /// Waits for the handlers that are running, and cancels those that are left at the deadline.
-    pub(crate) async fn drain(&self, deadline: Instant) {
+    pub async fn drain(&self, deadline: Instant) {
         let running = || -> usize { self.all.iter().map(|mount| mount.gate.running()).sum() };
         while running() > 0 && Instant::now() < deadline {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;

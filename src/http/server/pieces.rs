@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 
-use crate::http::request::connection_state::{Answering, ConnectionState};
+use crate::request::connection_state::{Answering, ConnectionState};
 
 /// As much as a frame takes where the client did not ask for larger ones (RFC 9113, section 4.2).
 const PIECE_BYTES: usize = 16 * 1024;

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
+use phalanx_cluster::remote::queries::{self, Queries, QueryHandler};
 
 use super::service::Site;
-use crate::cluster::protocol::{QueryRequest, QueryResponse};
-use crate::cluster::remote::queries::{self, Queries, QueryHandler};
-use crate::http::api::admin::activity;
-use crate::http::api::query_proxy::{
+use crate::api::admin::activity;
+use crate::api::query_proxy::{
     CLIENT_IS_ANSWERED_WITH, MAX_ANSWER, PLACE_NAME, picked, request_of,
 };
-use crate::http::api::sql;
-use crate::http::api::views::source::{self, WHOLE};
+use crate::api::sql;
+use crate::api::views::source::{self, WHOLE};
 
 /// Answers the requests of other members as this node's HTTP interface does.
 #[derive(Debug)]

@@ -14,16 +14,16 @@ use http::{HeaderValue, Method, StatusCode};
 
 use super::admission::violation;
 use super::layer::{self, Route};
-use crate::http::api::Endpoint;
-use crate::http::api::aggregates::{command, state};
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, Connection};
-use crate::http::api::problem_reply::problem_reply_under;
-use crate::http::metrics::RouteMetrics;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, reply};
-use crate::http::routes::{NodeRole, Permission, Rules};
+use crate::api::Endpoint;
+use crate::api::aggregates::{command, state};
+use crate::api::app::App;
+use crate::api::extract::{AppState, Connection};
+use crate::api::problem_reply::problem_reply_under;
+use crate::metrics::RouteMetrics;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, reply};
+use crate::routes::{NodeRole, Permission, Rules};
 
 /// The metrics label of requests that match no path.
 const NO_ROUTE: &str = "none";

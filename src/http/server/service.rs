@@ -20,11 +20,11 @@ use super::admission::admit;
 use super::layer::Route;
 use super::mounts::Mounts;
 use super::{router, spans};
-use crate::http::api::aggregates::{command, state, transaction};
-use crate::http::api::app::App;
-use crate::http::api::{body, segments, timeline};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::response::{Answered, Content};
+use crate::api::aggregates::{command, state, transaction};
+use crate::api::app::App;
+use crate::api::{body, segments, timeline};
+use crate::request::connection_state::ConnectionState;
+use crate::response::{Answered, Content};
 
 /// What a request is answered with: what is complete in memory, or whatever axum streams.
 pub(crate) type Outgoing = Response<Either<Content, Body>>;
@@ -48,7 +48,7 @@ struct Routes {
 impl Site {
     /// Every route of the node, and the application's.
     pub(crate) fn new(app: Arc<App>, mounts: Mounts) -> Self {
-        let (router, routes) = router::build(&app, crate::http::endpoints());
+        let (router, routes) = router::build(&app, crate::endpoints());
         let find = |template| {
             routes
                 .iter()

@@ -1,10 +1,10 @@
 //! The server span of a request, by OpenTelemetry's semantic conventions for HTTP.
 
 use http::{HeaderValue, Method, StatusCode, Version, request};
+use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext};
 
-use crate::http::api::app::App;
-use crate::http::request::headers::{self, TRACEPARENT};
-use crate::telemetry::trace::{Span, SpanKind, TraceContext};
+use crate::api::app::App;
+use crate::request::headers::{self, TRACEPARENT};
 
 /// Longer paths are cut, so that clients cannot make the queue of spans large.
 const MAX_PATH_CHARS: usize = 512;

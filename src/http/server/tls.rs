@@ -5,13 +5,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use phalanx_net::tls::{HttpsCertificate, TLS_HANDSHAKE};
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::guard::Socket;
-use crate::http::request::timer::Stall;
-use crate::net::tls::{HttpsCertificate, TLS_HANDSHAKE};
+use crate::request::timer::Stall;
 
 /// What a client of the HTTPS port turned out to speak.
 pub(super) enum Spoken {

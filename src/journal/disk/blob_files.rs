@@ -9,7 +9,7 @@ use std::io::{self, BufReader, Read as _};
 use std::path::Path;
 
 use super::wal::masked;
-use crate::journal::format::rows::LogKey;
+use crate::format::rows::LogKey;
 
 const FILE_HEADER_BYTES: i64 = 30;
 const RECORD_HEADER_BYTES: usize = 32;

@@ -48,7 +48,7 @@ pub(crate) fn allow<T>(read: impl FnOnce() -> T) -> T {
 }
 
 /// Marks a thread of the node's own multi-threaded runtime. Elsewhere `block_in_place` may panic.
-pub(crate) fn mark_runtime_thread() {
+pub fn mark_runtime_thread() {
     CAN_BLOCK_IN_PLACE.set(true);
 }
 
@@ -75,5 +75,5 @@ pub(super) fn note_device_read() {
     if MODE.get() == Mode::Unspecified && tokio::task::try_id().is_some() {
         counter!(WORKER_READS).increment(1);
     }
-    fail::fail_point!("journal::disk_read");
+    phalanx_base::util::failpoints::fail_point!("journal::disk_read");
 }

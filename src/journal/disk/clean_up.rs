@@ -16,13 +16,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use phalanx_base::util::failpoints::crash_point;
 use rocksdb::{BottommostLevelCompaction, DB, LiveFile};
 
 use super::blob_files::{BlobFile, BlobRecord};
 use super::reclaim::{self, KeySpans, Reclaimer, files_of, key_range, merge_bytes, overlaps};
-use crate::journal::format::disk::{Batch, Disk, DiskError, Durability, PurgeStep, Table};
-use crate::journal::format::rows;
-use crate::util::failpoints::crash_point;
+use crate::format::disk::{Batch, Disk, DiskError, Durability, PurgeStep, Table};
+use crate::format::rows;
 
 /// No row has this key.
 const UNUSED_KEY: &[u8] = b"none";
@@ -327,7 +327,7 @@ impl Context<'_> {
         // Only a refused shard could need them, and none is.
         for torn in files.iter().filter(|path| has_extension(path, "torn")) {
             fs::remove_file(torn).map_err(DiskError::io)?;
-            tracing::info!(file = %torn.display(), "the purge deleted the rest of a torn write");
+            phalanx_base::info!(file = %torn.display(), "the purge deleted the rest of a torn write");
         }
         let synced = File::open(self.db.path()).and_then(|dir| dir.sync_all());
         synced.map_err(DiskError::io)?;

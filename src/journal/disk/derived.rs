@@ -15,8 +15,8 @@ use phalanx_actors::replay::ports::Clock;
 use rocksdb::DB;
 
 use super::{rocks_options, wal};
-use crate::journal::format::disk::Table;
-use crate::journal::format::types::JournalOptions;
+use crate::format::disk::Table;
+use crate::format::types::JournalOptions;
 
 /// The tables that hold nothing but what the log implies.
 pub(crate) const TABLES: [Table; 2] = [Table::Index, Table::Snapshot];
@@ -51,13 +51,13 @@ pub(super) fn note_damage(database: &Path, table: Table, reason: &str) {
         return;
     }
     let name = table.name();
-    tracing::error!(
+    phalanx_base::error!(
         table = name,
         reason,
         "a derived table is damaged and will be rebuilt from the log"
     );
     if let Err(error) = request_drop(database, table) {
-        tracing::warn!(%error, "failed to record the damage for the next start");
+        phalanx_base::warn!(%error, "failed to record the damage for the next start");
     }
 }
 
@@ -103,12 +103,12 @@ pub(super) fn drop_requested(
     for table in requested {
         let name = table.name();
         db.drop_cf(name)?;
-        tracing::warn!(
+        phalanx_base::warn!(
             table = name,
             "dropped a derived table; rebuilding it from the log"
         );
         if let Err(error) = fs::remove_file(marker(dir, table)) {
-            tracing::warn!(%error, "failed to remove the marker; the next start drops the table again");
+            phalanx_base::warn!(%error, "failed to remove the marker; the next start drops the table again");
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use phalanx_actors::replay::ports::Clock;
 use rocksdb::compaction_filter::{CompactionFilter, Decision};
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 
-use crate::journal::format::rows::{self, DedupRow};
+use crate::format::rows::{self, DedupRow};
 
 const NAME: &CStr = c"phalanx.expiry.1";
 

@@ -14,11 +14,9 @@ use parking_lot::{Condvar, Mutex};
 use phalanx_actors::names::ShardId;
 use tokio::sync::Notify;
 
-use crate::journal::format::disk::{
-    Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit,
-};
-use crate::journal::format::mark::SLOTS;
-use crate::journal::format::rows::{self, LogKey};
+use crate::format::disk::{Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit};
+use crate::format::mark::SLOTS;
+use crate::format::rows::{self, LogKey};
 
 /// A simulated disk. Clones share it; it outlives the journals opened on it.
 #[derive(Debug, Clone, Default)]
@@ -153,7 +151,7 @@ impl MemoryDisk {
     }
 
     /// As [`MemoryDisk::inline`], but work waits until somebody calls
-    /// [`Journal::step`](crate::journal::Journal::step): time passes between a write and its fsync.
+    /// [`Journal::step`](crate::Journal::step): time passes between a write and its fsync.
     #[must_use]
     pub fn stepped() -> Self {
         let disk = Self::inline();
@@ -196,8 +194,7 @@ impl MemoryDisk {
     }
 
     /// Makes every read fail, or lets them succeed again.
-    #[cfg(test)]
-    pub(crate) fn fail_reads(&self, fail: bool) {
+    pub fn fail_reads(&self, fail: bool) {
         self.shared.state.lock().unreadable = fail;
     }
 

@@ -13,10 +13,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::journal::format::disk::{
-    Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit,
-};
-use crate::journal::format::rows::LogKey;
+use crate::format::disk::{Batch, Change, Disk, DiskError, Durability, Row, Scan, Table, Visit};
+use crate::format::rows::LogKey;
 
 /// A disk that is never written, with in-memory rows layered on top.
 #[derive(Debug)]
@@ -154,7 +152,7 @@ impl<D: Disk> Disk for Overlay<D> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::disk::memory::MemoryDisk;
+    use crate::disk::memory::MemoryDisk;
 
     fn batch(rows: &[(&str, &str)]) -> Batch {
         let mut batch = Batch::default();

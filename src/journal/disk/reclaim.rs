@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::files::replace_synced;
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBPinnableSlice, LiveFile,
     WriteBatch,
@@ -27,9 +28,8 @@ use serde::{Deserialize, Serialize};
 
 use super::blob_files::{BlobFile, BlobRecord};
 use super::wal;
-use crate::journal::format::disk::{DiskError, ReclaimStep, Table};
-use crate::journal::format::rows::{self, LogKey};
-use crate::util::files::replace_synced;
+use crate::format::disk::{DiskError, ReclaimStep, Table};
+use crate::format::rows::{self, LogKey};
 
 /// Keeps the discards over restarts. Losing it costs only space.
 const FILE: &str = "DISCARDED";
@@ -84,7 +84,7 @@ impl Reclaimer {
         }
     }
 
-    /// See [`Disk::before_discard`](crate::journal::format::disk::Disk::before_discard).
+    /// See [`Disk::before_discard`](crate::format::disk::Disk::before_discard).
     pub(super) fn before_discard(&self, db: &DB, shard: ShardId) {
         let files = blob_files(db).unwrap_or_default();
         let discard = Discard {
@@ -122,7 +122,7 @@ impl Reclaimer {
         db.cancel_all_background_work(false);
     }
 
-    /// See [`Disk::reclaim`](crate::journal::format::disk::Disk::reclaim).
+    /// See [`Disk::reclaim`](crate::format::disk::Disk::reclaim).
     pub(super) fn step(
         &self,
         db: &DB,
@@ -291,7 +291,7 @@ impl Reclaimer {
     fn save(&self, state: &State) {
         let bytes = serde_json::to_vec(&state.discards).map_err(std::io::Error::from);
         if let Err(error) = bytes.and_then(|bytes| replace_synced(&self.file, &bytes)) {
-            tracing::warn!(%error, "failed to record which space is to be reclaimed after a restart");
+            phalanx_base::warn!(%error, "failed to record which space is to be reclaimed after a restart");
         }
     }
 }

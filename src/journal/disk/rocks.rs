@@ -15,6 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Clock;
+use phalanx_base::util::files::free_bytes;
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, DBRecoveryMode, ErrorKind, FlushOptions, ReadOptions,
     ReadTier, WriteBatch, WriteOptions,
@@ -23,14 +24,13 @@ use rocksdb::{
 use super::clean_up::{self, CleanUp};
 use super::reclaim::Reclaimer;
 use super::{blocking, derived, rocks_options, wal};
-use crate::journal::format::disk::{
+use crate::format::disk::{
     Batch, Change, Disk, DiskError, Durability, PurgeStep, ReclaimStep, Row, Scan, Table, Visit,
 };
-use crate::journal::format::mark;
-use crate::journal::format::rows::LogKey;
-use crate::journal::format::types::{JournalOptions, OpenError};
-use crate::journal::open::quarantine;
-use crate::util::files::free_bytes;
+use crate::format::mark;
+use crate::format::rows::LogKey;
+use crate::format::types::{JournalOptions, OpenError};
+use crate::open::quarantine;
 
 const BAD_CHECKSUM: &str = "checksum mismatch";
 
@@ -394,7 +394,7 @@ fn cut_torn_end(dir: &Path) -> Result<bool, OpenError> {
         path: log.clone(),
         source: Arc::new(error),
     })?;
-    tracing::warn!(kept = %kept.display(), "truncated a write that was torn by a crash");
+    phalanx_base::warn!(kept = %kept.display(), "truncated a write that was torn by a crash");
     Ok(true)
 }
 

@@ -15,17 +15,17 @@
 use std::sync::Arc;
 
 use phalanx_actors::replay::ports::Clock;
+use phalanx_base::util::cgroup;
+use phalanx_base::util::files::free_bytes;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
     DBRecoveryMode, Options, SliceTransform,
 };
 
 use super::expiry_filter::ExpiryFilterFactory;
-use crate::journal::format::disk::Table;
-use crate::journal::format::rows;
-use crate::journal::format::types::JournalOptions;
-use crate::util::cgroup;
-use crate::util::files::free_bytes;
+use crate::format::disk::Table;
+use crate::format::rows;
+use crate::format::types::JournalOptions;
 
 /// Below this, a value stays in the table: moving it would cost more than it saves.
 const MIN_BLOB_BYTES: u64 = 64;

@@ -258,7 +258,7 @@ pub(crate) struct Scan<'a> {
 
 /// What one step of reclaiming space came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReclaimStep {
+pub enum ReclaimStep {
     /// There is nothing to do.
     Idle,
     /// A shard is refused, or a table file is damaged.
@@ -271,7 +271,6 @@ pub(crate) enum ReclaimStep {
 
 /// What one step of a purge came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PurgeStep {
     /// There is nothing left to do.
     Idle,

@@ -33,13 +33,13 @@ const COUNTS: u8 = 4;
 
 /// How many effects a shard has in each queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EffectCounts {
+pub struct EffectCounts {
     /// To be delivered at once.
-    pub(crate) ready: u64,
-    pub(crate) timers: u64,
-    pub(crate) parked: u64,
+    pub ready: u64,
+    pub timers: u64,
+    pub parked: u64,
     /// Whether an operator holds them all back.
-    pub(crate) paused: bool,
+    pub paused: bool,
 }
 
 impl EffectCounts {
@@ -55,12 +55,12 @@ impl EffectCounts {
 
 /// The rows `from <= key < to` of one shard that hold effects, or point to them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EffectRange {
-    pub(crate) shard: ShardId,
-    pub(crate) from: Vec<u8>,
-    pub(crate) to: Vec<u8>,
+pub struct EffectRange {
+    pub shard: ShardId,
+    pub from: Vec<u8>,
+    pub to: Vec<u8>,
     /// Whether the rows are those of one stream, which are the effects themselves.
-    pub(crate) is_of_stream: bool,
+    pub is_of_stream: bool,
 }
 
 impl EffectRange {
@@ -74,12 +74,12 @@ impl EffectRange {
     }
 
     /// Effects to deliver at once, in log order.
-    pub(crate) fn ready(shard: ShardId) -> Self {
+    pub fn ready(shard: ShardId) -> Self {
         Self::queues(shard, READY, READY)
     }
 
     /// Timers that are due from `from_us` to before `to_us`, by time.
-    pub(crate) fn timers(shard: ShardId, from_us: i64, to_us: i64) -> Self {
+    pub fn timers(shard: ShardId, from_us: i64, to_us: i64) -> Self {
         Self {
             from: timer_start(shard, from_us),
             to: timer_start(shard, to_us),
@@ -88,16 +88,16 @@ impl EffectRange {
     }
 
     /// All effects that are not parked.
-    pub(crate) fn pending(shard: ShardId) -> Self {
+    pub fn pending(shard: ShardId) -> Self {
         Self::queues(shard, READY, TIMERS)
     }
 
-    pub(crate) fn parked(shard: ShardId) -> Self {
+    pub fn parked(shard: ShardId) -> Self {
         Self::queues(shard, PARKED, PARKED)
     }
 
     /// The parked effects of one source for one target, in order.
-    pub(crate) fn parked_between(shard: ShardId, source: &StreamName, target: &StreamName) -> Self {
+    pub fn parked_between(shard: ShardId, source: &StreamName, target: &StreamName) -> Self {
         let from = lane_start(shard, source, target);
         Self {
             to: [&from[..], &[u8::MAX]].concat(),
@@ -107,7 +107,7 @@ impl EffectRange {
     }
 
     /// The parked effects of the sources whose names begin with `prefix`.
-    pub(crate) fn parked_under(shard: ShardId, prefix: &str) -> Self {
+    pub fn parked_under(shard: ShardId, prefix: &str) -> Self {
         let mut from = queue_start(shard, PARKED);
         from.extend_from_slice(prefix.as_bytes());
         Self {
@@ -118,7 +118,7 @@ impl EffectRange {
     }
 
     /// All effects of one aggregate, in order.
-    pub(crate) fn of_stream(shard: ShardId, source: &StreamName) -> Self {
+    pub fn of_stream(shard: ShardId, source: &StreamName) -> Self {
         let (mut from, mut to) = (Vec::new(), Vec::new());
         index_prefix(&mut from, shard, KIND_EFFECT, source);
         index_prefix(&mut to, shard, KIND_EFFECT + 1, source);
@@ -131,7 +131,7 @@ impl EffectRange {
     }
 
     /// The part from `key` on.
-    pub(crate) fn starting_at(mut self, key: &[u8]) -> Self {
+    pub fn starting_at(mut self, key: &[u8]) -> Self {
         if key > &self.from[..] {
             self.from = key.min(&self.to[..]).to_vec();
         }
@@ -139,7 +139,7 @@ impl EffectRange {
     }
 
     /// The part before `key`.
-    pub(crate) fn ending_at(mut self, key: &[u8]) -> Self {
+    pub fn ending_at(mut self, key: &[u8]) -> Self {
         if key < &self.to[..] {
             self.to = key.to_vec();
         }
@@ -169,12 +169,12 @@ fn lane_start(shard: ShardId, source: &StreamName, target: &StreamName) -> Vec<u
 
 /// When a timer enters the queue of those that are due: not before it was set, so that a reader which
 /// has passed some time need not look further back than the oldest record that it has not seen.
-pub(crate) fn queued_at_us(effect: &PendingEffect) -> Option<i64> {
+pub fn queued_at_us(effect: &PendingEffect) -> Option<i64> {
     let timer = effect.delivery.timer.as_ref()?;
     Some(timer.due_us.max(effect.time_us))
 }
 
-pub(crate) fn queue_key(shard: ShardId, effect: &PendingEffect) -> Vec<u8> {
+pub fn queue_key(shard: ShardId, effect: &PendingEffect) -> Vec<u8> {
     let id = &effect.id;
     let (mut key, order) = match (&effect.parked, queued_at_us(effect)) {
         (Some(_), _) => {

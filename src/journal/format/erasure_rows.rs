@@ -51,27 +51,27 @@ impl Marker {
 
 /// What the index knows of an erased stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Erasure {
+pub struct Erasure {
     /// Position number; `None` if the stream has only stubs, or was only listed.
-    pub(crate) tombstone: Option<u64>,
+    pub tombstone: Option<u64>,
     /// Of the tombstone. Without one, of the purge record or else the first stub.
-    pub(crate) time_us: i64,
+    pub time_us: i64,
     /// Position number of the newest purge record that lists the stream.
-    pub(crate) purge: Option<u64>,
+    pub purge: Option<u64>,
 }
 
 /// An erased stream, with the position number and time of its tombstone, or else its first stub.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ErasedStream {
-    pub(crate) stream: StreamName,
-    pub(crate) position: u64,
-    pub(crate) time_us: i64,
+pub struct ErasedStream {
+    pub stream: StreamName,
+    pub position: u64,
+    pub time_us: i64,
 }
 
 /// The place and time of a shard's newest purge record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LastPurge {
-    pub(crate) position: u64,
+pub struct LastPurge {
+    pub position: u64,
     /// Of its log entry.
     pub(crate) index: u64,
     pub(crate) time_us: i64,

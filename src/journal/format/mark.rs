@@ -11,7 +11,7 @@
 
 use phalanx_actors::format::codec::{self, CodecError, HEADER_LEN, ValueType};
 
-use crate::journal::write::shard::Shard;
+use crate::write::shard::Shard;
 
 /// The file's name in the data directory.
 pub(crate) const FILE_NAME: &str = "mark";
@@ -162,7 +162,7 @@ pub(crate) fn split(file: &[u8], shards: u32) -> [&[u8]; SLOTS] {
 pub(crate) fn load(slots: [&[u8]; SLOTS], shards: u32) -> Result<Marks, CodecError> {
     let shards = usize::try_from(shards).unwrap_or(0);
     let damaged = |error: CodecError| {
-        tracing::warn!(%error, "one slot of the high-water mark is damaged; using the other");
+        phalanx_base::warn!(%error, "one slot of the high-water mark is damaged; using the other");
     };
     let (mut marks, slot) = match slots.map(|slot| Marks::open(slot, shards)) {
         [Ok(a), Ok(b)] if a.generation > b.generation => (a, 0),
@@ -193,7 +193,7 @@ pub(crate) fn initial_file(shards: u32) -> Result<Vec<u8>, CodecError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::write::shard::LogState;
+    use crate::write::shard::LogState;
 
     /// A file whose newest slot is generation 2 (slot 0) with shard 1 at `end`.
     fn file(end: u64) -> Vec<u8> {

@@ -45,7 +45,7 @@ pub(crate) fn event_count<'a>(run: impl IntoIterator<Item = &'a Record>) -> u32 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::tests::kit::record;
+    use crate::tests::kit::record;
 
     #[test]
     fn a_run_ends_where_the_stream_changes_or_breaks() {

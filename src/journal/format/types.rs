@@ -39,7 +39,7 @@ pub struct JournalOptions {
     pub data_dir: PathBuf,
     /// What the directory must belong to.
     pub identity: Identity,
-    /// Free bytes below which [`is_full`](crate::journal::Journal::is_full) turns true; 0 turns the
+    /// Free bytes below which [`is_full`](crate::Journal::is_full) turns true; 0 turns the
     /// check off. At least three write buffers are sensible.
     pub reserve_free_bytes: u64,
     /// Bytes of log that are held in memory before they move from the write-ahead log to a table.
@@ -55,7 +55,7 @@ pub struct JournalOptions {
     pub log_cache_bytes_per_shard: usize,
     /// How long an idempotency key is remembered, from the time of its command.
     pub idempotency_retention: Duration,
-    /// Whether no key ends before [`Journal::set_clock_lead`](crate::journal::Journal::set_clock_lead) is called.
+    /// Whether no key ends before [`Journal::set_clock_lead`](crate::Journal::set_clock_lead) is called.
     pub waits_for_clocks: bool,
     /// File descriptors for tables; at least 64.
     pub max_open_files: i32,
@@ -99,7 +99,7 @@ impl FatalHook {
         Self(Arc::new(hook))
     }
 
-    pub(crate) fn call(&self, failure: &StorageFailure) {
+    pub fn call(&self, failure: &StorageFailure) {
         (self.0)(failure);
     }
 }
@@ -111,9 +111,9 @@ impl Default for FatalHook {
     fn default() -> Self {
         Self::new(|failure| {
             if matches!(failure, StorageFailure::Unreadable { .. }) {
-                tracing::error!(error = %failure, "the journal cannot be read; the node stops");
+                phalanx_base::error!(error = %failure, "the journal cannot be read; the node stops");
             } else {
-                tracing::error!(error = %failure, "the journal cannot be written; the node stops");
+                phalanx_base::error!(error = %failure, "the journal cannot be written; the node stops");
             }
             std::process::exit(EXIT_STORAGE_FAILED);
         })
@@ -246,7 +246,7 @@ pub enum StorageFailure {
 
 impl StorageFailure {
     /// Whether the disk refused a write because a stored checksum is wrong, and not because I/O failed.
-    pub(crate) fn is_corruption(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         let Self::Disk { source, .. } = self else {
             return false;
         };

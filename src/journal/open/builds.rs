@@ -9,9 +9,8 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use phalanx_actors::replay::builds::Builds;
+use phalanx_base::util::files::replace_synced;
 use xxhash_rust::xxh3::Xxh3;
-
-use crate::util::files::replace_synced;
 
 const FILE: &str = "builds";
 /// The type and the owner of the ELF note in which a linker leaves its hash of the whole program.
@@ -24,7 +23,7 @@ static RUNNING: LazyLock<u64> = LazyLock::new(|| {
     // The file at the program's path may have been replaced since the start.
     let program = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?));
     program.and_then(identify).unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to read the running program; each start counts as a new build");
+        phalanx_base::warn!(%error, "failed to read the running program; each start counts as a new build");
         rand::random()
     })
 });
@@ -61,12 +60,12 @@ pub(super) fn record(data_dir: &Path) -> Builds {
     let builds = Builds::after(&before, *RUNNING);
     let now = builds.history();
     if now.len() < before.len() {
-        tracing::info!("this is a rollback; snapshots of the later builds are not used");
+        phalanx_base::info!("this is a rollback; snapshots of the later builds are not used");
     }
     if now != before {
         let lines: Vec<String> = now.iter().map(|id| format!("{id:016x}\n")).collect();
         if let Err(error) = replace_synced(&data_dir.join(FILE), lines.concat().as_bytes()) {
-            tracing::warn!(%error, "failed to record this build in the data directory");
+            phalanx_base::warn!(%error, "failed to record this build in the data directory");
         }
     }
     builds

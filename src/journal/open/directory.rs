@@ -20,14 +20,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_base::util::files::{is_ignored_entry, read_or_backup, replace_with_backup, restore};
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::quarantine::Quarantine;
-use crate::journal::format::mark::{self, Marks};
-use crate::journal::format::types::{Identity, OpenError};
-use crate::util::files::{is_ignored_entry, read_or_backup, replace_with_backup, restore};
+use crate::format::mark::{self, Marks};
+use crate::format::types::{Identity, OpenError};
 
 /// The newest format that this release reads.
 pub(super) const FORMAT_VERSION: u32 = 3;

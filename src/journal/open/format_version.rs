@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use phalanx_actors::format::version;
 
 use super::directory::{Directory, FORMAT_VERSION, INITIAL_FORMAT_VERSION};
-use crate::journal::Journal;
-use crate::journal::format::types::{LogEntry, LogPayload};
+use crate::Journal;
+use crate::format::types::{LogEntry, LogPayload};
 
 /// The format of a journal, and whether it may be raised.
 #[derive(Debug)]
@@ -40,22 +40,22 @@ impl FormatVersion {
 
 impl Journal {
     /// The format of the directory.
-    pub(crate) fn format_version(&self) -> u32 {
+    pub fn format_version(&self) -> u32 {
         self.0.format.current.load(Ordering::Acquire)
     }
 
     /// The same, for a reader that does not hold the journal.
-    pub(crate) fn shared_format_version(&self) -> Arc<AtomicU32> {
+    pub fn shared_format_version(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.0.format.current)
     }
 
     /// Refuses commands that need a format until the directory has been raised to it.
-    pub(crate) fn gate_formats(&self) {
+    pub fn gate_formats(&self) {
         self.0.format.is_gated.store(true, Ordering::Release);
     }
 
     /// Raises the directory to at least this format. It syncs a file, once for each format.
-    pub(crate) fn raise_format(&self, version: u32) -> io::Result<()> {
+    pub fn raise_format(&self, version: u32) -> io::Result<()> {
         let format = &self.0.format;
         let _alone = format.raising.lock();
         if self.format_version() >= version {
@@ -63,7 +63,7 @@ impl Journal {
         }
         if let Some(directory) = &self.0.directory {
             directory.write_format(version)?;
-            tracing::info!(
+            phalanx_base::info!(
                 "the data directory is at format {version}; earlier releases no longer open it"
             );
         }

@@ -10,49 +10,50 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
+use phalanx_base::util::files::{remove_if_present, replace_synced};
+
 use super::directory::{DATABASE, FORMAT};
-use crate::journal::Journal;
-use crate::journal::disk::derived;
-use crate::journal::format::disk::Table;
-use crate::journal::format::mark;
-use crate::util::files::{remove_if_present, replace_synced};
+use crate::Journal;
+use crate::disk::derived;
+use crate::format::disk::Table;
+use crate::format::mark;
 
 const FINGERPRINT: &str = "fingerprint";
 
 /// Whether a node has formatted this directory.
-pub(crate) fn is_data_dir(data_dir: &Path) -> bool {
+pub fn is_data_dir(data_dir: &Path) -> bool {
     data_dir.join(FORMAT).exists()
 }
 
 /// Fails if a node is using this directory, which would act on a marker at once.
-pub(crate) fn check_unused(data_dir: &Path) -> io::Result<()> {
+pub fn check_unused(data_dir: &Path) -> io::Result<()> {
     super::directory::lock(data_dir)
         .map(drop)
         .map_err(io::Error::other)
 }
 
 /// Makes the next start rebuild the index from the log.
-pub(crate) fn request_index_rebuild(data_dir: &Path) -> io::Result<()> {
+pub fn request_index_rebuild(data_dir: &Path) -> io::Result<()> {
     derived::request_drop(&data_dir.join(DATABASE), Table::Index)
 }
 
 /// Whether the next start will rebuild the index.
-pub(crate) fn wants_index_rebuild(data_dir: &Path) -> bool {
+pub fn wants_index_rebuild(data_dir: &Path) -> bool {
     derived::is_drop_requested(&data_dir.join(DATABASE), Table::Index)
 }
 
 /// Whether the next start will drop the index or the snapshots.
-pub(crate) fn has_damaged_derived_table(data_dir: &Path) -> bool {
+pub fn has_damaged_derived_table(data_dir: &Path) -> bool {
     !derived::to_drop(&data_dir.join(DATABASE)).is_empty()
 }
 
 /// Makes the directory count as a copy. Volume snapshots keep inodes, so they are not detected.
-pub(crate) fn mark_as_copy(data_dir: &Path) -> io::Result<()> {
+pub fn mark_as_copy(data_dir: &Path) -> io::Result<()> {
     replace_synced(&data_dir.join(FINGERPRINT), b"restored\n")
 }
 
 /// Makes the directory count as current.
-pub(crate) fn forget_fingerprint(data_dir: &Path) -> io::Result<()> {
+pub fn forget_fingerprint(data_dir: &Path) -> io::Result<()> {
     remove_if_present(&data_dir.join(FINGERPRINT))
 }
 
@@ -71,7 +72,7 @@ impl Journal {
     }
 
     /// Whether the data directory is a copy, which may lack entries and votes that this node acknowledged.
-    pub(crate) fn is_copy(&self) -> bool {
+    pub fn is_copy(&self) -> bool {
         let is_copy = |dir: &Path| match fs::read(dir.join(FINGERPRINT)) {
             Ok(stored) => !fingerprint(dir).is_ok_and(|now| now.as_bytes() == stored),
             Err(error) => error.kind() != io::ErrorKind::NotFound,
@@ -80,7 +81,7 @@ impl Journal {
     }
 
     /// Records that the data directory is current where it is now.
-    pub(crate) fn record_fingerprint(&self) -> io::Result<()> {
+    pub fn record_fingerprint(&self) -> io::Result<()> {
         let record = |dir: &Path| {
             let (file, now) = (dir.join(FINGERPRINT), fingerprint(dir)?);
             if fs::read(&file).is_ok_and(|stored| stored == now.as_bytes()) {

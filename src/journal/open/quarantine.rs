@@ -16,10 +16,11 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::files::replace_synced;
+
 use super::directory::DATABASE;
-use crate::journal::format::mark::{self, Marks, ShardMark};
-use crate::util::failpoints::crash_point;
-use crate::util::files::replace_synced;
+use crate::format::mark::{self, Marks, ShardMark};
 
 const PLACE: &str = "damaged";
 /// In the directory of a database that has refused writes for its damage: what it said. It may well open again,
@@ -73,7 +74,7 @@ impl Quarantine {
 /// Notes for the next start that a database is damaged.
 pub(crate) fn condemn(database: &Path, reason: &str) {
     if let Err(error) = replace_synced(&database.join(VERDICT), reason.as_bytes()) {
-        tracing::warn!(%error, "failed to record the damage for the next start");
+        phalanx_base::warn!(%error, "failed to record the damage for the next start");
     }
 }
 

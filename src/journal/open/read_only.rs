@@ -17,20 +17,20 @@ use phalanx_actors::replay::ports::{Clock, JournalError, SystemClock};
 use super::Opened;
 use super::directory::Directory;
 use super::format_version::FormatVersion;
-use crate::journal::disk::overlay::Overlay;
-use crate::journal::disk::rocks::RocksDisk;
-use crate::journal::format::disk::{Batch, Durability, Scan, Table};
-use crate::journal::format::rows;
-use crate::journal::format::types::{
+use crate::disk::overlay::Overlay;
+use crate::disk::rocks::RocksDisk;
+use crate::format::disk::{Batch, Durability, Scan, Table};
+use crate::format::rows;
+use crate::format::types::{
     Applied, AppliedRecord, Identity, JournalOptions, LogPayload, OpenError,
 };
-use crate::journal::read::pool::ReadPool;
-use crate::journal::write::expiry_clock::ExpiryClock;
-use crate::journal::write::index;
-use crate::journal::write::queue::IndexWork;
-use crate::journal::write::shard::Shard;
-use crate::journal::write::shared::Shared;
-use crate::journal::{Inner, Journal};
+use crate::read::pool::ReadPool;
+use crate::write::expiry_clock::ExpiryClock;
+use crate::write::index;
+use crate::write::queue::IndexWork;
+use crate::write::shard::Shard;
+use crate::write::shared::Shared;
+use crate::{Inner, Journal};
 
 /// Log that is read at once to index it.
 const INDEX_BYTES: usize = 4 << 20;

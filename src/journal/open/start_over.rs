@@ -8,13 +8,13 @@ use std::path::Path;
 
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::files::replace_synced;
 
 use super::directory::{self, DATABASE, lock};
 use super::maintenance::forget_fingerprint;
-use crate::journal::Journal;
-use crate::journal::format::mark;
-use crate::journal::format::types::{JournalOptions, LogPayload, OpenError};
-use crate::util::files::replace_synced;
+use crate::Journal;
+use crate::format::mark;
+use crate::format::types::{JournalOptions, LogPayload, OpenError};
 
 /// Log that is read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -24,7 +24,7 @@ const DISCARDED: &str = "db.discarded";
 impl Journal {
     /// Whether a shard's whole log can be read and holds only entries of Raft's own and event shapes, which the
     /// next cluster records again.
-    pub(crate) fn has_no_record(&self, shard: ShardId) -> bool {
+    pub fn has_no_record(&self, shard: ShardId) -> bool {
         let mut unread = match self.log_bounds(shard) {
             Ok(bounds) if !self.is_damaged(shard) => {
                 bounds.map_or(0..0, |log| log.first_index..log.last_index + 1)
@@ -51,7 +51,7 @@ impl Journal {
 
     /// Closes a journal that [has no record](Self::has_no_record), and leaves its directory as if it were new.
     /// Blocks. No clone of the journal may exist.
-    pub(crate) fn start_over(self, options: &JournalOptions) -> Result<(), OpenError> {
+    pub fn start_over(self, options: &JournalOptions) -> Result<(), OpenError> {
         drop(self);
         let dir = &options.data_dir;
         let _lock = lock(dir)?;

@@ -11,14 +11,14 @@ use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 
-use crate::journal::format::disk::{Batch, Disk, DiskError, Scan, Table};
-use crate::journal::format::entries::Damage;
-use crate::journal::format::erasure_rows::{Marker, ScanCursor};
-use crate::journal::format::rows;
-use crate::journal::read::erasures::visit_purges;
-use crate::journal::read::log::ReadError;
-use crate::journal::write::erasure_index::delete_snapshots;
-use crate::journal::write::erasures::StreamSet;
+use crate::format::disk::{Batch, Disk, DiskError, Scan, Table};
+use crate::format::entries::Damage;
+use crate::format::erasure_rows::{Marker, ScanCursor};
+use crate::format::rows;
+use crate::read::erasures::visit_purges;
+use crate::read::log::ReadError;
+use crate::write::erasure_index::delete_snapshots;
+use crate::write::erasures::StreamSet;
 
 /// Why a scan cannot go on.
 #[derive(Debug)]

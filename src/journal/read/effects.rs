@@ -11,12 +11,12 @@ use phalanx_actors::replay::ports::JournalError;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::journal::Journal;
-use crate::journal::format::disk::{Scan, Table};
-use crate::journal::format::effect_rows::{self, EffectCounts, EffectRange};
-use crate::journal::format::rows;
-use crate::journal::format::types::AppliedRecord;
-use crate::journal::write::shard::{EffectNews, Shard};
+use crate::Journal;
+use crate::format::disk::{Scan, Table};
+use crate::format::effect_rows::{self, EffectCounts, EffectRange};
+use crate::format::rows;
+use crate::format::types::AppliedRecord;
+use crate::write::shard::{EffectNews, Shard};
 
 const WHAT: &str = "the index of effects";
 
@@ -28,12 +28,12 @@ const PAGE_EFFECTS: usize = 1024;
 
 /// Some effects of a range, in its order.
 #[derive(Debug, Default)]
-pub(crate) struct EffectPage {
-    pub(crate) effects: Vec<PendingEffect>,
+pub struct EffectPage {
+    pub effects: Vec<PendingEffect>,
     /// The key behind the last row that was read; `None` if none was.
-    pub(crate) next: Option<Vec<u8>>,
+    pub next: Option<Vec<u8>>,
     /// Whether the range has more rows.
-    pub(crate) has_more: bool,
+    pub has_more: bool,
 }
 
 impl Shard {
@@ -55,12 +55,12 @@ impl Shard {
 
 impl Journal {
     /// Changes whenever a record that concerns effects is committed.
-    pub(crate) fn watch_effects(&self, shard: ShardId) -> Option<watch::Receiver<EffectNews>> {
+    pub fn watch_effects(&self, shard: ShardId) -> Option<watch::Receiver<EffectNews>> {
         Some(self.0.shared.shard(shard)?.effect_news.subscribe())
     }
 
     /// What was committed since the last call. Only the shard's dispatcher may call it.
-    pub(crate) fn take_effect_news(&self, shard: ShardId) -> EffectNews {
+    pub fn take_effect_news(&self, shard: ShardId) -> EffectNews {
         let mut taken = EffectNews::NONE;
         if let Some(shard) = self.0.shared.shard(shard) {
             shard.effect_news.send_if_modified(|news| {
@@ -77,15 +77,12 @@ impl Journal {
     }
 
     /// [`Journal::effect_counts`] for async code.
-    pub(crate) async fn fetch_effect_counts(
-        &self,
-        shard: ShardId,
-    ) -> Result<EffectCounts, JournalError> {
+    pub async fn fetch_effect_counts(&self, shard: ShardId) -> Result<EffectCounts, JournalError> {
         self.read(move |journal| journal.effect_counts(shard)).await
     }
 
     /// [`Journal::effect`] for async code.
-    pub(crate) async fn fetch_effect(
+    pub async fn fetch_effect(
         &self,
         shard: ShardId,
         id: &EffectId,
@@ -95,7 +92,7 @@ impl Journal {
     }
 
     /// [`Journal::effects`] for async code.
-    pub(crate) async fn fetch_effects(
+    pub async fn fetch_effects(
         &self,
         range: EffectRange,
         limit: usize,
@@ -124,7 +121,7 @@ impl Journal {
 
     /// The first effects of a range: at most `limit`, and about a megabyte. Those that `skip` names
     /// count, but are not read.
-    pub(crate) fn effects(
+    pub fn effects(
         &self,
         range: &EffectRange,
         limit: usize,
@@ -189,7 +186,7 @@ impl Journal {
     }
 
     /// Visits all effects of a range, in its order.
-    pub(crate) fn for_each_effect(
+    pub fn for_each_effect(
         &self,
         mut range: EffectRange,
         mut visit: impl FnMut(PendingEffect),

@@ -11,26 +11,20 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::log::ReadError;
-use crate::journal::Journal;
-use crate::journal::format::disk::{Disk, Scan, Table};
-use crate::journal::format::entries::Damage;
-use crate::journal::format::erasure_rows::{
-    self, ErasedStream, Erasure, LastPurge, ProgressRow, PurgeRow,
-};
-use crate::journal::format::{effect_rows, rows};
-use crate::journal::write::erasure_index;
-use crate::journal::write::erasures::{ErasureState, PurgeProgress};
-use crate::journal::write::shared::Shared;
+use crate::Journal;
+use crate::format::disk::{Disk, Scan, Table};
+use crate::format::entries::Damage;
+use crate::format::erasure_rows::{self, ErasedStream, Erasure, LastPurge, ProgressRow, PurgeRow};
+use crate::format::{effect_rows, rows};
+use crate::write::erasure_index;
+use crate::write::erasures::{ErasureState, PurgeProgress};
+use crate::write::shared::Shared;
 
 const WHAT: &str = "the index of erasures";
 
 impl Journal {
     /// Whether a stream is erased. Unlike [`Journal::erasure`], it does not lag behind the applied records.
-    pub(crate) fn is_erased(
-        &self,
-        shard: ShardId,
-        stream: &StreamName,
-    ) -> Result<bool, JournalError> {
+    pub fn is_erased(&self, shard: ShardId, stream: &StreamName) -> Result<bool, JournalError> {
         let shared = &self.0.shared;
         let shard = shared.readable(shard)?;
         let is_erased = erasure_index::is_erased(&*shared.disk, shard, stream);
@@ -38,28 +32,28 @@ impl Journal {
     }
 
     /// Whether a stream is erased and not yet purged here. Reads only memory.
-    pub(crate) fn is_hidden(&self, shard: ShardId, stream: &StreamName) -> bool {
+    pub fn is_hidden(&self, shard: ShardId, stream: &StreamName) -> bool {
         let shard = self.0.shared.shard(shard);
         shard.is_some_and(|shard| shard.erasures.is_hidden(stream))
     }
 
     /// Changes with each applied record that concerns erasure, after its streams are hidden.
-    pub(crate) fn watch_erasures(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
+    pub fn watch_erasures(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
         Some(self.0.shared.shard(shard)?.erasures.newest.subscribe())
     }
 
     /// The newest purge record that this replica has applied.
-    pub(crate) fn last_purge(&self, shard: ShardId) -> Option<LastPurge> {
+    pub fn last_purge(&self, shard: ShardId) -> Option<LastPurge> {
         self.0.shared.shard(shard)?.erasures.last_purge()
     }
 
-    pub(crate) fn purge_progress(&self, shard: ShardId) -> PurgeProgress {
+    pub fn purge_progress(&self, shard: ShardId) -> PurgeProgress {
         let shard = self.0.shared.shard(shard);
         shard.map_or_else(PurgeProgress::default, |shard| shard.erasures.summary())
     }
 
     /// What the index says of a stream's erasure; `None` if it is not erased.
-    pub(crate) fn erasure(
+    pub fn erasure(
         &self,
         shard: ShardId,
         stream: &StreamName,
@@ -77,7 +71,7 @@ impl Journal {
     }
 
     /// At most `limit` erased streams that no purge record lists yet, by name, from behind `after`.
-    pub(crate) fn awaiting_purge(
+    pub fn awaiting_purge(
         &self,
         shard: ShardId,
         after: Option<&StreamName>,

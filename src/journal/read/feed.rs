@@ -12,13 +12,13 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 
-use crate::journal::Journal;
-use crate::journal::disk::blocking;
-use crate::journal::format::disk::Table;
-use crate::journal::format::rows;
-use crate::journal::format::types::{AppliedRecord, LogPayload};
-use crate::journal::write::shard::Shard;
-use crate::journal::write::shared::Shared;
+use crate::Journal;
+use crate::disk::blocking;
+use crate::format::disk::Table;
+use crate::format::rows;
+use crate::format::types::{AppliedRecord, LogPayload};
+use crate::write::shard::Shard;
+use crate::write::shared::Shared;
 
 impl Shard {
     /// Notes that these records, and all before them, are committed.

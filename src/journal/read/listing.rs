@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 
-use crate::journal::Journal;
-use crate::journal::format::disk::{Scan, Table};
-use crate::journal::format::rows::{self, StreamRow};
-use crate::journal::write::shard::Shard;
+use crate::Journal;
+use crate::format::disk::{Scan, Table};
+use crate::format::rows::{self, StreamRow};
+use crate::write::shard::Shard;
 
 const WHAT: &str = "the index";
 
@@ -16,7 +16,7 @@ impl Journal {
     /// At most `limit` streams of a type whose ids begin with `prefix` and sort behind `after`, in the
     /// byte order of their ids, each with its last sequence number. Each costs two seeks. Erased streams
     /// are left out.
-    pub(crate) fn list_streams(
+    pub fn list_streams(
         &self,
         shard: ShardId,
         aggregate_type: &str,

@@ -7,12 +7,12 @@ use std::ops::{ControlFlow, Range};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 
-use crate::journal::format::disk::{Disk, DiskError, Scan, Table};
-use crate::journal::format::entries::{Assembler, Damage, Placed};
-use crate::journal::format::rows;
-use crate::journal::format::types::LogEntry;
-use crate::journal::write::shard::Shard;
-use crate::journal::write::shared::Shared;
+use crate::format::disk::{Disk, DiskError, Scan, Table};
+use crate::format::entries::{Assembler, Damage, Placed};
+use crate::format::rows;
+use crate::format::types::LogEntry;
+use crate::write::shard::Shard;
+use crate::write::shared::Shared;
 
 /// What reading rows can fail with.
 #[derive(Debug)]

@@ -13,9 +13,9 @@ use phalanx_actors::replay::ports::JournalError;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::journal::Journal;
-use crate::journal::disk::blocking::{self, WORKER_READS};
-use crate::journal::format::types::{Done, LogEntry};
+use crate::Journal;
+use crate::disk::blocking::{self, WORKER_READS};
+use crate::format::types::{Done, LogEntry};
 
 const POOL_READS: &str = "phalanx_journal_pool_reads_total";
 
@@ -50,15 +50,12 @@ impl Default for ReadPool {
 
 impl Journal {
     /// Runs `read` from memory, or else again on the pool. It must have no side effects.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        read: impl Fn(&Self) -> T + Send + 'static,
-    ) -> T {
+    pub async fn read<T: Send + 'static>(&self, read: impl Fn(&Self) -> T + Send + 'static) -> T {
         self.read_on(&self.0.pool.general, read).await
     }
 
     /// Runs `read` on the pool without trying memory first.
-    pub(crate) async fn read_blocking<T: Send + 'static>(
+    pub async fn read_blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
@@ -66,7 +63,7 @@ impl Journal {
     }
 
     /// [`Journal::read_log`] for Raft.
-    pub(crate) async fn fetch_log(
+    pub async fn fetch_log(
         &self,
         shard: ShardId,
         range: Range<u64>,
@@ -77,7 +74,7 @@ impl Journal {
     }
 
     /// [`Journal::truncate_after`] for Raft. It reads the entry that becomes the last.
-    pub(crate) async fn truncate_log(&self, shard: ShardId, last_kept: Option<u64>, done: Done) {
+    pub async fn truncate_log(&self, shard: ShardId, last_kept: Option<u64>, done: Done) {
         let state = self.0.shared.shard(shard);
         let is_cached =
             |kept| state.is_some_and(|state| state.log.lock().cached_end(kept).is_some());
@@ -89,7 +86,7 @@ impl Journal {
     }
 
     /// Runs `open` on this blocking thread, where its reads are not counted as those of a worker.
-    pub(crate) fn on_blocking_thread<T>(open: impl FnOnce() -> T) -> T {
+    pub fn on_blocking_thread<T>(open: impl FnOnce() -> T) -> T {
         blocking::allow(open)
     }
 

@@ -8,8 +8,8 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::{self, BoxFuture, DiskSpace, JournalError};
 
-use crate::journal::Journal;
-use crate::journal::write::queue::{IndexWork, Life};
+use crate::Journal;
+use crate::write::queue::{IndexWork, Life};
 
 /// Bytes of a shard's log that may wait for the disk, or for their index rows, beside the cache.
 const BEHIND_BYTES: usize = 32 << 20;

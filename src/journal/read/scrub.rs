@@ -10,16 +10,16 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 
 use super::log::{ReadError, read_rows};
-use crate::journal::Journal;
-use crate::journal::disk::derived;
-use crate::journal::format::disk::{DiskError, Scan};
-use crate::journal::format::rows;
-use crate::journal::format::types::LogEntry;
-use crate::journal::write::shard::Shard;
+use crate::Journal;
+use crate::disk::derived;
+use crate::format::disk::{DiskError, Scan};
+use crate::format::rows;
+use crate::format::types::LogEntry;
+use crate::write::shard::Shard;
 
 /// How far a shard's derived tables have been read.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DerivedCursor {
+pub struct DerivedCursor {
     table: usize,
     /// The first key that is not read yet; `None` at the start of a table.
     key: Option<Vec<u8>>,
@@ -51,7 +51,7 @@ impl ReadError {
 
 impl Journal {
     /// Reads entries that are on disk, without refusing the shard if they are damaged.
-    pub(crate) fn peek_log(
+    pub fn peek_log(
         &self,
         shard: ShardId,
         range: Range<u64>,
@@ -64,7 +64,7 @@ impl Journal {
 
     /// Verifies about `max_bytes` of the applied log from index `next` on, and advances `next`. Returns the
     /// bytes read; `None` at the end, and for a shard that is refused already.
-    pub(crate) fn scrub_log(
+    pub fn scrub_log(
         &self,
         shard: ShardId,
         next: &mut u64,
@@ -95,7 +95,7 @@ impl Journal {
 
     /// The same for the index and the snapshots. The disk records their damage, and the shard stays served.
     /// After an error the cursor is at the next table.
-    pub(crate) fn scrub_derived(
+    pub fn scrub_derived(
         &self,
         shard: ShardId,
         cursor: &mut DerivedCursor,

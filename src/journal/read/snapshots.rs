@@ -8,33 +8,33 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::JournalError;
 
-use crate::journal::Journal;
-use crate::journal::format::disk::{DiskError, Scan, Table};
-use crate::journal::format::rows::{self, StreamRow};
-use crate::journal::write::due_snapshots::DueSnapshots;
-use crate::journal::write::shard::Shard;
-use crate::journal::write::shared::Shared;
+use crate::Journal;
+use crate::format::disk::{DiskError, Scan, Table};
+use crate::format::rows::{self, StreamRow};
+use crate::write::due_snapshots::DueSnapshots;
+use crate::write::shard::Shard;
+use crate::write::shared::Shared;
 
 /// Index rows that one step of a search looks at.
 const SEARCH_ROWS: usize = 4096;
 
 /// One step of the search for long streams.
 #[derive(Debug, Default)]
-pub(crate) struct LongStream {
+pub struct LongStream {
     /// A stream with its last sequence number, if this step came upon one.
-    pub(crate) found: Option<(StreamName, u64)>,
+    pub found: Option<(StreamName, u64)>,
     /// Where the next step begins; `None` at the end of the shard.
-    pub(crate) next: Option<Vec<u8>>,
+    pub next: Option<Vec<u8>>,
 }
 
 impl Journal {
     /// The streams that the indexer has seen pass a multiple of the snapshot interval.
-    pub(crate) fn due_snapshots(&self) -> &DueSnapshots {
+    pub fn due_snapshots(&self) -> &DueSnapshots {
         &self.0.shared.due_snapshots
     }
 
     /// Searches a part of the index for a stream of at least `events` events. An empty `from` is the start.
-    pub(crate) fn find_long_stream(
+    pub fn find_long_stream(
         &self,
         shard: ShardId,
         from: &[u8],
@@ -113,7 +113,7 @@ impl Shared {
                 return Err(JournalError::Io(error.into_source()));
             }
             Err(damage) => {
-                tracing::warn!(shard, %stream, %damage, "past snapshots cannot be read and are not used");
+                phalanx_base::warn!(shard, %stream, %damage, "past snapshots cannot be read and are not used");
                 return Ok(None);
             }
         };

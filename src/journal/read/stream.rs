@@ -13,11 +13,11 @@ use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{Clock as _, JournalError, STREAM_READ_BYTES};
 
-use crate::journal::format::disk::{DiskError, Scan, Table};
-use crate::journal::format::entries::Damage;
-use crate::journal::format::rows::{self, DedupRow, LogKey, StreamRow};
-use crate::journal::write::shard::Shard;
-use crate::journal::write::shared::Shared;
+use crate::format::disk::{DiskError, Scan, Table};
+use crate::format::entries::Damage;
+use crate::format::rows::{self, DedupRow, LogKey, StreamRow};
+use crate::write::shard::Shard;
+use crate::write::shared::Shared;
 
 /// Rows looked up at once: enough to spread the cost of a call, few enough that large ones do no harm.
 const LOOKUP_BATCH_ROWS: usize = 16;
@@ -332,7 +332,7 @@ impl Shared {
             Err(error) => error.to_string(),
         };
         // A snapshot is a cache: replaying the stream gives the same state.
-        tracing::warn!(shard = shard.id, %stream, %damage, "a snapshot is damaged and not used");
+        phalanx_base::warn!(shard = shard.id, %stream, %damage, "a snapshot is damaged and not used");
         Ok(None)
     }
 }

@@ -211,7 +211,7 @@ fn a_flipped_bit_in_any_row_is_reported_unless_it_is_in_a_snapshot() {
         }
         if journal.is_damaged(1) {
             let (vote, note) = (Bytes::from("vote"), Bytes::new());
-            let kept = crate::journal::RetainedState { vote, note };
+            let kept = crate::RetainedState { vote, note };
             kit::wait(|done| journal.discard(1, kept.clone(), done)).unwrap();
         }
         assert!(!disk.has_flipped_bits(1), "{said}");

@@ -119,7 +119,8 @@ fn a_lost_database_is_noticed() {
 fn a_format_file_that_is_damaged_together_with_its_spare_is_reported() {
     let bench = Bench::rocks();
     drop(bench.open());
-    crate::util::files::replace_with_backup(&bench.path().join("format"), b"rubbish").unwrap();
+    phalanx_base::util::files::replace_with_backup(&bench.path().join("format"), b"rubbish")
+        .unwrap();
     let refused = bench.try_open(&kit::options(&bench.path())).unwrap_err();
     assert!(matches!(refused, OpenError::Damaged { .. }), "{refused}");
 }
@@ -130,8 +131,7 @@ fn a_newer_format_is_refused() {
     drop(bench.open());
     let options: JournalOptions = kit::options(&bench.path());
     let file = bench.path().join("format");
-    let mut format =
-        crate::journal::open::directory::Format::open(&fs::read(&file).unwrap()).unwrap();
+    let mut format = crate::open::directory::Format::open(&fs::read(&file).unwrap()).unwrap();
     format.set_version(4);
     fs::write(&file, format.seal().unwrap()).unwrap();
     let refused = bench.try_open(&options).unwrap_err();

@@ -19,7 +19,7 @@ use phalanx_actors::request::Precondition;
 use serde::Serialize;
 
 use super::kit::{Bench, append, apply, blank, commit, entry, keyed, stream};
-use crate::journal::{EffectCounts, EffectRange, Journal, LogEntry, MemoryDisk, Survivors};
+use crate::{EffectCounts, EffectRange, Journal, LogEntry, MemoryDisk, Survivors};
 
 const TIME_US: i64 = 1_000_000;
 
@@ -372,7 +372,10 @@ fn the_stored_bytes_of_sections_and_rows_are_unchanged() {
     for (key, value) in journal.all_effect_rows(1).unwrap() {
         writeln!(now, "row {} {}", hex(&key), hex(&value)).unwrap();
     }
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/effects.txt");
+    let file = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../tests/golden/effects.txt"
+    );
     let recorded = std::fs::read_to_string(file).unwrap();
     assert!(now == recorded, "{file} differs from:\n{now}");
 }

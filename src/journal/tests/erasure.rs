@@ -13,11 +13,9 @@ use phalanx_actors::replay::ports::{Feed, FeedCursor, Journal as _};
 use super::effects::{self, section, send, timer};
 use super::golden::hex;
 use super::kit::{self, Bench, append, apply, read_all, stream};
-use crate::journal::format::erasure_rows::{
-    self, Erasure, LastPurge, ProgressRow, PurgeRow, ScanCursor,
-};
-use crate::journal::write::erasures::{ErasureState, Erasures};
-use crate::journal::{Journal, LogEntry, LogPayload, MemoryDisk};
+use crate::format::erasure_rows::{self, Erasure, LastPurge, ProgressRow, PurgeRow, ScanCursor};
+use crate::write::erasures::{ErasureState, Erasures};
+use crate::{Journal, LogEntry, LogPayload, MemoryDisk};
 
 pub(super) const SHARD: ShardId = 1;
 const TIME_US: i64 = 2_000_000;

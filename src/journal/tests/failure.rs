@@ -229,7 +229,7 @@ fn a_mark_that_runs_ahead_of_the_log_refuses_the_shard() {
     append(&journal, 1, history(5, 1));
     journal.shutdown();
     drop(journal);
-    disk.lose_log_row(&crate::journal::format::rows::log_key(1, 4, 0));
+    disk.lose_log_row(&crate::format::rows::log_key(1, 4, 0));
     let journal = bench.open();
     journal.shard_health(0).unwrap();
     let refused = journal.shard_health(1).unwrap_err().to_string();

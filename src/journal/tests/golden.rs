@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::kit::stream;
-use crate::journal::format::mark::{Marks, ShardMark};
-use crate::journal::format::rows::{self, AppliedRow, DedupRow, EntryHeader, StreamRow, VoteRow};
+use crate::format::mark::{Marks, ShardMark};
+use crate::format::rows::{self, AppliedRow, DedupRow, EntryHeader, StreamRow, VoteRow};
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

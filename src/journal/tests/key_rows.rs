@@ -9,9 +9,9 @@ use phalanx_actors::format::record::hash_key;
 use phalanx_actors::replay::ports::Clock;
 
 use super::kit::{self, stream};
-use crate::journal::disk::rocks::RocksDisk;
-use crate::journal::format::disk::{Batch, Disk as _, Durability, Table};
-use crate::journal::format::rows::{self, DedupRow};
+use crate::disk::rocks::RocksDisk;
+use crate::format::disk::{Batch, Disk as _, Durability, Table};
+use crate::format::rows::{self, DedupRow};
 
 const NOW_US: i64 = 1_000_000;
 

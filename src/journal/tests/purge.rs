@@ -10,9 +10,9 @@ use phalanx_actors::replay::ports::Journal as _;
 use super::erasure::{Log, SHARD, records_of, whole_feed};
 use super::kit::{self, Bench, read_all, stream, wait};
 use super::space::{blob_files, discard};
-use crate::journal::format::disk::{Batch, Durability, Table};
-use crate::journal::format::rows;
-use crate::journal::{
+use crate::format::disk::{Batch, Durability, Table};
+use crate::format::rows;
+use crate::{
     Journal, JournalOptions, MemoryDisk, PurgeStep, ReclaimStep, RetainedState, Survivors,
     request_index_rebuild,
 };

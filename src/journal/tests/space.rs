@@ -16,9 +16,9 @@ use rocksdb::{DB, DBCompactionStyle, Options};
 use rustix::fs::{Advice, fadvise};
 
 use super::kit::{self, Bench, SHARDS, commit, read_all, wait};
-use crate::journal::disk::rocks::RocksDisk;
-use crate::journal::format::disk::{Batch, Disk as _, Durability, ReclaimStep, Table};
-use crate::journal::{Journal, JournalOptions, LogEntry, RetainedState};
+use crate::disk::rocks::RocksDisk;
+use crate::format::disk::{Batch, Disk as _, Durability, ReclaimStep, Table};
+use crate::{Journal, JournalOptions, LogEntry, RetainedState};
 
 /// Entries of each shard: about 3 MiB, so that nine blob files hold rows of all shards.
 const ENTRIES: u64 = 3000;

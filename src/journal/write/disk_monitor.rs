@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::journal::format::disk::Disk;
+use crate::format::disk::Disk;
 
 /// Look again after this much time ...
 const INTERVAL_NS: u64 = 100_000_000;
@@ -60,7 +60,7 @@ impl DiskMonitor {
         let free = match disk.free_bytes() {
             Ok(free) => free,
             Err(error) => {
-                tracing::warn!(%error, "failed to read the free space");
+                phalanx_base::warn!(%error, "failed to read the free space");
                 return;
             }
         };
@@ -70,13 +70,13 @@ impl DiskMonitor {
         if is_spent != was_spent {
             known.spent.store(is_spent, Ordering::Relaxed);
             if is_spent {
-                tracing::error!(
+                phalanx_base::error!(
                     free,
                     "most of the reserve is used up; replication is paused for shards that can do \
                      without this replica"
                 );
             } else {
-                tracing::info!(
+                phalanx_base::info!(
                     free,
                     "there is space again; replication resumes for all shards"
                 );
@@ -88,13 +88,13 @@ impl DiskMonitor {
             known.full.store(is_full, Ordering::Relaxed);
             let reserve = self.reserve_bytes;
             if is_full {
-                tracing::error!(
+                phalanx_base::error!(
                     free,
                     reserve,
                     "the disk is full up to the reserve; commands are refused"
                 );
             } else {
-                tracing::info!(free, reserve, "there is space again; commands are accepted");
+                phalanx_base::info!(free, reserve, "there is space again; commands are accepted");
             }
         }
     }

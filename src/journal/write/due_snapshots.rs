@@ -10,23 +10,23 @@ use phalanx_actors::names::{ShardId, StreamName};
 use tokio::sync::Notify;
 
 use super::queue::IndexWork;
-use crate::journal::format::types::AppliedRecord;
+use crate::format::types::AppliedRecord;
 
 /// Streams that are listed at most.
 const MAX_STREAMS: usize = 16_384;
 
 /// Streams whose snapshots may be out of date.
 #[derive(Debug, Default)]
-pub(crate) struct DueStreams {
+pub struct DueStreams {
     /// Each with a sequence number that it has reached.
-    pub(crate) streams: BTreeMap<(ShardId, StreamName), u64>,
+    pub streams: BTreeMap<(ShardId, StreamName), u64>,
     /// There were more than could be listed.
-    pub(crate) has_overflowed: bool,
+    pub has_overflowed: bool,
 }
 
 /// Collects [`DueStreams`] for one consumer.
 #[derive(Debug, Default)]
-pub(crate) struct DueSnapshots {
+pub struct DueSnapshots {
     /// In events; 0 until there is a consumer.
     interval: AtomicU64,
     due: Mutex<DueStreams>,
@@ -35,7 +35,7 @@ pub(crate) struct DueSnapshots {
 
 impl DueSnapshots {
     /// Lists streams from now on.
-    pub(crate) fn set_interval(&self, events: u64) {
+    pub fn set_interval(&self, events: u64) {
         self.interval.store(events, Ordering::SeqCst);
     }
 
@@ -71,12 +71,12 @@ impl DueSnapshots {
     }
 
     /// Takes what is listed.
-    pub(crate) fn take(&self) -> DueStreams {
+    pub fn take(&self) -> DueStreams {
         std::mem::take(&mut *self.due.lock())
     }
 
     /// Waits until a stream was listed since the last call.
-    pub(crate) async fn changed(&self) {
+    pub async fn changed(&self) {
         self.changed.notified().await;
     }
 }

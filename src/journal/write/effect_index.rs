@@ -13,8 +13,8 @@ use phalanx_actors::names::{ShardId, StreamName};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::journal::format::disk::{Batch, Disk, DiskError, Scan, Table};
-use crate::journal::format::effect_rows::{self, EffectCounts, EffectRange};
+use crate::format::disk::{Batch, Disk, DiskError, Scan, Table};
+use crate::format::effect_rows::{self, EffectCounts, EffectRange};
 
 /// Why a shard's effect rows cannot be derived.
 #[derive(Debug, thiserror::Error)]

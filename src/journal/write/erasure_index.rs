@@ -9,10 +9,10 @@ use phalanx_actors::names::{ShardId, StreamName};
 
 use super::effect_index::{EffectIndex, EffectIndexError};
 use super::shard::Shard;
-use crate::journal::format::disk::{Batch, Disk, DiskError, Scan, Table};
-use crate::journal::format::erasure_rows::{self, Erasure, LastPurge, Marker, PurgeRow};
-use crate::journal::format::rows;
-use crate::journal::format::types::AppliedRecord;
+use crate::format::disk::{Batch, Disk, DiskError, Scan, Table};
+use crate::format::erasure_rows::{self, Erasure, LastPurge, Marker, PurgeRow};
+use crate::format::rows;
+use crate::format::types::AppliedRecord;
 
 /// Indexes what a record says about erasure. It comes before the record's own effects.
 pub(super) fn apply(

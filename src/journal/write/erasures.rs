@@ -15,8 +15,8 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::watch;
 
-use crate::journal::format::erasure_rows::{LastPurge, Marker, ProgressRow};
-use crate::journal::format::types::AppliedRecord;
+use crate::format::erasure_rows::{LastPurge, Marker, ProgressRow};
+use crate::format::types::AppliedRecord;
 
 /// In place of the position of a purge record: none lists the stream yet.
 const UNLISTED: u64 = u64::MAX;
@@ -53,17 +53,17 @@ impl StreamSet {
 
 /// How much of a shard's erasures is left to do on this replica.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct PurgeProgress {
+pub struct PurgeProgress {
     /// Erased streams that no purge record lists.
-    pub(crate) awaiting: u64,
+    pub awaiting: u64,
     /// Streams that are listed, and not yet purged here.
-    pub(crate) purging: u64,
+    pub purging: u64,
     /// Position number of the newest purge record that is carried out.
     pub(crate) purged_through: u64,
     /// Of the log; all of them during the clean-up.
-    pub(crate) scanned_entries: u64,
+    pub scanned_entries: u64,
     /// 0 if no purge is under way.
-    pub(crate) total_entries: u64,
+    pub total_entries: u64,
 }
 
 /// What [`Erasures`] holds under its lock.

@@ -16,11 +16,11 @@ use super::erasure_index;
 use super::queue::IndexWork;
 use super::shard::Shard;
 use super::shared::Shared;
-use crate::journal::format::disk::{Batch, DiskError, Table};
-use crate::journal::format::erasure_rows::Marker;
-use crate::journal::format::rows::{self, AppliedRow, DedupRow, StreamRow};
-use crate::journal::format::run::{self, leading_run};
-use crate::journal::format::types::AppliedRecord;
+use crate::format::disk::{Batch, DiskError, Table};
+use crate::format::erasure_rows::Marker;
+use crate::format::rows::{self, AppliedRow, DedupRow, StreamRow};
+use crate::format::run::{self, leading_run};
+use crate::format::types::AppliedRecord;
 
 /// Fills a batch; gives the position that each shard is indexed to afterwards.
 pub(crate) fn fill(
@@ -115,7 +115,7 @@ fn delete_erased_snapshots(
         let stream = &record.stream;
         // They are hidden already, and the purge tries again.
         if let Err(error) = erasure_index::delete_snapshots(batch, &*shared.disk, shard, stream) {
-            tracing::warn!(shard, %stream, %error, "failed to delete an erased stream's snapshots");
+            phalanx_base::warn!(shard, %stream, %error, "failed to delete an erased stream's snapshots");
         }
     }
 }

@@ -12,9 +12,9 @@ use parking_lot::{Condvar, Mutex};
 use phalanx_actors::names::{ShardId, StreamName};
 
 use super::shard::LogEnd;
-use crate::journal::format::disk::Batch;
-use crate::journal::format::entries::Placed;
-use crate::journal::format::types::{Applied, AppliedRecord, Done, RetainedState};
+use crate::format::disk::Batch;
+use crate::format::entries::Placed;
+use crate::format::types::{Applied, AppliedRecord, Done, RetainedState};
 
 /// How long index work may wait for more of it.
 const INDEX_DELAY: Duration = Duration::from_millis(40);

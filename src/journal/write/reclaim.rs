@@ -6,9 +6,9 @@ use phalanx_actors::replay::ports::JournalError;
 use super::queue::{LogWork, LogWorkKind};
 use super::shard::Shard;
 use super::shared::Shared;
-use crate::journal::Journal;
-use crate::journal::format::disk::{DiskError, ReclaimStep};
-use crate::journal::format::types::{Done, RetainedState, StorageFailure};
+use crate::Journal;
+use crate::format::disk::{DiskError, ReclaimStep};
+use crate::format::types::{Done, RetainedState, StorageFailure};
 
 /// Reclaiming leaves one part in so many of the reserve free. A full node stops following at a quarter, and
 /// must still be able to free space then.
@@ -16,7 +16,7 @@ const HEADROOM_DIVISOR: u64 = 8;
 
 impl Journal {
     /// Refuses an intact shard so that it can be [discarded](Self::discard). Its group must have stopped.
-    pub(crate) fn release(&self, shard: ShardId) {
+    pub fn release(&self, shard: ShardId) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.release();
         }
@@ -50,20 +50,20 @@ impl Journal {
     }
 
     /// Makes a released shard whose discard has failed count as damaged.
-    pub(crate) fn abort_release(&self, shard: ShardId) {
+    pub fn abort_release(&self, shard: ShardId) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.abort_release();
         }
     }
 
     /// Why a shard is refused, unless it is only [released](Self::release).
-    pub(crate) fn fault(&self, shard: ShardId) -> Option<JournalError> {
+    pub fn fault(&self, shard: ShardId) -> Option<JournalError> {
         self.0.shared.shard(shard)?.fault()
     }
 
     /// Takes one step towards freeing the space of discarded replicas, which blocks. Does nothing while a
     /// shard is refused or a purge overwrites rows. An error refuses no shard.
-    pub(crate) fn reclaim(&self) -> Result<ReclaimStep, JournalError> {
+    pub fn reclaim(&self) -> Result<ReclaimStep, JournalError> {
         let shared = &self.0.shared;
         let purger = self.0.purger.lock();
         if purger.is_writing() {

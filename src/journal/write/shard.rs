@@ -16,9 +16,9 @@ use tokio::sync::watch;
 
 use super::erasures::{ErasureState, Erasures};
 use super::queue::Life;
-use crate::journal::format::entries::Placed;
-use crate::journal::format::erasure_rows::ProgressRow;
-use crate::journal::format::types::{Applied, LogBounds, LogEntry, LogPayload, StorageFailure};
+use crate::format::entries::Placed;
+use crate::format::erasure_rows::ProgressRow;
+use crate::format::types::{Applied, LogBounds, LogEntry, LogPayload, StorageFailure};
 
 /// One shard.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ impl Shard {
         }
         drop(refused);
         if first {
-            tracing::error!(shard = self.id, error = %reason, "the shard is not served any more");
+            phalanx_base::error!(shard = self.id, error = %reason, "the shard is not served any more");
             self.indexed.send_modify(|_| {});
         }
         reason
@@ -196,11 +196,11 @@ impl Shard {
 
 /// Sums up committed records that concern effects.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct EffectNews {
+pub struct EffectNews {
     /// Position number of the newest one's last event.
-    pub(crate) position: u64,
+    pub position: u64,
     /// The earliest of their times: none of their timers is queued before it.
-    pub(crate) oldest_time_us: i64,
+    pub oldest_time_us: i64,
 }
 
 impl EffectNews {

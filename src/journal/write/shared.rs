@@ -17,10 +17,10 @@ use super::expiry_clock::ExpiryClock;
 use super::queue::{Queue, Taken};
 use super::shard::Shard;
 use super::writer::Writer;
-use crate::journal::disk::wal;
-use crate::journal::format::disk::{Disk, DiskError};
-use crate::journal::format::entries::Damage;
-use crate::journal::format::types::FatalHook;
+use crate::disk::wal;
+use crate::format::disk::{Disk, DiskError};
+use crate::format::entries::Damage;
+use crate::format::types::FatalHook;
 
 /// The parts of the journal that both callers and the writer use.
 pub(crate) struct Shared {

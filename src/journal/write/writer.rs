@@ -24,18 +24,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use phalanx_actors::replay::ports::Clock as _;
+use phalanx_base::util::failpoints::crash_point;
 
 use self::mark::{MARK_SYNC_INTERVAL, MarkWriter};
 use super::disk_monitor::DiskMonitor;
 use super::index;
 use super::queue::{LogWork, LogWorkKind, Patience, Taken};
 use super::shared::Shared;
-use crate::journal::format::disk::{Batch, DiskError, Durability, Scan, Table};
-use crate::journal::format::entries;
-use crate::journal::format::mark::Marks;
-use crate::journal::format::rows::{self, VoteRow};
-use crate::journal::format::types::{Done, StorageFailure};
-use crate::util::failpoints::crash_point;
+use crate::format::disk::{Batch, DiskError, Durability, Scan, Table};
+use crate::format::entries;
+use crate::format::mark::Marks;
+use crate::format::rows::{self, VoteRow};
+use crate::format::types::{Done, StorageFailure};
 
 /// How often to look at the free space while nobody writes: others fill and free the disk as well.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -427,7 +427,7 @@ impl Writer {
                 Err(DiskError::NoSpace(reason)) if !shared.queue.is_closed() => {
                     shared.fullness.full.store(true, Ordering::Relaxed);
                     if !std::mem::replace(&mut waited, true) {
-                        tracing::error!(reason, "no space for tables; writes are waiting");
+                        phalanx_base::error!(reason, "no space for tables; writes are waiting");
                     }
                     std::thread::sleep(STALL_POLL_INTERVAL);
                 }
@@ -441,7 +441,7 @@ impl Writer {
                     // With a reserve, whoever looks at the free space says when there is some again.
                     if waited && shared.reserve_bytes == 0 {
                         shared.fullness.full.store(false, Ordering::Relaxed);
-                        tracing::info!("there is space again; commands are accepted");
+                        phalanx_base::info!("there is space again; commands are accepted");
                     }
                     return Ok(());
                 }
@@ -530,7 +530,7 @@ impl Writer {
             Ok(()) => {}
             // Everything acknowledged is in the write-ahead log; the next start reads it from there.
             Err(DiskError::NoSpace(reason)) => {
-                tracing::warn!(reason, "no space to flush the tables");
+                phalanx_base::warn!(reason, "no space to flush the tables");
             }
             Err(error) => self.fail(shared, "the tables", error, &mut Vec::new()),
         }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::net::NodeId;
+use crate::NodeId;
 
 /// The number of a process of a release that does not say it.
 const UNKNOWN: u64 = 0;

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use phalanx_actors::format::codec::{self, ValueType};
+use phalanx_base::util::files::{open_and_restore, replace_with_backup};
 use uuid::Uuid;
 
-use crate::net::NodeId;
-use crate::util::files::{open_and_restore, replace_with_backup};
+use crate::NodeId;
 
 const FILE: &str = "peers";
 const SCHEMA: u16 = 1;
@@ -73,7 +73,7 @@ impl KnownPeers {
     pub(crate) fn learn(&self, node: NodeId, incarnation: Uuid) {
         if let Err(error) = self.check(node, incarnation) {
             // Its connections are refused with the same words.
-            tracing::debug!(node, %error, "ignored an announced incarnation");
+            phalanx_base::debug!(node, %error, "ignored an announced incarnation");
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use crate::net::NodeId;
+use crate::NodeId;
 
 /// Whom the transport should know.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

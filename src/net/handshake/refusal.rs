@@ -5,8 +5,8 @@
 
 use uuid::Uuid;
 
-use crate::net::NodeId;
-use crate::net::tls::lacks;
+use crate::NodeId;
+use crate::tls::lacks;
 
 /// Why there is no connection. Told to the other side as text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,7 +1,8 @@
 //! Who is let in, and what the others are told.
 
+use harness::golden::Golden;
+
 use super::*;
-use crate::cluster::protocol::golden::Golden;
 
 fn introduction(node: NodeId) -> Introduction {
     Introduction {

@@ -25,10 +25,10 @@ type Tcp = TokioIo<TcpStream>;
 
 /// An HTTP proxy.
 #[derive(Clone)]
-pub(crate) struct Proxy {
-    pub(crate) url: Uri,
+pub struct Proxy {
+    pub url: Uri,
     /// Gives the `Proxy-Authorization` of a new tunnel. The caller puts that of an `http` request into the request.
-    pub(crate) authorization: Arc<dyn Fn() -> Option<HeaderValue> + Send + Sync>,
+    pub authorization: Arc<dyn Fn() -> Option<HeaderValue> + Send + Sync>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ enum ProxyError {
 }
 
 #[derive(Clone)]
-pub(crate) struct Connector {
+pub struct Connector {
     tcp: HttpConnector,
     proxy: Option<Proxy>,
 }
@@ -116,7 +116,7 @@ async fn tunnel(
 
 /// A TCP connection that tells hyper whether its requests must name the server, as a proxy needs.
 #[derive(Debug)]
-pub(crate) struct Socket {
+pub struct Socket {
     tcp: Tcp,
     is_proxy: bool,
 }

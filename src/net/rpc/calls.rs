@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::transport::{CallError, CallKind};
-use crate::net::NodeId;
-use crate::net::handshake::frame::{Frame, Tag};
+use crate::NodeId;
+use crate::handshake::frame::{Frame, Tag};
 
 type Answer = Result<Bytes, CallError>;
 

@@ -15,6 +15,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use phalanx_base::util::Backoff;
 use tokio::net::TcpStream;
 use tonic::Streaming;
 use tonic::codec::EncodeBody;
@@ -24,14 +25,11 @@ use super::calls::{Calls, Outgoing, text};
 use super::inline_executor::InlineExecutor;
 use super::mtu_probe::MtuProbe;
 use super::transport::{Lane, PATH, TransportOptions};
-use crate::net::NodeId;
-use crate::net::handshake::duplicate_nodes::{Attendance, Telling};
-use crate::net::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use crate::net::handshake::{
-    DUPLICATE_NODE, FOUNDERS, FROM_OTHER_CLUSTER, Identity, PROBE_LANE, Ways,
-};
-use crate::net::tls::{Proof, SecurityError};
-use crate::util::Backoff;
+use crate::NodeId;
+use crate::handshake::duplicate_nodes::{Attendance, Telling};
+use crate::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
+use crate::handshake::{DUPLICATE_NODE, FOUNDERS, FROM_OTHER_CLUSTER, Identity, PROBE_LANE, Ways};
+use crate::tls::{Proof, SecurityError};
 
 type Body = UnsyncBoxBody<bytes::Bytes, tonic::Status>;
 
@@ -191,7 +189,7 @@ impl LaneLink {
                 if let LaneState::Open(calls) = before {
                     calls.end(&reason);
                 }
-                tracing::error!(peer = to, ?lane, %reason, "no connection is allowed");
+                phalanx_base::error!(peer = to, ?lane, %reason, "no connection is allowed");
                 LaneState::Refused(reason)
             }
             (
@@ -209,7 +207,7 @@ impl LaneLink {
             }
             (LaneError::Broken(reason) | LaneError::Twin(reason), LaneState::Open(calls)) => {
                 calls.end(&reason);
-                tracing::warn!(peer = to, ?lane, %reason, "the connection is lost");
+                phalanx_base::warn!(peer = to, ?lane, %reason, "the connection is lost");
                 LaneState::Down {
                     since: Instant::now(),
                     reason,
@@ -356,7 +354,7 @@ impl LaneLink {
         let protocol = identity.spoken.read().get(&self.to).copied();
         calls.say(self.segments.echo());
         *self.state.lock() = LaneState::Open(Arc::clone(calls));
-        tracing::info!(peer = self.to, lane = ?self.lane, protocol, "connected");
+        phalanx_base::info!(peer = self.to, lane = ?self.lane, protocol, "connected");
         loop {
             match frames.message().await {
                 Ok(Some(frame)) if frame.tag == Tag::Refusal => {
@@ -368,7 +366,7 @@ impl LaneLink {
                 }
                 Ok(Some(frame)) if frame.tag == Tag::Echo => {
                     if self.segments.echoed() {
-                        tracing::warn!(peer = self.to, lane = ?self.lane, "{SMALL_PACKETS}");
+                        phalanx_base::warn!(peer = self.to, lane = ?self.lane, "{SMALL_PACKETS}");
                     }
                 }
                 Ok(Some(frame)) => calls.answered(frame),
@@ -488,7 +486,7 @@ async fn dial(
 pub(crate) fn tune(socket: &TcpStream) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(PIECE_BYTES) {
-        tracing::debug!(%error, "failed to limit the socket's unsent bytes");
+        phalanx_base::debug!(%error, "failed to limit the socket's unsent bytes");
     }
     socket.set_nodelay(true)
 }

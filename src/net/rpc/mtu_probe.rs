@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::net::handshake::frame::{Frame, Tag};
+use crate::handshake::frame::{Frame, Tag};
 
 /// What next to every path carries (RFC 4821, 7.2).
 const SMALL_BYTES: u32 = 1024;
@@ -46,7 +46,7 @@ impl MtuProbe {
         if self.0.lock().is_small
             && let Err(error) = SockRef::from(&socket).set_tcp_mss(SMALL_BYTES)
         {
-            tracing::debug!(%error, "failed to reduce the TCP segment size");
+            phalanx_base::debug!(%error, "failed to reduce the TCP segment size");
         }
         let socket = socket.connect(address).await?;
         self.0.lock().bytes = SockRef::from(&socket).tcp_mss().unwrap_or(LARGEST_BYTES);

@@ -31,6 +31,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -42,14 +43,11 @@ use super::calls::text;
 use super::inline_executor::InlineExecutor;
 use super::lanes::{BUFFER_BYTES, PIECE_BYTES, WINDOW_BYTES, tune};
 use super::transport::{CallKind, PATH, Services, TWIN_WAITS, TransportOptions};
-use crate::net::NodeId;
-use crate::net::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
-use crate::net::handshake::unauthenticated::{
-    Eviction, Guarded, Place, UnauthenticatedConnections,
-};
-use crate::net::handshake::{Caller, FOUNDERS, Identity, Refusal, Ways};
-use crate::net::tls::{Proof, SecurityError, Socket, refused_from};
-use crate::util::log_throttle::LogThrottle;
+use crate::NodeId;
+use crate::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
+use crate::handshake::unauthenticated::{Eviction, Guarded, Place, UnauthenticatedConnections};
+use crate::handshake::{Caller, FOUNDERS, Identity, Refusal, Ways};
+use crate::tls::{Proof, SecurityError, Socket, refused_from};
 
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Status>;
 
@@ -122,14 +120,14 @@ impl Server {
                         let room = this.unauthenticated.room().await;
                         let (place, eviction, evicted) = this.unauthenticated.enter(room);
                         if evicted && this.told.is_news(CROWD) {
-                            tracing::warn!("{CROWD}");
+                            phalanx_base::warn!("{CROWD}");
                         }
                         let this = Arc::clone(&this);
                         connections.spawn(this.connection(socket, address, place, eviction));
                     }
                     Err(error) => {
                         if this.told.is_news(&error.to_string()) {
-                            tracing::warn!(%error, "failed to accept a peer connection");
+                            phalanx_base::warn!(%error, "failed to accept a peer connection");
                         }
                         // For instance no file descriptors: others need a moment to close some.
                         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -149,7 +147,7 @@ impl Server {
     ) {
         tokio::select! {
             () = self.secure(socket, address, &place) => {}
-            Ok(()) = eviction => tracing::debug!(%address, "evicted an unauthenticated connection for a newer one"),
+            Ok(()) = eviction => phalanx_base::debug!(%address, "evicted an unauthenticated connection for a newer one"),
         }
         place.leave();
     }
@@ -164,13 +162,15 @@ impl Server {
             Ok(Err(SecurityError::Refused(clause))) => {
                 let refusal = refused_from(address, &clause);
                 if self.told.is_news(&refusal) {
-                    tracing::error!(%refusal, "no connection with a peer is allowed");
+                    phalanx_base::error!(%refusal, "no connection with a peer is allowed");
                 }
             }
             Ok(Err(SecurityError::Broken(error))) => {
-                tracing::debug!(%error, "a peer's connection ended early");
+                phalanx_base::debug!(%error, "a peer's connection ended early");
             }
-            Err(_) => tracing::debug!(%address, "a peer connection timed out before the handshake"),
+            Err(_) => {
+                phalanx_base::debug!(%address, "a peer connection timed out before the handshake")
+            }
         }
     }
 
@@ -209,10 +209,10 @@ impl Server {
             tokio::select! {
                 ended = builder.serve_connection(TokioIo::new(socket), service) => {
                     if let Err(error) = ended {
-                        tracing::debug!(%error, "a peer's connection ended early");
+                        phalanx_base::debug!(%error, "a peer's connection ended early");
                     }
                 }
-                () = strange => tracing::debug!("closed a connection that is not from a peer"),
+                () = strange => phalanx_base::debug!("closed a connection that is not from a peer"),
             }
         };
         task_set.follow(served).await;
@@ -284,7 +284,7 @@ impl Server {
             Err(refusal) => {
                 let text = brief(&refusal.to_string());
                 if self.told.is_news(&text) {
-                    tracing::error!(refusal = %text, "refused the connection of a peer");
+                    phalanx_base::error!(refusal = %text, "refused the connection of a peer");
                 }
                 let frame = self.identity.refusal_frame(&refusal, text);
                 let _gone = out.send(frame).await;
@@ -297,14 +297,14 @@ impl Server {
         let welcome = match phalanx_actors::format::codec::to_bytes(&welcome) {
             Ok(welcome) => self.identity.introduction(Tag::Welcome, welcome.into()),
             Err(error) => {
-                tracing::error!(%error, "failed to welcome a peer");
+                phalanx_base::error!(%error, "failed to welcome a peer");
                 return;
             }
         };
         if out.send(welcome).await.is_err() {
             return;
         }
-        tracing::debug!(peer = from, lane, "a peer connected");
+        phalanx_base::debug!(peer = from, lane, "a peer connected");
         let line = self.lines.open(from, lane);
         let mut calls = FuturesUnordered::new();
         loop {
@@ -334,7 +334,7 @@ impl Server {
                         }
                         Call::Begun(call) => calls.push(call),
                         Call::Late => {
-                            tracing::debug!(
+                            phalanx_base::debug!(
                                 peer = from,
                                 lane,
                                 "a peer replaced its connection with a newer one"
@@ -356,9 +356,9 @@ impl Server {
                 Err(status) => {
                     // Nothing else of what it sends comes through either.
                     if status.code() == Code::OutOfRange && self.told.is_news(TOO_LONG) {
-                        tracing::error!(peer = from, reason = status.message(), "{TOO_LONG}");
+                        phalanx_base::error!(peer = from, reason = status.message(), "{TOO_LONG}");
                     }
-                    tracing::debug!(
+                    phalanx_base::debug!(
                         peer = from,
                         reason = status.message(),
                         "a peer disconnected"
@@ -372,7 +372,7 @@ impl Server {
     fn refused_by(&self, reason: &[u8]) {
         let reason = brief(&text(reason));
         if self.told.is_news(&reason) {
-            tracing::error!(%reason, "a peer refuses this node");
+            phalanx_base::error!(%reason, "a peer refuses this node");
         }
     }
 
@@ -446,7 +446,7 @@ async fn see_off(
     mut calls: FuturesUnordered<BoxFuture<'static, Option<Frame>>>,
     out: &mpsc::Sender<Frame>,
 ) {
-    tracing::info!(%refusal, "closing a peer connection");
+    phalanx_base::info!(%refusal, "closing a peer connection");
     let say = |tag, id| out.send(Frame::plain(tag, id, refusal.to_string()));
     let _gone = say(Tag::GoAway, first).await;
     while let Some(answer) = calls.next().await {

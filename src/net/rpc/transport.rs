@@ -23,15 +23,16 @@ use uuid::Uuid;
 pub use super::calls::{Calls, Outgoing, Pending};
 use super::lanes::{LaneLink, LaneState};
 use super::server::{Lines, Server};
-use crate::net::NodeId;
-use crate::net::handshake::frame::HEADER_LEN;
-pub use crate::net::handshake::frame::{Frame, Tag};
-use crate::net::handshake::known_peers::KnownPeers;
-use crate::net::handshake::peer_addresses::PeerAddresses;
-use crate::net::handshake::{Identity, Introduction, Ways, spoken};
-use crate::net::tls::Security;
-use crate::timeline::Timeline;
-use crate::util::log_throttle::LogThrottle;
+use crate::NodeId;
+use crate::handshake::frame::HEADER_LEN;
+pub use crate::handshake::frame::{Frame, Tag};
+use phalanx_base::timeline::Timeline;
+use phalanx_base::util::log_throttle::LogThrottle;
+
+use crate::handshake::known_peers::KnownPeers;
+use crate::handshake::peer_addresses::PeerAddresses;
+use crate::handshake::{Identity, Introduction, Ways, spoken};
+use crate::tls::Security;
 
 /// Which connection a call takes, so that large messages never delay small ones that others wait
 /// for.
@@ -305,7 +306,7 @@ impl Transport {
 
     /// As [`Self::start`]. Peers that cannot read the data format in `format_version` are refused.
     /// So are peers on another timeline.
-    pub(crate) fn start_gated(
+    pub fn start_gated(
         who: TransportIdentity,
         options: TransportOptions,
         format_version: Arc<std::sync::atomic::AtomicU32>,
@@ -365,7 +366,7 @@ impl Transport {
         self.0.identity.set_founders(contacts.founders);
         for peer in self.peers() {
             if !contacts.peers.contains_key(&peer) {
-                tracing::info!(peer, "it is no member any more");
+                phalanx_base::info!(peer, "it is no member any more");
                 self.remove_peer(peer);
             }
         }
@@ -391,14 +392,14 @@ impl Transport {
     }
 
     /// Whether a node that is no member answers that it has a cluster without this one.
-    pub(crate) async fn has_other_cluster(&self, node: NodeId, address: &str) -> bool {
+    pub async fn has_other_cluster(&self, node: NodeId, address: &str) -> bool {
         let identity = &self.0.identity;
         let link = LaneLink::new(node, Lane::Bulk, identity.duplicates.lane());
         link.probe(identity, address, &self.0.options).await
     }
 
     /// From now on, answers [`Self::has_other_cluster`] of strangers with yes.
-    pub(crate) fn note_history(&self) {
+    pub fn note_history(&self) {
         self.0.identity.note_history();
     }
 

@@ -7,12 +7,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use phalanx_base::settings::TlsSettings;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{Error, RootCertStore};
 
 use super::credentials::Credentials;
-use crate::settings::TlsSettings;
 
 /// The keys of the settings.
 pub(crate) const CERTIFICATE: &str = "transport.tls.certificate_file";

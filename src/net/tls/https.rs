@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::RwLock;
+use phalanx_base::settings::{HttpSettings, HttpTlsSettings};
+use phalanx_base::util::file_watch::FileWatch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
@@ -11,8 +13,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::{Error, ServerConfig};
 
 use super::files::{TlsError, certificates, malformed, read};
-use crate::settings::{HttpSettings, HttpTlsSettings};
-use crate::util::file_watch::FileWatch;
 
 const CERTIFICATE: &str = "http.tls.certificate_file";
 const KEY: &str = "http.tls.private_key_file";
@@ -22,7 +22,7 @@ const EXPIRY: &str = "phalanx_http_certificate_expiry_timestamp_seconds";
 
 /// The TLS configuration for new connections of clients.
 #[derive(Debug)]
-pub(crate) struct HttpsCertificate {
+pub struct HttpsCertificate {
     files: HttpTlsSettings,
     allow_http2: bool,
     watch: FileWatch,
@@ -38,7 +38,7 @@ struct Loaded {
 
 impl HttpsCertificate {
     /// Loads the files; `None` when the settings ask for plain HTTP.
-    pub(crate) fn load(settings: &HttpSettings) -> Result<Option<Self>, TlsError> {
+    pub fn load(settings: &HttpSettings) -> Result<Option<Self>, TlsError> {
         let files = settings.tls.clone();
         if !files.is_on() {
             return Ok(None);
@@ -54,12 +54,12 @@ impl HttpsCertificate {
     }
 
     /// Makes handshakes with the present certificate.
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+    pub fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(Arc::clone(&self.current.read().config))
     }
 
     /// Reloads changed files, until the future is dropped.
-    pub(crate) async fn watch(self: Arc<Self>) {
+    pub async fn watch(self: Arc<Self>) {
         describe_counter!(LOADS, "Changed HTTPS certificates, loaded or refused");
         describe_gauge!(EXPIRY, "When the HTTPS certificate expires");
         let [loaded, refused] = ["loaded", "refused"].map(|is| counter!(LOADS, "outcome" => is));
@@ -69,7 +69,7 @@ impl HttpsCertificate {
             if let Some(not_after) = not_after {
                 gauge!(EXPIRY).set(not_after as f64);
                 if not_after < UnixTime::now().as_secs() {
-                    tracing::error!("the certificate in `{CERTIFICATE}` has expired");
+                    phalanx_base::error!("the certificate in `{CERTIFICATE}` has expired");
                 }
             }
             watch.changed().await;
@@ -77,11 +77,11 @@ impl HttpsCertificate {
                 Ok(new) => {
                     *self.current.write() = new;
                     loaded.increment(1);
-                    tracing::info!("new client connections use the new certificate");
+                    phalanx_base::info!("new client connections use the new certificate");
                 }
                 Err(error) => {
                     refused.increment(1);
-                    tracing::error!(%error, "failed to reload the HTTPS certificate; the previous one stays in use");
+                    phalanx_base::error!(%error, "failed to reload the HTTPS certificate; the previous one stays in use");
                 }
             }
         }

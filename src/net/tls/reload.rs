@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use phalanx_base::util::blocking;
 use tokio::time::MissedTickBehavior;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::credentials::Credentials;
 use super::files::{Contents, TlsError};
 use super::{Tls, diagnostics};
-use crate::net::metrics;
-use crate::util::blocking;
+use crate::metrics;
 
 /// Between two looks at the files. What is found must be there at the second look as well.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ impl Tls {
                 .filter(|_| complaint != watched.complaint)
             {
                 metrics::certificate_loads("refused").increment(1);
-                tracing::error!(
+                phalanx_base::error!(
                     %error,
                     "the changed certificate files cannot be used; the ones before stay in use"
                 );
@@ -103,7 +103,7 @@ impl Tls {
         metrics::set_certificate_expiry(credentials.not_after);
         metrics::certificate_loads("loaded").increment(1);
         *self.current.write() = Arc::new(credentials);
-        tracing::info!(%until, "new connections use the new certificate");
+        phalanx_base::info!(%until, "new connections use the new certificate");
         Ok(())
     }
 
@@ -124,12 +124,12 @@ impl Tls {
         watched.warned = Some(Instant::now());
         let until = diagnostics::moment(current.not_after);
         if left == 0 {
-            tracing::error!(
+            phalanx_base::error!(
                 %until,
                 "the certificate of this node has expired; other members refuse new connections"
             );
         } else {
-            tracing::warn!(%until, "the certificate of this node runs out soon; renew it");
+            phalanx_base::warn!(%until, "the certificate of this node runs out soon; renew it");
         }
     }
 }

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::effects::{Attempt, Call, CallError};
+use phalanx_auth::route_prefix;
+use phalanx_base::settings::{AppSettings, AppSettingsError, Settings};
+use phalanx_http::{App, Mounts, OwnRoutes};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::NodeBuilder;
 use super::task::{RunningTasks, Stop, Task};
-use crate::auth::route_prefix;
 use crate::client::Client;
-use crate::http::{App, Mounts, OwnRoutes};
-use crate::settings::{AppSettings, AppSettingsError, Settings};
 
 pub(super) type AnyError = Box<dyn Error + Send + Sync>;
 type Factory = Box<dyn FnOnce(Client) -> Result<axum::Router, AnyError> + Send>;

@@ -9,21 +9,27 @@ use phalanx_actors::CommandModel;
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Clock, SystemClock};
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_auth::Catalog;
+use phalanx_auth::usage::Pools;
+use phalanx_backup::{Backup, Store};
+use phalanx_base::settings::Settings;
+use phalanx_base::settings::values::public_url::PublicUrl;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::telemetry::metrics;
+use phalanx_erasure::ErasureDeps;
+use phalanx_http::{Callers, HttpApp, HttpLimits, Inboxes};
+use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
+use phalanx_modules::{Modules, ModulesDeps, ViewRunner};
+use phalanx_net::handshake::PROTOCOL_MAX;
+use phalanx_net::otlp;
+use phalanx_outbox::Sinks;
+use phalanx_projection::ProjectionDeps;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 
 use super::NodeBuilder;
 use super::application::RunningApplication;
-use crate::auth::Catalog;
-use crate::auth::usage::Pools;
-use crate::backup::{Backup, Store};
 use crate::client::Client;
-use crate::erasure::{self, ErasureDeps};
-use crate::http::{self, Callers, HttpApp, HttpLimits, Inboxes};
-use crate::journal::{Identity, Journal, JournalOptions, OpenError, Storage};
-use crate::modules::{Modules, ModulesDeps, ViewRunner};
-use crate::net::handshake::PROTOCOL_MAX;
-use crate::net::otlp;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
 use crate::node::care::{ballast, reclaim, restart};
@@ -33,12 +39,6 @@ use crate::node::members::other_clusters::{self, Outsiders};
 use crate::node::read_side::runner::{ReadSide, ReadSideDeps};
 use crate::node::shapes::ShapeCheck;
 use crate::node::{Node, NodeError, NodeFailure, members, open_files, outbox, read_side};
-use crate::outbox::Sinks;
-use crate::projection::ProjectionDeps;
-use crate::settings::Settings;
-use crate::settings::values::public_url::PublicUrl;
-use crate::settings::values::roles::Role;
-use crate::telemetry::metrics;
 
 impl NodeBuilder {
     /// Starts the node and returns once it listens. Shards elect their leaders soon after; `/readyz` reports
@@ -69,7 +69,7 @@ impl NodeBuilder {
         let mut sinks = Sinks::new(&settings.sinks)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
-        crate::cluster::metrics::describe_replica_repairs();
+        phalanx_net::metrics::describe_replica_repairs();
         let tracer = otlp::tracer(&settings)?;
         let routes = application.protected_prefixes();
         let access = Access::load(&settings)?;
@@ -156,7 +156,7 @@ impl NodeBuilder {
             unused_views: Some(read_side::unused_files(&settings)),
             views: read_side.handle().clone(),
         };
-        background.extend(erasure::start(&extra.erasure, deps));
+        background.extend(phalanx_erasure::start(&extra.erasure, deps));
         background.extend(members.listen(services));
         let (refused, refusals) = mpsc::unbounded_channel();
         if core.router.has_peers() {
@@ -213,7 +213,7 @@ impl NodeBuilder {
         } else {
             "http"
         };
-        let mut app = http::App::new(app, limits).with_backup(Arc::clone(&backup));
+        let mut app = phalanx_http::App::new(app, limits).with_backup(Arc::clone(&backup));
         app.outbox = Some(Arc::clone(&outbox));
         app.views = read_side.handle().clone();
         app.describes_views = describes_views;
@@ -230,7 +230,7 @@ impl NodeBuilder {
             Err(failure) => (RunningApplication::default(), Some(failure)),
         };
         let mounts = application.mounts.clone();
-        let serving = http::serve_app(listener, app, mounts, stopped(stopping));
+        let serving = phalanx_http::serve_app(listener, app, mounts, stopped(stopping));
         let http = tasks.spawn("http", serving);
         tracing::info!(
             node = settings.node.id,

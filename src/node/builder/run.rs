@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::Settings;
 use tokio::sync::mpsc;
 
 use super::NodeBuilder;
@@ -13,7 +14,6 @@ use crate::node::process::notify::{Newcomer, Notifier};
 use crate::node::process::prerequisites;
 use crate::node::process::signals::Signals;
 use crate::node::{NodeError, NodeFailure};
-use crate::settings::Settings;
 
 /// The exit code after a background task has panicked: the one that Rust gives a panic of the main thread.
 const EXIT_PANICKED: u8 = 101;
@@ -42,7 +42,7 @@ impl NodeBuilder {
         restart::allow();
         let outcome = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
-            .on_thread_start(crate::journal::mark_runtime_thread)
+            .on_thread_start(phalanx_journal::mark_runtime_thread)
             .build()
             .map_err(|error| NodeError::Runtime(error).into())
             .and_then(|runtime| {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use phalanx_base::telemetry::user_code::{Failure, Monitor};
+use phalanx_base::util::Backoff;
+use phalanx_http::{App, readiness_checks};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::application::AnyError;
 use crate::client::Client;
-use crate::http::{App, readiness_checks};
-use crate::telemetry::user_code::{Failure, Monitor};
-use crate::util::Backoff;
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_PAUSE: Duration = Duration::from_secs(1);

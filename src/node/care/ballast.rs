@@ -12,11 +12,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::blocking;
+use phalanx_base::util::files::free_bytes;
 use rustix::fs::FallocateFlags;
-
-use crate::util::aligned_interval::AlignedInterval;
-use crate::util::blocking;
-use crate::util::files::free_bytes;
 
 const FILE: &str = "ballast";
 /// What a start needs besides the tables: manifest, options, diagnostics and the read models' files.

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_journal::Journal;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_replication::group::service::RaftCalls;
 use tokio::time::Instant;
-
-use crate::cluster::manager::ClusterManager;
-use crate::journal::Journal;
-use crate::net::rpc::peers::Peers;
-use crate::replication::group::service::RaftCalls;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// How often the log names the shards that still wait.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);

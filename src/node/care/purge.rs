@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_erasure::NodeGauges;
+use phalanx_journal::{Journal, PurgeStep};
 use tokio::time::{Instant, sleep};
-
-use crate::erasure::NodeGauges;
-use crate::journal::{Journal, PurgeStep};
-use crate::util::log_throttle::LogThrottle;
 
 /// Of one step, whose write delays the journal's writer.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::blocking;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_journal::{Journal, ReclaimStep};
 use tokio::time::{Instant, sleep};
-
-use crate::journal::{Journal, ReclaimStep};
-use crate::util::aligned_interval::AlignedInterval;
-use crate::util::blocking;
-use crate::util::log_throttle::LogThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Finding out what a step needs may read a whole file.

@@ -14,8 +14,8 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use std::{env, io};
 
-use crate::journal::{self, FatalHook};
-use crate::util::aligned_interval::AlignedInterval;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_journal::FatalHook;
 
 /// Set for a process that replaced its predecessor.
 const RESTARTED: &str = "PHALANX_RESTARTED";
@@ -40,7 +40,7 @@ fn is_allowed() -> bool {
 /// Returns when the index is damaged and the process may restart. Safe to cancel.
 pub(crate) async fn needed(data_dir: &Path) {
     let mut rounds = AlignedInterval::every(POLL_INTERVAL);
-    while !(is_allowed() && journal::wants_index_rebuild(data_dir)) {
+    while !(is_allowed() && phalanx_journal::wants_index_rebuild(data_dir)) {
         rounds.next().await;
     }
 }
@@ -49,7 +49,9 @@ pub(crate) async fn needed(data_dir: &Path) {
 pub(crate) fn fatal_hook(data_dir: PathBuf) -> FatalHook {
     let exit = FatalHook::default();
     FatalHook::new(move |failure| {
-        if failure.is_corruption() && is_allowed() && journal::has_damaged_derived_table(&data_dir)
+        if failure.is_corruption()
+            && is_allowed()
+            && phalanx_journal::has_damaged_derived_table(&data_dir)
         {
             let error = replace_process();
             tracing::error!(%error, "failed to restart");

@@ -12,11 +12,10 @@ use std::time::Duration;
 use metrics::{counter, describe_counter};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_base::settings::Settings;
+use phalanx_base::util::files::remove_if_present;
+use phalanx_journal::{DerivedCursor, Journal};
 use tokio::time::{Instant, sleep};
-
-use crate::journal::{DerivedCursor, Journal};
-use crate::settings::Settings;
-use crate::util::files::remove_if_present;
 
 const BYTES: &str = "phalanx_scrub_bytes_total";
 const PASSES: &str = "phalanx_scrub_passes_total";

@@ -12,10 +12,9 @@ use phalanx_actors::CommandModel;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::LoadError;
 use phalanx_actors::replay::refresh::RefreshError;
+use phalanx_base::util::aligned_interval::GRANULARITY;
+use phalanx_journal::Journal;
 use tokio::time::{Instant, sleep};
-
-use crate::journal::Journal;
-use crate::util::aligned_interval::GRANULARITY;
 
 /// The pause after work, as a multiple of the time that it took: at most a quarter of one thread is used.
 const PAUSE_FACTOR: u32 = 3;

@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
-
-use crate::backup::{self, Leftovers, Store, Survey};
-use crate::cluster::manager::FoundingGuard;
-use crate::cluster::membership::cache::MembershipCache;
-use crate::cluster::membership::refusal::FoundingRefusal;
-use crate::journal::{Journal, OpenError};
-use crate::net::NodeId;
-use crate::settings::Settings;
-use crate::util::files::remove_if_present;
+use phalanx_backup::{Leftovers, Store, Survey};
+use phalanx_base::settings::Settings;
+use phalanx_base::util::files::remove_if_present;
+use phalanx_cluster::manager::FoundingGuard;
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_cluster::membership::refusal::FoundingRefusal;
+use phalanx_journal::{Journal, OpenError};
+use phalanx_net::NodeId;
 
 /// The node's backup, and the refusal in its data directory.
 #[derive(Debug)]
@@ -75,7 +74,7 @@ impl Guard {
     }
 
     async fn survey(&self, store: &Store) -> Option<String> {
-        match backup::survey(store).await {
+        match phalanx_backup::survey(store).await {
             Ok(Survey::Unused(leftovers)) => {
                 *self.leftovers.lock() = leftovers;
                 None

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_base::settings::Settings;
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_journal::Journal;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::Transport;
+use phalanx_net::status::MembershipStatus;
 
 use super::addresses;
-use crate::cluster::membership::cache::MembershipCache;
-use crate::journal::Journal;
-use crate::net::NodeId;
-use crate::net::rpc::transport::Transport;
-use crate::net::status::MembershipStatus;
-use crate::settings::Settings;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -11,12 +11,13 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-use crate::cluster::membership::cache::MembershipCache;
-use crate::http::readiness_checks;
-use crate::net::rpc::transport::PeerState;
+use phalanx_base::settings::Settings;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_http::readiness_checks;
+use phalanx_net::rpc::transport::PeerState;
+
 use crate::node::Node;
-use crate::settings::Settings;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// Rounds that a new node gives its peers to answer, since one of them may know it with another data directory.
 const PEER_ANSWER_ROUNDS: u32 = 10;

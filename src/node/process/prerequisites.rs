@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use phalanx_base::settings::Settings;
+use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_base::util::{interfaces, mounts};
+use phalanx_cluster::membership::cache::MembershipCache;
+
 use super::notify::Notifier;
-use crate::cluster::membership::cache::MembershipCache;
-use crate::journal;
-use crate::settings::Settings;
-use crate::util::log_throttle::LogThrottle;
-use crate::util::{interfaces, mounts};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -35,7 +35,8 @@ pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
 /// A directory that a node has used is not waited for: the line in fstab may be obsolete.
 fn missing_volume(settings: &Settings) -> Option<String> {
     let data_dir = &settings.node.data_dir;
-    let point = mounts::unmounted_above(data_dir).filter(|_| !journal::is_data_dir(data_dir))?;
+    let point =
+        mounts::unmounted_above(data_dir).filter(|_| !phalanx_journal::is_data_dir(data_dir))?;
     Some(format!(
         "waiting for {} to be mounted: /etc/fstab lists it, and node.data_dir = {} would start empty without it",
         point.display(),

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::settings::LoadedSettings;
-use crate::telemetry;
+use phalanx_base::settings::LoadedSettings;
+use phalanx_base::telemetry;
 
 const LOG_LEVEL: &str = "log.level";
 

@@ -7,12 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::util::Backoff;
+use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
+use phalanx_cluster::routing::Router;
+use phalanx_projection::Views;
 use tokio::time::Instant;
-
-use crate::cluster::routing::Router;
-use crate::projection::Views;
-use crate::util::Backoff;
-use crate::util::aligned_interval::{AlignedInterval, GRANULARITY};
 
 /// How long one question to a leader may take.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);

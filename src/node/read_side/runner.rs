@@ -6,18 +6,18 @@ use std::sync::atomic::AtomicUsize;
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::Settings;
+use phalanx_base::settings::values::roles::Role;
+use phalanx_base::timeline::Timeline;
+use phalanx_cluster::remote::feed::ClusterFeed;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::Journal;
+use phalanx_modules::ViewRunner;
+use phalanx_projection::{ProjectionDeps, Projections, StartError, Views, ViewsHandle};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::catch_up;
-use crate::cluster::remote::feed::ClusterFeed;
-use crate::cluster::routing::Router;
-use crate::journal::Journal;
-use crate::modules::ViewRunner;
-use crate::projection::{ProjectionDeps, Projections, StartError, Views, ViewsHandle};
-use crate::settings::Settings;
-use crate::settings::values::roles::Role;
-use crate::timeline::Timeline;
 
 /// What the views stand on.
 #[derive(Debug)]

@@ -5,8 +5,7 @@ use std::path::Path;
 
 use phalanx_actors::format::catalog::Catalog;
 use phalanx_actors::format::codec::{self, ValueType};
-
-use crate::util::files::{read_or_backup, replace_with_backup};
+use phalanx_base::util::files::{read_or_backup, replace_with_backup};
 
 const FILE: &str = "shapes";
 /// Tells the file from the format file, which has the same envelope type.

@@ -14,11 +14,10 @@ use phalanx_actors::replay::fold;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::{Aggregate, Context};
+use phalanx_cluster::protocol::RequestError;
+use phalanx_cluster::routing::Router;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::protocol::RequestError;
-use crate::cluster::routing::Router;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 

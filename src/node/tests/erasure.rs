@@ -7,17 +7,17 @@ use harness::wait;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Precondition};
+use phalanx_base::settings::ExtraSettings;
+use phalanx_cluster::effects::schedule::{ScheduledCommand, When};
+use phalanx_cluster::routing::Router;
+use phalanx_domain::{Account, Customer, Transfer};
+use phalanx_erasure::Obstacle::{Effects, Purge};
+use phalanx_erasure::protocol::{Call, Located, ask};
+use phalanx_erasure::request::command_request;
+use phalanx_erasure::*;
 use serde_json::json;
 
-use super::Obstacle::{Effects, Purge};
-use super::protocol::{Call, Located, ask};
-use super::request::command_request;
-use super::*;
-use crate::cluster::effects::schedule::{ScheduledCommand, When};
-use crate::cluster::routing::Router;
-use crate::domain::{Account, Customer, Transfer};
 use crate::node::Node;
-use crate::settings::ExtraSettings;
 use crate::testkit::TestNode;
 
 const SOON: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use phalanx_actors::names::StreamName;
 
-use crate::outbox::model::{Ahead, Assignment, MAX_AHEAD_STORE_BYTES, Place, ahead_prefix};
-use crate::outbox::store::{Changes, Content, StoreError, encode};
+use crate::model::{Ahead, Assignment, MAX_AHEAD_STORE_BYTES, Place, ahead_prefix};
+use crate::store::{Changes, Content, StoreError, encode};
 
 /// Aggregates per subscription and shard.
 const MAX_AGGREGATES: usize = 8192;

@@ -9,17 +9,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::policy::{Attempts, Counts, Failure, Permit, Policy, Verdict};
-use crate::outbox::calls::BreakerState;
+use crate::calls::BreakerState;
 
 #[derive(Debug)]
-pub(in crate::outbox) struct Breaker {
+pub(crate) struct Breaker {
     subscription: String,
     policy: Mutex<Policy>,
     closed: watch::Sender<()>,
 }
 
 impl Breaker {
-    pub(in crate::outbox) fn new(subscription: &str, is_pulled: bool) -> Self {
+    pub(crate) fn new(subscription: &str, is_pulled: bool) -> Self {
         Self {
             subscription: subscription.to_owned(),
             policy: Mutex::new(Policy::new(is_pulled)),
@@ -74,7 +74,7 @@ impl Breaker {
             let answer = answer.filter(|_| !matches!(kind, Failure::Unreached));
             let reason = answer.and_then(|(at, _)| text.get(..at)).unwrap_or(text);
             let subscription = &self.subscription;
-            tracing::warn!(
+            phalanx_base::warn!(
                 subscription,
                 reason,
                 "the sink is failing; the breaker is open"
@@ -106,7 +106,7 @@ impl Breaker {
     }
 
     /// Its state, and the last failure since the sink last worked.
-    pub(in crate::outbox) fn status(&self) -> (BreakerState, Option<String>) {
+    pub(crate) fn status(&self) -> (BreakerState, Option<String>) {
         self.policy.lock().status(Instant::now())
     }
 

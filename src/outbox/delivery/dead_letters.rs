@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 use super::policy::Attempts;
 use super::window::Window;
-use crate::outbox::error::Refusal;
-use crate::outbox::message::{Mapper, Message};
-use crate::outbox::model::{Parked, Place};
+use crate::error::Refusal;
+use crate::message::{Mapper, Message};
+use crate::model::{Parked, Place};
 
 /// Parked aggregates per subscription and shard. One more pauses the subscription.
 pub(super) const MAX_PARKED: usize = 100;

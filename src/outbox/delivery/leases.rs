@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::policy::Counts;
-use crate::outbox::message::Run;
+use crate::message::Run;
 
 /// Acknowledgements that are remembered, because a call between nodes may be repeated.
 const REMEMBERED_ACKS: usize = 256;

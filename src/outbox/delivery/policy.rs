@@ -10,10 +10,10 @@ mod tests;
 
 use std::time::Duration;
 
+use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
-use crate::outbox::calls::BreakerState;
-use crate::util::Backoff;
+use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);

@@ -12,9 +12,9 @@ use phalanx_actors::replay::ports::{FeedCursor, JournalError};
 use super::acknowledged::Acknowledged;
 use super::dead_letters::DeadLetters;
 use super::window::{Backlog, Window};
-use crate::outbox::context::Context;
-use crate::outbox::message::Mapper;
-use crate::outbox::model::Delivered;
+use crate::context::Context;
+use crate::message::Mapper;
+use crate::model::Delivered;
 
 pub(super) const FEED_READ_BYTES: usize = 128 << 10;
 /// Records that are mapped before the worker attends to anything else.

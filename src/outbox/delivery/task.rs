@@ -7,26 +7,26 @@ use futures_util::future::join;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
+use phalanx_base::util::Backoff;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
 use super::breaker::Breaker;
 use super::reader::FEED_READ_BYTES;
 use super::worker::Worker;
-use crate::outbox::calls::{Ack, Batch};
-use crate::outbox::context::Context;
-use crate::outbox::error::OutboxError;
-use crate::outbox::model::{Assignment, Parked};
-use crate::outbox::store::{Store, StoreError};
-use crate::util::Backoff;
+use crate::calls::{Ack, Batch};
+use crate::context::Context;
+use crate::error::OutboxError;
+use crate::model::{Assignment, Parked};
+use crate::store::{Store, StoreError};
 
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
-pub(in crate::outbox) type Responder<T> = oneshot::Sender<Result<T, OutboxError>>;
+pub(crate) type Responder<T> = oneshot::Sender<Result<T, OutboxError>>;
 
 /// What a worker is asked to do.
 #[derive(Debug)]
-pub(in crate::outbox) enum Control {
+pub(crate) enum Control {
     Lease(usize, Duration, Responder<Option<Batch>>),
     Acknowledge(Ack, Responder<()>),
     /// With the lease's id; answers its length in milliseconds.
@@ -45,33 +45,33 @@ pub(in crate::outbox) enum Control {
 
 /// How far a worker is.
 #[derive(Debug, Clone, Default)]
-pub(in crate::outbox) struct Progress {
+pub(crate) struct Progress {
     /// The position up to which the feed has been read.
-    pub(in crate::outbox) read: u64,
+    pub(crate) read: u64,
     /// What was read and is not acknowledged.
-    pub(in crate::outbox) pending: u64,
-    pub(in crate::outbox) oldest_us: Option<i64>,
+    pub(crate) pending: u64,
+    pub(crate) oldest_us: Option<i64>,
     /// Since when the first message that a pull would get has waited.
-    pub(in crate::outbox) ready_us: Option<i64>,
-    pub(in crate::outbox) parked: u64,
+    pub(crate) ready_us: Option<i64>,
+    pub(crate) parked: u64,
     /// Why the worker cannot run.
-    pub(in crate::outbox) error: Option<String>,
+    pub(crate) error: Option<String>,
     /// The last failure of a message that is still retried.
-    pub(in crate::outbox) message_error: Option<String>,
+    pub(crate) message_error: Option<String>,
 }
 
 /// What a worker is given, and keeps when it restarts.
 #[derive(Debug)]
-pub(in crate::outbox) struct WorkerDeps {
-    pub(in crate::outbox) context: Arc<Context>,
-    pub(in crate::outbox) shard: ShardId,
-    pub(in crate::outbox) name: String,
-    pub(in crate::outbox) assignment: Assignment,
-    pub(in crate::outbox) store: Arc<Mutex<Store>>,
-    pub(in crate::outbox) breaker: Arc<Breaker>,
-    pub(in crate::outbox) controls: mpsc::Receiver<Control>,
-    pub(in crate::outbox) is_paused: watch::Receiver<bool>,
-    pub(in crate::outbox) progress: watch::Sender<Progress>,
+pub(crate) struct WorkerDeps {
+    pub(crate) context: Arc<Context>,
+    pub(crate) shard: ShardId,
+    pub(crate) name: String,
+    pub(crate) assignment: Assignment,
+    pub(crate) store: Arc<Mutex<Store>>,
+    pub(crate) breaker: Arc<Breaker>,
+    pub(crate) controls: mpsc::Receiver<Control>,
+    pub(crate) is_paused: watch::Receiver<bool>,
+    pub(crate) progress: watch::Sender<Progress>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +91,7 @@ pub(super) enum WorkerError {
 }
 
 /// Runs until it is aborted. After an error it starts again from the stored checkpoint.
-pub(in crate::outbox) async fn run(mut deps: WorkerDeps) {
+pub(crate) async fn run(mut deps: WorkerDeps) {
     let mut backoff = RESTART_BACKOFF;
     loop {
         let error = match Worker::start(&mut deps).await {
@@ -101,7 +101,7 @@ pub(in crate::outbox) async fn run(mut deps: WorkerDeps) {
             },
             Err(error) => error,
         };
-        tracing::error!(subscription = deps.name, shard = deps.shard, %error, "delivery has stopped");
+        phalanx_base::error!(subscription = deps.name, shard = deps.shard, %error, "delivery has stopped");
         deps.progress.send_modify(|progress| {
             progress.ready_us = None;
             progress.error = Some(error.to_string());

@@ -16,8 +16,8 @@ use phalanx_actors::names::StreamName;
 use tokio::time::Instant;
 
 use super::policy::Attempts;
-use crate::outbox::message::{Message, Run};
-use crate::outbox::model::Place;
+use crate::message::{Message, Run};
+use crate::model::Place;
 
 /// Up to here the feed is read.
 const FULL: Size = Size::new(2048, 4 << 20);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request;
+use phalanx_base::util::Backoff;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -23,14 +24,13 @@ use super::policy::{Counts, Failure, MAX_RETRY_DELAY, Permit, Verdict};
 use super::reader::Reader;
 use super::task::{Progress, WorkerDeps, WorkerError};
 use super::window::{Queue, Window};
-use crate::outbox::calls::Change;
-use crate::outbox::error::OutboxError;
-use crate::outbox::message::{Mapper, Message, Run};
-use crate::outbox::metrics::DeliveryMetrics;
-use crate::outbox::model::{CHECKPOINT, DELIVERED, Delivered, PARKED, key};
-use crate::outbox::sink::{Delivery, DeliveryError, Sink};
-use crate::outbox::store::encode;
-use crate::util::Backoff;
+use crate::calls::Change;
+use crate::error::OutboxError;
+use crate::message::{Mapper, Message, Run};
+use crate::metrics::DeliveryMetrics;
+use crate::model::{CHECKPOINT, DELIVERED, Delivered, PARKED, key};
+use crate::sink::{Delivery, DeliveryError, Sink};
+use crate::store::encode;
 
 /// Checkpoints are events themselves, so a sink's progress is stored at most this often.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -146,7 +146,7 @@ impl<'a> Worker<'a> {
                 && let Err(error) = self.save().await
             {
                 let subscription = &self.deps.name;
-                tracing::warn!(subscription, shard, %error, "failed to store a checkpoint");
+                phalanx_base::warn!(subscription, shard, %error, "failed to store a checkpoint");
             }
             self.acknowledged.prune(self.checkpoint());
             self.count_erased();
@@ -377,7 +377,7 @@ impl<'a> Worker<'a> {
         if self.letters.park(message, attempts, reason, probe_at) {
             let provisional = probe_at.is_some();
             // Without the reason, which may quote the message: no erasure reaches the log.
-            tracing::warn!(subscription, %stream, provisional, "parked an aggregate; its dead letter says why");
+            phalanx_base::warn!(subscription, %stream, provisional, "parked an aggregate; its dead letter says why");
             self.window.discard(stream);
             self.failing.take_if(|(failing, _)| failing == stream);
             let soon = Instant::now() + CHECKPOINT_DELAY;
@@ -398,7 +398,7 @@ impl<'a> Worker<'a> {
         }
         self.is_pausing = true;
         let (context, name) = (Arc::clone(&self.deps.context), self.deps.name.clone());
-        tracing::warn!(subscription = name, reason, "pausing the subscription");
+        phalanx_base::warn!(subscription = name, reason, "pausing the subscription");
         self.tasks.spawn(async move {
             let mut backoff = PAUSE_BACKOFF;
             loop {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use phalanx_actors::names::StreamName;
 
 use super::moves::Move;
-use crate::outbox::model::{Ahead, Delivered, Parked};
+use crate::model::{Ahead, Delivered, Parked};
 
 /// How far a subscription is in one shard.
 #[derive(Debug, Clone, Default)]

@@ -14,15 +14,15 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_ok};
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::SinkSettings;
+use phalanx_net::http_client::describe;
 use rskafka::protocol::error::Error as ErrorCode;
 use tokio::time::Instant;
 
 use self::broker::{Address, Batches, Broker, BrokerError, Security};
 use super::connection::Connection;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
-use crate::net::http_client::describe;
-use crate::outbox::message::{Message, Run};
-use crate::settings::SinkSettings;
+use crate::message::{Message, Run};
 
 /// After this time the metadata is read again, as Java's client does.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(300);

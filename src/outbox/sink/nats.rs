@@ -11,14 +11,14 @@ use async_nats::jetstream::{self, ErrorCode};
 use async_nats::{ClientError, ConnectOptions, Event, HeaderMap};
 use futures_util::future::join_all;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::SinkSettings;
+use phalanx_base::util::secret::{Expected, SecretFile};
+use phalanx_net::http_client::{describe, tls_config};
 use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
-use crate::net::http_client::{describe, tls_config};
-use crate::outbox::message::{MEDIA_TYPE, Message, Run};
-use crate::settings::SinkSettings;
-use crate::util::secret::{Expected, SecretFile};
+use crate::message::{MEDIA_TYPE, Message, Run};
 
 const MESSAGES_IN_FLIGHT: usize = 256;
 /// The client reconnects after this many ping intervals of silence.

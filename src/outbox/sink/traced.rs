@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::telemetry::trace::{Span, SpanKind, Tracer};
 
 use super::{Delivery, DeliveryError, Sink, SinkLimits};
-use crate::outbox::message::{Message, Run};
-use crate::telemetry::trace::{Span, SpanKind, Tracer};
+use crate::message::{Message, Run};
 
 #[derive(Debug)]
 pub(super) struct Traced {

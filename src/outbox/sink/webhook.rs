@@ -17,14 +17,14 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::capture_connection;
 use jiff::Timestamp;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::SinkSettings;
+use phalanx_base::util::secret::SecretFile;
+use phalanx_net::http_client::{self, HttpClient, Proxy};
+use phalanx_net::webhook_signature::{self, WebhookSecrets};
 
 use self::headers::Headers;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
-use crate::net::http_client::{self, HttpClient, Proxy};
-use crate::net::webhook_signature::{self, WebhookSecrets};
-use crate::outbox::message::{MEDIA_TYPE, Message, Run};
-use crate::settings::SinkSettings;
-use crate::util::secret::SecretFile;
+use crate::message::{MEDIA_TYPE, Message, Run};
 
 /// A response body is read for the reason of a failure, and so that the connection can be reused.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;

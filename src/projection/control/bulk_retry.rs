@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::projection::query::views::Views;
-use crate::projection::state::error::OperationError;
+use crate::query::views::Views;
+use crate::state::error::OperationError;
 
 /// A call begins no further attempt after this time.
 const TIME_BUDGET: Duration = Duration::from_secs(10);
@@ -18,13 +18,13 @@ const PAGE_LETTERS: u32 = 256;
 
 /// The ids that a pass has yet to attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RetryCursor {
+pub struct RetryCursor {
     after: i64,
     last: i64,
 }
 
 impl RetryCursor {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (after, last) = text.split_once('.')?;
         Some(Self {
             after: after.parse().ok()?,
@@ -41,21 +41,21 @@ impl fmt::Display for RetryCursor {
 
 /// What one call has done.
 #[derive(Debug, Default)]
-pub(crate) struct RetriedAll {
-    pub(crate) attempted: u64,
+pub struct RetriedAll {
+    pub attempted: u64,
     /// The attempted letters that are still there.
-    pub(crate) failed: u64,
+    pub failed: u64,
     /// Events that were handled.
-    pub(crate) handled: u64,
+    pub handled: u64,
     /// Of the first failure.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// `None` when the pass is complete.
-    pub(crate) next: Option<RetryCursor>,
+    pub next: Option<RetryCursor>,
 }
 
 impl Views {
     /// Begins or continues a pass, for at most `limit` letters.
-    pub(crate) async fn retry_all(
+    pub async fn retry_all(
         &self,
         name: &str,
         skip: bool,

@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use crate::projection::query::views::Views;
-use crate::projection::state::build::Build;
-use crate::projection::state::coverage::Coverage;
-use crate::projection::state::entry::Entry;
+use crate::query::views::Views;
+use crate::state::build::Build;
+use crate::state::coverage::Coverage;
+use crate::state::entry::Entry;
 
 /// A build that takes in its backlog within this time has only the usual lag left.
 const SHORT_ROUND: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const SHORT_ROUND: Duration = Duration::from_secs(1);
 impl Views {
     /// Holds back the views until [`Self::catch_up_with`] releases them. Those that have reached `ends`, if these
     /// are known already, answer at once.
-    pub(crate) fn hold_back(&self, ends: Option<&[u64]>) {
+    pub fn hold_back(&self, ends: Option<&[u64]>) {
         for entry in self.0.entries.values() {
             entry.track_coverage();
             let live = entry.live();
@@ -35,14 +35,14 @@ impl Views {
     }
 
     /// Notes that this node may have missed any number of events. Others have kept a shared store up to date.
-    pub(crate) fn mark_stale(&self) {
+    pub fn mark_stale(&self) {
         if !self.is_shared() {
             self.0.entries.values().for_each(|entry| entry.mark_stale());
         }
     }
 
     /// Releases each build that reaches `ends`, given by shard, until the future is dropped.
-    pub(crate) async fn catch_up_with(&self, ends: &[u64]) {
+    pub async fn catch_up_with(&self, ends: &[u64]) {
         let entries = self.0.entries.values();
         join_all(entries.map(|entry| self.release_builds(entry, ends))).await;
         std::future::pending().await
@@ -84,7 +84,7 @@ impl Views {
             before = took;
         }
         if entry.mark_whole(&build) && began.elapsed() > SHORT_ROUND {
-            tracing::info!(
+            phalanx_base::info!(
                 projection = build.name,
                 took_s = began.elapsed().as_secs(),
                 "the view has caught up"

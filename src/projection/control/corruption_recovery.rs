@@ -14,23 +14,23 @@ use std::time::Duration;
 
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::util::Backoff;
 use tokio::time::Instant;
 
 use super::purge;
 use super::scrubber::{LOG_BYTES, scrub};
 use super::wal_truncation::keep_short;
-use crate::projection::pipeline::plan::Planned;
-use crate::projection::pipeline::supervisor::SupervisorMessage;
-use crate::projection::pipeline::work::Control;
-use crate::projection::query::views::Shared;
-use crate::projection::state::build::Build;
-use crate::projection::state::entry::{Entry, Withheld};
-use crate::projection::state::error::StoreError;
-use crate::projection::state::metrics;
-use crate::projection::store::sqlite::alarm::CorruptionAlarm;
-use crate::projection::store::sqlite::check::check;
-use crate::projection::store::sqlite::file::is_damage;
-use crate::util::Backoff;
+use crate::pipeline::plan::Planned;
+use crate::pipeline::supervisor::SupervisorMessage;
+use crate::pipeline::work::Control;
+use crate::query::views::Shared;
+use crate::state::build::Build;
+use crate::state::entry::{Entry, Withheld};
+use crate::state::error::StoreError;
+use crate::state::metrics;
+use crate::store::sqlite::alarm::CorruptionAlarm;
+use crate::store::sqlite::check::check;
+use crate::store::sqlite::file::is_damage;
 
 /// The pause before a file is built again soon after the last time, at first and at most: what damages
 /// it may not be over.
@@ -108,7 +108,7 @@ impl CorruptionRecovery {
             match self.start_over().await {
                 Ok(()) => self.release_in_time(),
                 Err(error) => {
-                    tracing::error!(
+                    phalanx_base::error!(
                         %error,
                         "failed to rebuild the read models; retrying"
                     );
@@ -141,10 +141,10 @@ impl CorruptionRecovery {
         let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         match checked {
             Ok(rows) => {
-                tracing::info!(rows, took_ms, "the read models passed the integrity check");
+                phalanx_base::info!(rows, took_ms, "the read models passed the integrity check");
             }
             Err(error) if is_damage(&error) => return self.alarm.ring(&error),
-            Err(error) => tracing::error!(
+            Err(error) => phalanx_base::error!(
                 %error,
                 "failed to check the read models; rows are still verified when read"
             ),
@@ -177,11 +177,15 @@ impl CorruptionRecovery {
             match scrub(&self.path).await {
                 Ok(Some(rows)) => {
                     let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-                    tracing::debug!(rows, took_ms, "the read models passed the integrity check");
+                    phalanx_base::debug!(
+                        rows,
+                        took_ms,
+                        "the read models passed the integrity check"
+                    );
                     metrics::checked("whole");
                 }
                 Ok(None) => {
-                    tracing::info!(
+                    phalanx_base::info!(
                         "the read models change too fast to be scrubbed; retrying later"
                     );
                     metrics::checked("put-off");
@@ -191,7 +195,7 @@ impl CorruptionRecovery {
                     return self.alarm.ring(&error);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "failed to scrub the read models; retrying later");
+                    phalanx_base::warn!(%error, "failed to scrub the read models; retrying later");
                     metrics::checked("failed");
                 }
             }
@@ -266,7 +270,7 @@ impl CorruptionRecovery {
 
 /// Lets a test make the check at start last as long as that of a large file.
 fn is_check_held() -> bool {
-    fail::fail_point!("projection::hold_check", |_| true);
+    phalanx_base::util::failpoints::fail_point!("projection::hold_check", |_| true);
     false
 }
 
@@ -278,6 +282,6 @@ async fn release(
 ) {
     build.catch_up(&*feed).await;
     if alarm.release(&entry, &build) {
-        tracing::info!(projection = build.name, "the rows are whole again");
+        phalanx_base::info!(projection = build.name, "the rows are whole again");
     }
 }

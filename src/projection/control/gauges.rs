@@ -3,7 +3,7 @@
 use metrics::{counter, gauge};
 
 use super::status::ProjectionStatus;
-use crate::projection::state::metrics::{
+use crate::state::metrics::{
     DEAD_LETTERS, EVENTS_PER_SECOND, EVENTS_TOTAL, LAG_EVENTS, LAG_SECONDS, REBUILD_RATE,
     REBUILD_RATIO, REBUILD_SECONDS,
 };

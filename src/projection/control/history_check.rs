@@ -10,9 +10,9 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
 use tokio::time::Instant;
 
-use crate::projection::state::error::StoreError;
-use crate::projection::store::postgres::history::{Sources, unconfirmed};
-use crate::projection::store::postgres::server::ahead;
+use crate::state::error::StoreError;
+use crate::store::postgres::history::{Sources, unconfirmed};
+use crate::store::postgres::server::ahead;
 
 /// By then a node has heard of an event that its own cluster has committed, or knows that it is cut off.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);

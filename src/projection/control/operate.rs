@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use phalanx_actors::names::Position;
+use phalanx_base::util::Backoff;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::status::offsets;
-use crate::projection::pipeline::plan::Planned;
-use crate::projection::pipeline::retry::Retried;
-use crate::projection::pipeline::supervisor::SupervisorMessage;
-use crate::projection::pipeline::work::Control;
-use crate::projection::query::views::{Shared, Views};
-use crate::projection::state::build::{Build, BuildId};
-use crate::projection::state::entry::{Entry, Rebuild};
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::store_status::{StoreRole, StoreStatus};
-use crate::projection::store::dead_letters::{self, StoredDeadLetter};
-use crate::util::Backoff;
+use crate::pipeline::plan::Planned;
+use crate::pipeline::retry::Retried;
+use crate::pipeline::supervisor::SupervisorMessage;
+use crate::pipeline::work::Control;
+use crate::query::views::{Shared, Views};
+use crate::state::build::{Build, BuildId};
+use crate::state::entry::{Entry, Rebuild};
+use crate::state::error::{OperationError, StoreError};
+use crate::state::store_status::{StoreRole, StoreStatus};
+use crate::store::dead_letters::{self, StoredDeadLetter};
 
 /// How long nodes that share a database may go on asking a build that answers no more.
 const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -274,7 +274,7 @@ impl Shared {
 
     /// Has a build filled that is to answer next, until it can.
     pub(crate) fn lift(self: &Arc<Self>, entry: &Arc<Entry>, build: Arc<Build>) {
-        tracing::info!(
+        phalanx_base::info!(
             projection = build.name,
             version = build.version,
             "rebuilding"
@@ -355,7 +355,7 @@ impl Shared {
         match swapped.await {
             Some(Ok(true)) => {
                 entry.swap(Arc::clone(new));
-                tracing::info!(projection = new.name, version = new.version, "rebuilt");
+                phalanx_base::info!(projection = new.name, version = new.version, "rebuilt");
                 self.discard(old).await;
                 true
             }
@@ -364,7 +364,7 @@ impl Shared {
             // Whoever writes next goes on with it.
             Some(Err(_)) if !self.standing.is(StoreRole::Writing) => true,
             Some(failed) => {
-                tracing::error!(
+                phalanx_base::error!(
                     projection = new.name,
                     ?failed,
                     "failed to switch to the rebuilt tables; retrying"

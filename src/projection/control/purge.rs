@@ -18,20 +18,20 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::FeedCursor;
+use phalanx_base::util::Backoff;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use super::wal_truncation::begin_anew;
-use crate::projection::pipeline::work::PurgeWork;
-use crate::projection::query::views::{Shared, Views};
-use crate::projection::state::build::BuildId;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::purges::{Positions, Purges};
-use crate::projection::state::stored::StoredBuild;
-use crate::projection::store::purges::{self, Inventory};
-use crate::util::Backoff;
-use crate::util::failpoints::crash_point;
-use crate::util::log_throttle::LogThrottle;
+use crate::pipeline::work::PurgeWork;
+use crate::query::views::{Shared, Views};
+use crate::state::build::BuildId;
+use crate::state::entry::Entry;
+use crate::state::error::{OperationError, StoreError};
+use crate::state::purges::{Positions, Purges};
+use crate::state::stored::StoredBuild;
+use crate::store::purges::{self, Inventory};
 
 /// The time between two steps without a purge, and during one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -126,7 +126,7 @@ impl Purger {
     /// Does what can be done now. It waits for no rebuild.
     pub(super) async fn step(&mut self, shared: &Arc<Shared>) {
         if let Err(error) = self.scan(shared).await {
-            tracing::debug!(%error, "failed to search the feed for purge records");
+            phalanx_base::debug!(%error, "failed to search the feed for purge records");
         }
         self.is_due |= shared.writer.take_purge_notice();
         if !self.is_due || Instant::now() < self.retry_at {
@@ -137,7 +137,7 @@ impl Purger {
             Err(error) => {
                 self.retry_at = Instant::now() + self.backoff.next();
                 if self.round.is_some() && self.log.is_news("waits") {
-                    tracing::warn!(%error, "the purge of the read models waits; retrying");
+                    phalanx_base::warn!(%error, "the purge of the read models waits; retrying");
                 }
             }
         }
@@ -181,7 +181,7 @@ impl Purger {
             return Ok(());
         }
         if self.round.is_none() && self.has_gathered(shared, &inventory.purges.noted) {
-            tracing::info!("purging the read models");
+            phalanx_base::info!("purging the read models");
             self.round = Some(Round {
                 purges: inventory.purges.clone(),
                 unused: HashMap::new(),
@@ -192,7 +192,7 @@ impl Purger {
             return Ok(());
         };
         if round.advance(shared, inventory).await? {
-            tracing::info!("the read models are purged");
+            phalanx_base::info!("the read models are purged");
             self.round = None;
         }
         Ok(())
@@ -332,9 +332,9 @@ async fn rebuild(shared: &Arc<Shared>, entry: &Entry) -> Result<(), PurgeError> 
 impl Views {
     /// By shard, the position of the last purge record whose aggregates have left the store; 0 if there is none, or
     /// the store cannot be asked.
-    pub(crate) async fn purged_through(&self) -> Vec<u64> {
+    pub async fn purged_through(&self) -> Vec<u64> {
         let done = Box::pin(self.purges_done()).await.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to read which purges the read models have completed");
+            phalanx_base::debug!(%error, "failed to read which purges the read models have completed");
             Positions::default()
         });
         (0..self.0.shards).map(|shard| done.get(shard)).collect()

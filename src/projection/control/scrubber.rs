@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use phalanx_actors::projection::{ColumnType, quoted};
 use sqlx::ConnectOptions as _;
 
-use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::BuildState;
-use crate::projection::store::database::{Connection, Database};
-use crate::projection::store::fields::Fields;
-use crate::projection::store::list;
-use crate::projection::store::sqlite::check::{check_build, check_trees};
-use crate::projection::store::sqlite::file::{check_header, connect_options, log_length, log_of};
+use crate::state::error::StoreError;
+use crate::state::stored::BuildState;
+use crate::store::database::{Connection, Database};
+use crate::store::fields::Fields;
+use crate::store::list;
+use crate::store::sqlite::check::{check_build, check_trees};
+use crate::store::sqlite::file::{check_header, connect_options, log_length, log_of};
 
 /// How long the file's log may be. It keeps its length, so one that is longer already may be used.
 pub(crate) const LOG_BYTES: u64 = 256 << 20;
@@ -92,7 +92,7 @@ pub(crate) async fn scrub_within(
     let mut database = Database::Sqlite(connection);
     let checked = check_parts(&mut database.connection()).await;
     if let Err(error) = database.close().await {
-        tracing::debug!(%error, "failed to close a connection");
+        phalanx_base::debug!(%error, "failed to close a connection");
     }
     if checked.is_err() && patrolling.0.outgrown.load(Ordering::Relaxed) {
         return Ok(None);

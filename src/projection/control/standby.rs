@@ -14,17 +14,17 @@ use phalanx_actors::replay::ports::FeedCursor;
 use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
 
-use crate::projection::query::views::Shared;
-use crate::projection::state::build::{Build, BuildId};
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::lag::Reached;
-use crate::projection::state::stored::{BuildState, StoredBuild};
-use crate::projection::store::database::Connection;
-use crate::projection::store::fields::Fields;
-use crate::projection::store::list;
-use crate::projection::store::postgres::history::{self, Sources};
-use crate::projection::store::postgres::server::{ShardEnd, another_history, first_of, foreign};
+use crate::query::views::Shared;
+use crate::state::build::{Build, BuildId};
+use crate::state::entry::Entry;
+use crate::state::error::StoreError;
+use crate::state::lag::Reached;
+use crate::state::stored::{BuildState, StoredBuild};
+use crate::store::database::Connection;
+use crate::store::fields::Fields;
+use crate::store::list;
+use crate::store::postgres::history::{self, Sources};
+use crate::store::postgres::server::{ShardEnd, another_history, first_of, foreign};
 
 /// What was seen at one moment.
 #[derive(Debug)]
@@ -197,7 +197,7 @@ impl Seen {
             let reached = live
                 .shards
                 .iter()
-                .map(crate::projection::state::build::Progress::reached);
+                .map(crate::state::build::Progress::reached);
             offsets
                 .iter()
                 .zip(reached)

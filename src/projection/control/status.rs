@@ -1,14 +1,14 @@
 //! The status of projections, as reported to operators.
 
 use phalanx_actors::names::ShardId;
+use phalanx_base::timeline::events_between;
 use serde::Serialize;
 
-use crate::projection::query::views::Views;
-use crate::projection::state::build::{Build, Progress};
-use crate::projection::state::entry::{Entry, Rebuild, Withheld};
-use crate::projection::state::lag::{Lag, Reached};
-use crate::projection::store::sqlite::alarm::CorruptionAlarm;
-use crate::timeline::events_between;
+use crate::query::views::Views;
+use crate::state::build::{Build, Progress};
+use crate::state::entry::{Entry, Rebuild, Withheld};
+use crate::state::lag::{Lag, Reached};
+use crate::store::sqlite::alarm::CorruptionAlarm;
 
 /// What a projection is at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

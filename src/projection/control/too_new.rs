@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::evolution::needs_newer_build;
+use phalanx_base::util::Backoff;
 
-use crate::projection::pipeline::work::Control;
-use crate::projection::query::views::Shared;
-use crate::projection::state::build::Build;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::store_status::StoreRole;
-use crate::projection::store::dead_letters;
-use crate::util::Backoff;
+use crate::pipeline::work::Control;
+use crate::query::views::Shared;
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::{OperationError, StoreError};
+use crate::state::store_status::StoreRole;
+use crate::store::dead_letters;
 
 /// Letters that are read at once.
 const PAGE_LETTERS: u32 = 256;
@@ -37,7 +37,9 @@ impl Shared {
                         match Box::pin(shared.retry_round(&build)).await {
                             Ok(true) | Err(OperationError::Store(StoreError::Stopping)) => return,
                             Ok(false) => {}
-                            Err(error) => tracing::debug!(%error, "failed to retry dead letters"),
+                            Err(error) => {
+                                phalanx_base::debug!(%error, "failed to retry dead letters")
+                            }
                         }
                     }
                     drop(shared);

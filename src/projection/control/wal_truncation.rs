@@ -7,9 +7,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::projection::pipeline::work::Control;
-use crate::projection::query::views::Shared;
-use crate::projection::store::sqlite::file::{log_length, log_of};
+use crate::pipeline::work::Control;
+use crate::query::views::Shared;
+use crate::store::sqlite::file::{log_length, log_of};
 
 /// How often it is looked how long the log is.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(crate) async fn keep_short(shared: &Shared, path: &Path, log_bytes: u64) {
             log_bytes
         };
         if log_length(&log) > most && !begin_anew(shared).await {
-            tracing::info!(
+            phalanx_base::info!(
                 log_bytes = log_length(&log),
                 "cannot truncate the WAL of the read models while a reader is active"
             );

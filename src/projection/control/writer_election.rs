@@ -21,24 +21,24 @@ use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_base::util::Backoff;
 use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
 
 use super::history_check::HistoryCheck;
 use super::purge::Purger;
 use super::standby::{Seen, look};
-use crate::projection::pipeline::plan::Planned;
-use crate::projection::pipeline::supervisor::SupervisorMessage;
-use crate::projection::pipeline::work::Control;
-use crate::projection::query::views::Shared;
-use crate::projection::state::demand::Wanting;
-use crate::projection::state::entry::Rebuild;
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::lag::Reached;
-use crate::projection::state::store_status::StoreRole;
-use crate::projection::store::postgres::server::{Owner, ShardEnd, WriterLock, is_unmade};
-use crate::projection::store::postgres::session::{Connector, narrow_encoding};
-use crate::util::Backoff;
+use crate::pipeline::plan::Planned;
+use crate::pipeline::supervisor::SupervisorMessage;
+use crate::pipeline::work::Control;
+use crate::query::views::Shared;
+use crate::state::demand::Wanting;
+use crate::state::entry::Rebuild;
+use crate::state::error::{OperationError, StoreError};
+use crate::state::lag::Reached;
+use crate::state::store_status::StoreRole;
+use crate::store::postgres::server::{Owner, ShardEnd, WriterLock, is_unmade};
+use crate::store::postgres::session::{Connector, narrow_encoding};
 
 /// How often a node that writes looks what others have asked for.
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -115,7 +115,7 @@ impl Trouble {
         if !self.unsolved || self.told.is_none_or(|told| now - told > LOG_INTERVAL) {
             self.told = Some(now);
             self.unsolved = true;
-            tracing::warn!(
+            phalanx_base::warn!(
                 reason,
                 "the database of read models cannot be used; commands go on, but views are not \
                  updated"
@@ -132,7 +132,7 @@ impl Trouble {
                 .is_none_or(|last| last.elapsed() > BACKOFF_RESET_AFTER / 5)
         {
             self.unsolved = false;
-            tracing::info!("the database of read models is available again");
+            phalanx_base::info!("the database of read models is available again");
         }
     }
 }
@@ -200,7 +200,7 @@ impl WriterElection {
         let mut connection = Box::pin(self.connector.connect()).await?;
         let encoding = narrow_encoding(&mut connection).await?;
         if let Some(encoding) = encoding.as_ref().filter(|_| self.narrow_encoding.is_none()) {
-            tracing::warn!(
+            phalanx_base::warn!(
                 "the database of read models has the encoding {encoding}, and a text that it cannot \
                  store stops all views; use a database with the encoding UTF8"
             );
@@ -278,7 +278,7 @@ impl WriterElection {
         let incomplete = self.shared.missing.load(Ordering::Relaxed) > 0;
         if wished || incomplete {
             self.rest_until = Instant::now() + HANDOVER_DELAY;
-            tracing::info!("another node now writes the read models");
+            phalanx_base::info!("another node now writes the read models");
             self.step_down().await;
         } else {
             Box::pin(self.purger.step(&self.shared)).await;
@@ -424,7 +424,7 @@ impl WriterElection {
         }
         self.shared.standing.set(StoreRole::Writing);
         self.shared.standing.set_writer(Some(self.node.clone()));
-        tracing::info!("this node now writes the read models");
+        phalanx_base::info!("this node now writes the read models");
         for (entry, planned) in begun {
             self.shared.fill(entry, &planned.live);
             if let Some(next) = planned.next {
@@ -514,8 +514,8 @@ impl Shared {
 
     /// Notes a build that another node fills.
     pub(crate) fn note_rebuild(
-        entry: &crate::projection::state::entry::Entry,
-        build: Arc<crate::projection::state::build::Build>,
+        entry: &crate::state::entry::Entry,
+        build: Arc<crate::state::build::Build>,
     ) {
         let mut slot = entry.rebuild.lock();
         match &*slot {

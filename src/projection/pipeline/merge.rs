@@ -11,7 +11,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 
 use super::reader::ShardReader;
-use crate::projection::state::stored::RecordMark;
+use crate::state::stored::RecordMark;
 
 /// One shard's part in a merge.
 #[derive(Debug)]

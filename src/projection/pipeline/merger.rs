@@ -25,9 +25,9 @@ use tokio::time::Instant;
 
 use super::merge::{self, Input};
 use super::projector::{ProjectorContext, ProjectorMessage, QUOTA_POLL_INTERVAL};
-use crate::projection::state::build::Build;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::OffsetMove;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::stored::OffsetMove;
 
 /// A transaction ends once this many times `batch_bytes` are read.
 const BATCHES_PER_COMMIT: usize = 4;
@@ -212,7 +212,7 @@ impl MergerState {
 
     fn stop_before(&self, Unreadable { position, reason }: Unreadable) {
         let build = &self.start.build;
-        tracing::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
+        phalanx_base::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
         *build.too_new.stop.lock() = Some(position);
         if let Some(progress) = build.progress(position.shard) {
             progress.set_failure(Some(reason));
@@ -421,7 +421,7 @@ impl Outage {
             return true;
         }
         if is_needed && !std::mem::replace(&mut self.is_skipped, true) {
-            tracing::warn!(
+            phalanx_base::warn!(
                 projection = build.name,
                 shard,
                 "a view goes on without a shard that cannot be read, whose events will be out of time order; \

@@ -10,11 +10,11 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::projection::DecodedEvent;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::projection::state::build::{Build, BuildId};
-use crate::projection::state::error::StoreError;
-use crate::projection::store::Store;
-use crate::projection::store::dead_letters::{self, StoredDeadLetter};
-use crate::projection::store::sqlite::checksums::TableDigest;
+use crate::state::build::{Build, BuildId};
+use crate::state::error::StoreError;
+use crate::store::Store;
+use crate::store::dead_letters::{self, StoredDeadLetter};
+use crate::store::sqlite::checksums::TableDigest;
 
 /// 32 KiB: with 1,000 letters, one other aggregate in 260 is looked up in vain.
 const WORDS: usize = 4096;

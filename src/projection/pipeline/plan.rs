@@ -6,10 +6,10 @@ use std::sync::Arc;
 use phalanx_actors::projection::ProjectionDefinition;
 
 use super::parked::Parked;
-use crate::projection::state::build::Build;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::BuildState;
-use crate::projection::store::Store;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::stored::BuildState;
+use crate::store::Store;
 
 /// What there is of one projection.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) async fn plan<'d>(
     let mut stored = store.builds().await?;
     for build in &mut stored {
         if build.state != BuildState::Dropped && !store.is_whole(build).await? {
-            tracing::warn!(
+            phalanx_base::warn!(
                 projection = build.name,
                 "tables of a read model are missing; building it again"
             );

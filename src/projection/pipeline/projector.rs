@@ -23,12 +23,12 @@ use tokio::time::Instant;
 
 use super::reader::ShardReader;
 use super::work::WriterHandle;
-use crate::projection::state::build::{Build, Progress};
-use crate::projection::state::error::StoreError;
-use crate::projection::state::reader_activity::ReaderActivity;
-use crate::projection::state::store_status::StoreStatusCell;
-use crate::projection::state::stored::{OffsetMove, RecordMark};
-use crate::projection::store::sqlite::disk_quota::DiskQuota;
+use crate::state::build::{Build, Progress};
+use crate::state::error::StoreError;
+use crate::state::reader_activity::ReaderActivity;
+use crate::state::store_status::StoreStatusCell;
+use crate::state::stored::{OffsetMove, RecordMark};
+use crate::store::sqlite::disk_quota::DiskQuota;
 
 /// Events that are not wanted may go by until the offset is stored. They are read again after a crash;
 /// when the node is stopped, the writer stores it at last.

@@ -14,9 +14,9 @@ use phalanx_actors::projection::DecodedEvent;
 use serde::Serialize;
 
 use super::writer::Writer;
-use crate::projection::state::build::Build;
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::store::dead_letters::StoredDeadLetter;
+use crate::state::build::Build;
+use crate::state::error::{OperationError, StoreError};
+use crate::store::dead_letters::StoredDeadLetter;
 
 /// Records that are handled in one transaction, at most.
 const MAX_BATCH_RECORDS: usize = 512;

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::Backoff;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{oneshot, watch};
 
 use super::merger::{Merger, MergerStart};
 use super::projector::{Projector, ProjectorContext, ProjectorMessage, ProjectorStart};
 use super::work::Control;
-use crate::projection::state::build::{Build, BuildId, Progress};
-use crate::projection::state::store_status::StoreRole;
-use crate::util::Backoff;
+use crate::state::build::{Build, BuildId, Progress};
+use crate::state::store_status::StoreRole;
 
 const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.
@@ -186,13 +186,13 @@ impl SupervisorState {
             let job = ended.job;
             if !self.context.standing.is(StoreRole::Writing) {
                 // Another one writes, or nobody can. Whoever begins to write fills everything anew.
-                tracing::debug!(projection = job.build.name, shard = job.shard, %error, "ended");
+                phalanx_base::debug!(projection = job.build.name, shard = job.shard, %error, "ended");
                 return;
             }
             let moved = job.reached() > ended.started_at;
             let failures = if moved { 1 } else { ended.failures + 1 };
             let pause = BACKOFF.after(failures);
-            tracing::warn!(
+            phalanx_base::warn!(
                 projection = job.build.name, shard = job.shard, %error, failures,
                 pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX),
                 "a projector failed; restarting it"
@@ -227,7 +227,7 @@ impl SupervisorState {
             Some(Ok(offsets)) => offsets,
             Some(Err(error)) => {
                 if self.context.standing.is(StoreRole::Writing) {
-                    tracing::error!(%error, "failed to read the offsets of a read model");
+                    phalanx_base::error!(%error, "failed to read the offsets of a read model");
                 }
                 Vec::new()
             }

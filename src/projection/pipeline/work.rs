@@ -7,17 +7,17 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::util::failpoints::crash_point;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::plan::Planned;
 use super::retry::Retried;
-use crate::projection::state::build::{Build, Waiting};
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::purges::Purges;
-use crate::projection::state::stored::{OffsetMove, StoredBuild};
-use crate::projection::store::postgres::server::{ShardEnd, WriterLock};
-use crate::projection::store::purges::Inventory;
-use crate::util::failpoints::crash_point;
+use crate::state::build::{Build, Waiting};
+use crate::state::error::{OperationError, StoreError};
+use crate::state::purges::Purges;
+use crate::state::stored::{OffsetMove, StoredBuild};
+use crate::store::postgres::server::{ShardEnd, WriterLock};
+use crate::store::purges::Inventory;
 
 /// Events for one build, in the order in which they are handled.
 pub(crate) struct Batch {

@@ -13,15 +13,15 @@ use phalanx_actors::projection::{
 };
 
 use super::parked::Parked;
-use crate::projection::state::build::Build;
-use crate::projection::state::error::StoreError;
-use crate::projection::store::Store;
-use crate::projection::store::postgres::as_stored;
-use crate::projection::store::postgres::indexes::MAX_BYTES;
-use crate::projection::store::sql::TableSql;
-use crate::projection::store::sqlite::checksums::TableDigest;
-use crate::projection::store::sqlite::commit_digest::CommitDigest;
-use crate::projection::store::terms::Terms;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::store::Store;
+use crate::store::postgres::as_stored;
+use crate::store::postgres::indexes::MAX_BYTES;
+use crate::store::sql::TableSql;
+use crate::store::sqlite::checksums::TableDigest;
+use crate::store::sqlite::commit_digest::CommitDigest;
+use crate::store::terms::Terms;
 
 /// Scanned rows after which the scans of later events are left until those events are reached.
 const MAX_PREFETCHED_ROWS: usize = 10_000;

@@ -17,21 +17,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::replay::ports::{Clock, Streams};
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::work::{Batch, Control, Work, WriterHandle};
 use super::working_set::WorkingSet;
-use crate::projection::state::build::{Build, BuildId};
-use crate::projection::state::error::StoreError;
-use crate::projection::state::metrics::WriterMetrics;
-use crate::projection::state::reader_activity::ReaderActivity;
-use crate::projection::state::stored::OffsetMove;
-use crate::projection::store::Store;
-use crate::projection::store::dead_letters::StoredDeadLetter;
-use crate::projection::store::sqlite::commit_digest;
-use crate::util::failpoints::crash_point;
-use crate::util::log_throttle::LogThrottle;
+use crate::state::build::{Build, BuildId};
+use crate::state::error::StoreError;
+use crate::state::metrics::WriterMetrics;
+use crate::state::reader_activity::ReaderActivity;
+use crate::state::stored::OffsetMove;
+use crate::store::Store;
+use crate::store::dead_letters::StoredDeadLetter;
+use crate::store::sqlite::commit_digest;
 
 /// Pieces of work that share a transaction, at most.
 const MAX_GROUP: usize = 256;
@@ -350,7 +350,7 @@ impl Writer {
             rest = rest.get(at + 1..).unwrap_or_default();
             // Without the reason: it may quote the event, and no purge reaches a log.
             if self.letter_log.is_news(&batch.build.name) {
-                tracing::error!(
+                phalanx_base::error!(
                     projection = batch.build.name, stream = %event.stream,
                     event = event.sequence_number,
                     dead_letters = space.parked.digest.rows + 1,

@@ -5,22 +5,22 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 use super::views::Views;
-use crate::projection::state::build::{Build, Progress};
-use crate::projection::state::coverage::Coverage;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::ViewError;
-use crate::projection::state::lag::Reached;
-use crate::projection::state::reader_activity::CATCH_UP_TIMEOUT;
-use crate::projection::state::store_status::StoreRole;
+use crate::state::build::{Build, Progress};
+use crate::state::coverage::Coverage;
+use crate::state::entry::Entry;
+use crate::state::error::ViewError;
+use crate::state::lag::Reached;
+use crate::state::reader_activity::CATCH_UP_TIMEOUT;
+use crate::state::store_status::StoreRole;
 
 impl Views {
     /// `None` if there is no such view.
-    pub(crate) fn coverage(&self, view: &str) -> Option<Coverage> {
+    pub fn coverage(&self, view: &str) -> Option<Coverage> {
         self.0.entries.get(view).map(|entry| entry.coverage())
     }
 
     /// Whether a view is whole and goes on taking events in, so that it can answer in place of another member's.
-    pub(crate) fn is_current(&self, view: &str) -> bool {
+    pub fn is_current(&self, view: &str) -> bool {
         let is_current =
             |entry: &Entry| entry.coverage() == Coverage::Whole && !*entry.paused.borrow();
         self.entry(view).is_ok_and(|entry| is_current(entry))
@@ -28,7 +28,7 @@ impl Views {
 
     /// Waits while a view is partial. Even a query without a wait gives it a moment, which is all that a view with
     /// few events needs after a start.
-    pub(crate) async fn await_coverage(&self, view: &str, until: Instant) {
+    pub async fn await_coverage(&self, view: &str, until: Instant) {
         let Ok(entry) = self.entry(view) else {
             return;
         };
@@ -68,7 +68,7 @@ impl Views {
 
 impl ViewError {
     /// In place of [`Self::NoRow`], when the rows are stale.
-    pub(crate) fn stale(view: &str) -> Self {
+    pub fn stale(view: &str) -> Self {
         Self::Away {
             reason: format!(
                 "the view `{view}` has not caught up, so it cannot tell whether this row exists: it is paused, \

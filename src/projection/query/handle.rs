@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 
 use super::views::Views;
-use crate::projection::state::error::ViewError;
+use crate::state::error::ViewError;
 
 impl Views {
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
@@ -28,26 +28,26 @@ impl Slot {
 
 /// The views that a node has now, if any. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ViewsHandle {
+pub struct ViewsHandle {
     slot: watch::Sender<Slot>,
     /// Read by what a restart must not overlap.
     holds: Arc<RwLock<()>>,
 }
 
 impl ViewsHandle {
-    pub(crate) fn new(views: Option<Views>) -> Self {
+    pub fn new(views: Option<Views>) -> Self {
         let handle = Self::default();
         handle.resume(views);
         handle
     }
 
     /// For their status. During a restart they answer no query.
-    pub(crate) fn get(&self) -> Option<Views> {
+    pub fn get(&self) -> Option<Views> {
         self.slot.borrow().views.clone()
     }
 
     /// Keeps a restart from beginning; `None` during one.
-    pub(crate) fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
+    pub fn hold(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.holds
             .try_read()
             .ok()
@@ -55,17 +55,17 @@ impl ViewsHandle {
     }
 
     /// Whether these views are still those that answer.
-    pub(crate) fn serves(&self, views: &Views) -> bool {
+    pub fn serves(&self, views: &Views) -> bool {
         self.slot.borrow().serves(views)
     }
 
     /// Makes queries wait for [`Self::resume`].
-    pub(crate) async fn pause(&self) {
+    pub async fn pause(&self) {
         let _released = self.holds.write().await;
         self.slot.send_modify(|slot| slot.is_restarting = true);
     }
 
-    pub(crate) fn resume(&self, views: Option<Views>) {
+    pub fn resume(&self, views: Option<Views>) {
         self.slot.send_replace(Slot {
             views,
             is_restarting: false,
@@ -73,7 +73,7 @@ impl ViewsHandle {
     }
 
     /// The views, once no restart is under way.
-    pub(crate) async fn running(&self) -> Option<Views> {
+    pub async fn running(&self) -> Option<Views> {
         let mut slot = self.slot.subscribe();
         slot.wait_for(|it| !it.is_restarting)
             .await
@@ -83,13 +83,13 @@ impl ViewsHandle {
     }
 
     /// Returns when these views are being replaced.
-    pub(crate) async fn replaced(&self, views: &Views) {
+    pub async fn replaced(&self, views: &Views) {
         // The sender lives as long as `self`.
         drop(self.slot.subscribe().wait_for(|it| !it.serves(views)).await);
     }
 
     /// Runs a query, and runs it again if a restart interrupts it.
-    pub(crate) async fn query<T, F>(&self, query: impl Fn(Views) -> F) -> Result<T, ViewError>
+    pub async fn query<T, F>(&self, query: impl Fn(Views) -> F) -> Result<T, ViewError>
     where
         F: Future<Output = Result<T, ViewError>>,
     {

@@ -12,14 +12,14 @@ use super::row_filter::{Predicate, RowFilter};
 use super::selection::{Selection, column_at};
 use super::snapshot::Builds;
 use super::views::{Views, view_table};
-use crate::projection::state::coverage::Coverage;
-use crate::projection::state::error::ViewError;
-use crate::projection::store::database::Connection;
-use crate::projection::store::sql::TableSql;
+use crate::state::coverage::Coverage;
+use crate::state::error::ViewError;
+use crate::store::database::Connection;
+use crate::store::sql::TableSql;
 
 /// The views into which a reader may follow links. It travels between nodes as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum LinkGrants {
+pub enum LinkGrants {
     All,
     /// Each with the filter of its rows, unless the reader may see them all.
     Only(BTreeMap<String, Option<RowFilter>>),
@@ -30,13 +30,13 @@ impl LinkGrants {
     const HEADER: &str = "phalanx-links";
 
     /// As a header of a forwarded query.
-    pub(crate) fn header(&self) -> (String, Vec<u8>) {
+    pub fn header(&self) -> (String, Vec<u8>) {
         let json = serde_json::to_vec(self).unwrap_or_default();
         (Self::HEADER.to_owned(), json)
     }
 
     /// Without the header nothing is granted: a gateway of an earlier release forwards `page[with]` unchecked.
-    pub(crate) fn from_headers(headers: &[(String, Vec<u8>)]) -> Self {
+    pub fn from_headers(headers: &[(String, Vec<u8>)]) -> Self {
         let found = headers.iter().find(|(name, _)| name == Self::HEADER);
         let grants = found.and_then(|(_, json)| serde_json::from_slice(json).ok());
         grants.unwrap_or(Self::Only(BTreeMap::new()))

@@ -11,10 +11,10 @@ use phalanx_actors::names::Position;
 use tokio::sync::oneshot;
 
 use super::views::{FoundRow, Views};
-use crate::projection::state::build::BuildId;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::ViewError;
-use crate::projection::store::sql::TableSql;
+use crate::state::build::BuildId;
+use crate::state::entry::Entry;
+use crate::state::error::ViewError;
+use crate::store::sql::TableSql;
 
 /// Rows that share a question, at most.
 const MAX_BATCH_ROWS: usize = 128;

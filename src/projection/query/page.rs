@@ -12,32 +12,32 @@ use super::links::{LinkGrants, LinkedRows, followed};
 use super::row_filter::RowFilter;
 use super::selection::Selection;
 use super::views::{Freshness, Page, Pairs, Views, view_table};
-use crate::projection::state::build::Build;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::ViewError;
-use crate::projection::store::database::{Connection, Interruptible};
-use crate::projection::store::sql::read_types;
-use crate::projection::store::sqlite::checksums::RowChecksums;
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::ViewError;
+use crate::store::database::{Connection, Interruptible};
+use crate::store::sql::read_types;
+use crate::store::sqlite::checksums::RowChecksums;
 
 /// Bytes of rows from which on a page ends before its limit.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Rows that a total counts, at most.
-pub(crate) const MAX_TOTAL: u32 = 100_000;
+pub const MAX_TOTAL: u32 = 100_000;
 
 /// Rows whose linked rows are in memory at a time.
 const LINK_BATCH_ROWS: usize = 32;
 
 /// What a reader may see. The default is everything.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Access<'a> {
-    pub(crate) rows: Option<&'a RowFilter>,
-    pub(crate) links: Option<&'a LinkGrants>,
+pub struct Access<'a> {
+    pub rows: Option<&'a RowFilter>,
+    pub links: Option<&'a LinkGrants>,
 }
 
 /// A page, and the number of rows on all pages if that was asked for.
 #[derive(Debug)]
-pub(crate) struct CountedPage {
+pub struct CountedPage {
     pub(crate) page: Page,
     /// At most one more than [`MAX_TOTAL`].
     counted: Option<i64>,
@@ -45,7 +45,7 @@ pub(crate) struct CountedPage {
 
 impl CountedPage {
     /// The body of an answer.
-    pub(crate) fn to_json(&self) -> Vec<u8> {
+    pub fn to_json(&self) -> Vec<u8> {
         let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": self.page.lag});
         if let Some(counted) = self.counted {
             tail["total"] = counted.min(i64::from(MAX_TOTAL)).into();
@@ -63,7 +63,7 @@ impl CountedPage {
 
 impl Views {
     /// [`Self::list`] with its total, for a reader who may not see everything. Dropping the future stops the query.
-    pub(crate) async fn page(
+    pub async fn page(
         &self,
         view: &str,
         pairs: &Pairs<'_>,
@@ -334,7 +334,7 @@ impl<'a> PageWriter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::projection::state::lag::Lag;
+    use crate::state::lag::Lag;
 
     #[test]
     fn a_total_says_whether_it_was_capped() {

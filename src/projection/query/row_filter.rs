@@ -8,21 +8,21 @@ use phalanx_actors::projection::{Table, Value, quoted};
 use serde::{Deserialize, Serialize};
 
 use super::selection::{column_at, is_text, parse_value};
-use crate::projection::state::changes::{Noted, Visibility};
-use crate::projection::store::sql::placeholders;
+use crate::state::changes::{Noted, Visibility};
+use crate::store::sql::placeholders;
 
 /// The rows that match any of these. It travels between nodes as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RowFilter(pub(crate) Vec<ColumnFilter>);
+pub struct RowFilter(pub Vec<ColumnFilter>);
 
 /// The rows whose column has one of the values, or is a text with one of the prefixes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ColumnFilter {
-    pub(crate) column: String,
+pub struct ColumnFilter {
+    pub column: String,
     /// Written as in a query.
-    pub(crate) values: Vec<String>,
-    pub(crate) prefixes: Vec<String>,
+    pub values: Vec<String>,
+    pub prefixes: Vec<String>,
 }
 
 /// A [`RowFilter`] for the columns of one table. The default accepts no row.

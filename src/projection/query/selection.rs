@@ -15,15 +15,15 @@ use std::fmt::Write as _;
 
 use phalanx_actors::projection::{Column, ColumnType, Dialect, Table, Value, moment, quoted};
 
-pub(crate) use self::options::MAX_OFFSET;
+pub use self::options::MAX_OFFSET;
 use self::options::PageOptions;
 use self::terms::Terms;
 use self::values::comparable;
 pub(super) use self::values::{is_text, parse_key, parse_value};
 use super::row_filter::{Predicate, upper_bound};
-use crate::projection::state::build::{BuildId, stored_as};
-use crate::projection::state::error::ViewError;
-use crate::projection::store::sql::{placeholders, read_columns};
+use crate::state::build::{BuildId, stored_as};
+use crate::state::error::ViewError;
+use crate::store::sql::{placeholders, read_columns};
 
 /// Rows of a page when the query does not say.
 const DEFAULT_LIMIT: u32 = 50;
@@ -32,7 +32,7 @@ pub(crate) const MAX_LIMIT: u32 = 1000;
 /// Bytes of a cursor, at most: it has to fit into the first line of a request, with the rest of the query.
 const MAX_CURSOR_BYTES: usize = 4096;
 /// Values of one `[in]` filter, at most.
-pub(crate) const MAX_IN_VALUES: usize = 100;
+pub const MAX_IN_VALUES: usize = 100;
 
 /// How a column is compared with one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

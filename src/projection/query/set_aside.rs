@@ -12,9 +12,9 @@ use phalanx_actors::transaction::MAX_ITEMS;
 use tokio::time::Instant;
 
 use super::views::{REPLICA_MOVE_TIMEOUT, Views};
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::ViewError;
-use crate::projection::store::dead_letters;
+use crate::state::entry::Entry;
+use crate::state::error::ViewError;
+use crate::store::dead_letters;
 
 impl Views {
     /// Whether the rows lack an event that the view has reached, or an earlier one of its transaction.

@@ -8,12 +8,12 @@ use phalanx_actors::projection::{ColumnType, Value};
 use tokio::sync::SemaphorePermit;
 
 use super::views::{Freshness, Patience, Views};
-use crate::projection::state::build::Build;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::{StoreError, ViewError};
-use crate::projection::state::lag::{Lag, Reached};
-use crate::projection::store::database::{Interruptible, Reader};
-use crate::projection::store::fields::Fields;
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::{StoreError, ViewError};
+use crate::state::lag::{Lag, Reached};
+use crate::store::database::{Interruptible, Reader};
+use crate::store::fields::Fields;
 
 /// How long a query waits until this node has found a shard's first rows in its own history.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

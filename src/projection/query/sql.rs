@@ -16,25 +16,25 @@ use phalanx_actors::projection::{ColumnKind, ROW_COLUMN, TERM_COLUMN, quoted, te
 use serde::{Deserialize, Serialize};
 
 use self::fetch::{FetchError, fetch};
-pub(crate) use self::rows::{SqlRows, SqlValue};
+pub use self::rows::{SqlRows, SqlValue};
 use self::statement::Statement;
 use super::snapshot::Builds;
 use super::views::{Freshness, Views};
-use crate::projection::state::build::Build;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::ViewError;
-use crate::projection::store::sql::shown_columns;
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::ViewError;
+use crate::store::sql::shown_columns;
 
 /// A statement and the values of its placeholders. It travels between nodes as JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SqlQuery {
-    pub(crate) text: String,
-    pub(crate) values: Vec<SqlValue>,
+pub struct SqlQuery {
+    pub text: String,
+    pub values: Vec<SqlValue>,
 }
 
 impl SqlQuery {
     /// Whether the statement may read a table of this view.
-    pub(crate) fn mentions(&self, view: &str) -> bool {
+    pub fn mentions(&self, view: &str) -> bool {
         let belongs = |word: &String| {
             let rest = word.strip_prefix(view);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
@@ -45,11 +45,7 @@ impl SqlQuery {
 
 impl Views {
     /// All rows of a statement. Dropping the future stops it.
-    pub(crate) async fn sql(
-        &self,
-        query: &SqlQuery,
-        fresh: &Freshness,
-    ) -> Result<SqlRows, ViewError> {
+    pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, ViewError> {
         let statement = Statement::scan(&query.text).map_err(refused)?;
         let (body, values) = statement
             .render(self.dialect(), &query.values)

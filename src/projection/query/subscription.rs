@@ -18,12 +18,12 @@ use super::json::append_value;
 use super::row_filter::{Predicate, RowFilter};
 use super::selection::parse_key_filter;
 use super::views::{Pairs, Views, view_table};
-use crate::projection::state::build::{Build, BuildId};
-use crate::projection::state::changes::{Changes, Place, RowChanges};
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::ViewError;
-use crate::projection::state::reader_activity::Attention;
-use crate::projection::state::store_status::{StoreRole, StoreStatus};
+use crate::state::build::{Build, BuildId};
+use crate::state::changes::{Changes, Place, RowChanges};
+use crate::state::entry::Entry;
+use crate::state::error::ViewError;
+use crate::state::reader_activity::Attention;
+use crate::state::store_status::{StoreRole, StoreStatus};
 
 /// A place in the changes of a view, as a client brings it back.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,7 +165,7 @@ impl Views {
     }
 
     /// [`Self::follow`] for a reader who may see only the rows of a filter.
-    pub(crate) fn follow_within(
+    pub fn follow_within(
         &self,
         view: &str,
         pairs: &Pairs<'_>,
@@ -228,12 +228,12 @@ impl ChangeSubscription {
     }
 
     /// The views that it follows.
-    pub(crate) fn views(&self) -> &Views {
+    pub fn views(&self) -> &Views {
         &self.views
     }
 
     /// Goes on at the views that have replaced these, with a reset.
-    pub(crate) async fn move_to(
+    pub async fn move_to(
         &mut self,
         views: &Views,
         until: tokio::time::Instant,

@@ -20,26 +20,26 @@ use super::json::Layout;
 use super::lookup_batcher::{Answer, Asked, Known};
 use super::page::Access;
 use super::selection::parse_key;
-use crate::projection::pipeline::work::WriterHandle;
-use crate::projection::state::build::Build;
-use crate::projection::state::coverage::Coverage;
-use crate::projection::state::demand::Wanted;
-use crate::projection::state::entry::{Entry, Withheld};
-use crate::projection::state::error::{StoreError, ViewError};
-use crate::projection::state::lag::{Lag, Reached};
-use crate::projection::state::reader_activity::{CATCH_UP_TIMEOUT, ReaderActivity};
-use crate::projection::state::store_status::{StoreRole, StoreStatus, StoreStatusCell};
-use crate::projection::store::database::Readers;
-use crate::projection::store::postgres;
-use crate::projection::store::sql::TableSql;
-use crate::projection::store::sqlite::alarm::CorruptionAlarm;
-use crate::projection::store::sqlite::disk_quota::DiskQuota;
-use crate::projection::store::sqlite::file::shows_damage;
-use crate::projection::store::sqlite::list_slots::ListSlots;
+use crate::pipeline::work::WriterHandle;
+use crate::state::build::Build;
+use crate::state::coverage::Coverage;
+use crate::state::demand::Wanted;
+use crate::state::entry::{Entry, Withheld};
+use crate::state::error::{StoreError, ViewError};
+use crate::state::lag::{Lag, Reached};
+use crate::state::reader_activity::{CATCH_UP_TIMEOUT, ReaderActivity};
+use crate::state::store_status::{StoreRole, StoreStatus, StoreStatusCell};
+use crate::store::database::Readers;
+use crate::store::postgres;
+use crate::store::sql::TableSql;
+use crate::store::sqlite::alarm::CorruptionAlarm;
+use crate::store::sqlite::disk_quota::DiskQuota;
+use crate::store::sqlite::file::shows_damage;
+use crate::store::sqlite::list_slots::ListSlots;
 
 /// How long a query or a stream waits where some shard can be read from nowhere. When this node has just started, or a
 /// copy has moved from one member to another, it takes a moment to follow whoever has it.
-pub(crate) const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_millis(750);
+pub const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_millis(750);
 /// How often it looks meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -72,8 +72,7 @@ pub(crate) struct Shared {
     pub(crate) missing: Arc<AtomicUsize>,
     pub(crate) shards: u32,
     pub(crate) tasks: Tasks,
-    pub(crate) supervisor:
-        ractor::ActorRef<crate::projection::pipeline::supervisor::SupervisorMessage>,
+    pub(crate) supervisor: ractor::ActorRef<crate::pipeline::supervisor::SupervisorMessage>,
 }
 
 /// What must be in the rows of an answer, and how long to wait for it.
@@ -148,7 +147,7 @@ impl Views {
     }
 
     /// [`Self::row`], but stale rows too say that there is none.
-    pub(crate) async fn look_up(
+    pub async fn look_up(
         &self,
         view: &str,
         key: &str,
@@ -277,7 +276,7 @@ impl Views {
                 }
                 sqlx::Error::PoolTimedOut => self.away(),
                 error => {
-                    tracing::debug!(%error, "a query of a view failed");
+                    phalanx_base::debug!(%error, "a query of a view failed");
                     ViewError::Away {
                         reason: error.to_string(),
                     }
@@ -290,7 +289,7 @@ impl Views {
                 self.damage(&StoreError::Sql(error))
             }
             error => {
-                tracing::error!(%error, "a query of a view failed");
+                phalanx_base::error!(%error, "a query of a view failed");
                 ViewError::Store(error.to_string())
             }
         }

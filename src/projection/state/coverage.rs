@@ -4,7 +4,7 @@ use super::build::Build;
 
 /// How much of the history the live build of a view is known to cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Coverage {
+pub enum Coverage {
     /// It has not caught up since this node began to use it. It answers nothing.
     Partial,
     /// Its rows are old: paused, of an older version, without an event that was too new, or from before the node

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::build::{Build, BuildId};
 use super::coverage::Coverage;
-use crate::projection::query::lookup_batcher::LookupBatcher;
+use crate::query::lookup_batcher::LookupBatcher;
 
 /// A build that is being filled to take the place of the one that answers.
 #[derive(Debug, Clone)]

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
-
 use phalanx_actors::names::Position;
 use phalanx_actors::replay::ports::{Clock, Feed, FeedCursor};
+use phalanx_base::timeline::events_between;
+use serde::Serialize;
 
 use super::build::Build;
-use crate::timeline::events_between;
 
 /// How far a view is behind what is committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]

@@ -123,8 +123,9 @@ impl Purges {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_domain::views::{Accounts, Customers};
+
     use super::*;
-    use crate::domain::views::{Accounts, Customers};
 
     const STORED: &str =
         r#"{"noted":{"0":9,"2":4},"by_type":{"account":{"0":7,"2":4}},"done":{"0":7}}"#;

@@ -20,9 +20,9 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::postgres;
 use super::postgres::readers::{ReaderPool, Snapshot};
-use crate::projection::state::build::Build;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::lag::Reached;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::lag::Reached;
 
 /// After this long a server that does not answer counts as gone; the system would wait a quarter of
 /// an hour.

@@ -14,8 +14,8 @@ use super::database::Connection;
 use super::fields::{Fields, number};
 use super::sql::placeholders;
 use super::sqlite::checksums::{TableDigest, sum};
-use crate::projection::state::build::BuildId;
-use crate::projection::state::error::StoreError;
+use crate::state::build::BuildId;
+use crate::state::error::StoreError;
 
 /// An event that was set aside, and with it all later ones of its aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]

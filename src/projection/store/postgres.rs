@@ -37,7 +37,7 @@ const MAX_INDEX_COLUMNS: usize = 32;
 
 /// Refuses tables that SQLite can hold and PostgreSQL cannot. One of them would keep all projections from
 /// being built.
-pub(crate) fn check_tables(definition: &ProjectionDefinition) -> Result<(), ProjectionError> {
+pub fn check_tables(definition: &ProjectionDefinition) -> Result<(), ProjectionError> {
     let problem = |table: &Table| {
         if let Some(name) = SYSTEM_COLUMNS
             .iter()

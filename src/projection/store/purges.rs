@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use super::database::Connection;
 use super::fields::Fields;
 use super::{Store, note};
-use crate::projection::state::build::BuildId;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::purges::{Positions, Purges};
-use crate::projection::state::stored::StoredBuild;
+use crate::state::build::BuildId;
+use crate::state::error::StoreError;
+use crate::state::purges::{Positions, Purges};
+use crate::state::stored::StoredBuild;
 
 /// The key of the note with the [`Purges`].
 const PURGES: &str = "purges";

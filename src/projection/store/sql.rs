@@ -20,7 +20,7 @@ use super::postgres;
 use super::postgres::indexes::Indexes;
 use super::sqlite::checksums::{RowChecksums, TableDigest, stored};
 use super::sqlite::update::{Texts, Updates};
-use crate::projection::state::error::StoreError;
+use crate::state::error::StoreError;
 
 /// Rows that are written with one statement of SQLite, at most.
 const CHUNKS: [usize; 4] = [128, 16, 4, 1];

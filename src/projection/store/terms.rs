@@ -16,8 +16,8 @@ use unicode_normalization::char::is_combining_mark;
 use super::database::Connection;
 use super::sql::TableSql;
 use super::sqlite::checksums::TableDigest;
-use crate::projection::state::build::Build;
-use crate::projection::state::error::StoreError;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
 
 /// Characters of a word that count. A longer one could outgrow PostgreSQL's index.
 const MAX_WORD_CHARS: usize = 64;

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use phalanx_actors::projection::{
     EventMeta, Handled, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
 };
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{World, all};
-use crate::domain::{Account, AccountEvent};
 
 static NAMES: LazyLock<Vec<String>> =
     LazyLock::new(|| (1..2000).map(|n| format!("c{n}")).collect());

@@ -3,17 +3,17 @@
 use std::path::Path;
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::{AccountTotals, Accounts};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::super::*;
 use super::kit::{World, at_once, rows, until};
-use crate::domain::views::{AccountTotals, Accounts};
-use crate::projection::control::scrubber::{scrub, scrub_within};
-use crate::projection::state::entry::Withheld;
-use crate::projection::store::sqlite::check::check;
-use crate::projection::store::sqlite::file::shows_damage;
+use crate::control::scrubber::{scrub, scrub_within};
+use crate::state::entry::Withheld;
+use crate::store::sqlite::check::check;
+use crate::store::sqlite::file::shows_damage;
 
 fn registry() -> ProjectionRegistry {
     let mut registry = ProjectionRegistry::default();
@@ -100,7 +100,7 @@ async fn answers(world: &World, what: &str, truth: Option<&[Vec<Value>]>) -> Vec
 
 /// Puts this file there as if a node had been stopped with it.
 fn lay(path: &Path, bytes: &[u8]) {
-    crate::projection::store::sqlite::file::remove(path).unwrap();
+    crate::store::sqlite::file::remove(path).unwrap();
     std::fs::write(path, bytes).unwrap();
 }
 
@@ -549,7 +549,7 @@ async fn a_new_file_waits_until_nobody_has_the_damaged_one_open() {
     let projections = world.start(&registry()).await;
     projections.stop().await;
     let path = world.options().path;
-    let options = crate::projection::store::sqlite::file::connect_options(&path);
+    let options = crate::store::sqlite::file::connect_options(&path);
     let mut held = options.connect().await.unwrap();
     let count = "SELECT count(*) FROM phalanx_store";
     sqlx::query(count).fetch_one(&mut held).await.unwrap();

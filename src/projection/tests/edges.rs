@@ -2,12 +2,12 @@
 //! waits for them.
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::{AccountTotals, Accounts, MaintenanceJobs};
+use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::kit::{World, all, on_both_stores, rows};
-use crate::domain::views::{AccountTotals, Accounts, MaintenanceJobs};
-use crate::domain::{WorkshopDay, WorkshopDayEvent};
 
 on_both_stores!(
     a_long_text_keeps_nothing_from_its_view,

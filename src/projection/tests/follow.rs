@@ -3,10 +3,10 @@
 use phalanx_actors::projection::{
     EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
 };
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{World, at_once};
-use crate::domain::{Account, AccountEvent};
 
 /// Accounts with something in them: a row comes with a deposit and goes with a withdrawal.
 #[derive(Debug)]

@@ -3,10 +3,10 @@
 use phalanx_actors::projection::{
     EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
 };
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{World, all, at_once, on_both_stores};
-use crate::domain::{Account, AccountEvent};
 
 on_both_stores!(hidden_columns_are_kept_and_never_shown);
 

@@ -12,15 +12,15 @@ use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordTrailer};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
+use phalanx_domain::{Account, AccountEvent};
+use phalanx_journal::{
+    Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,
+    Storage,
+};
 use tempfile::TempDir;
 
 use super::super::store::Store;
 use super::super::*;
-use crate::domain::{Account, AccountEvent};
-use crate::journal::{
-    Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,
-    Storage,
-};
 
 pub(crate) const SHARDS: u32 = 3;
 
@@ -117,11 +117,8 @@ impl World {
             StoreAddress::Postgres(server) => {
                 let (cluster, node) = (&options.cluster, "beside".to_owned());
                 let standing = StoreStatusCell::new(StoreRole::Starting);
-                let owner = crate::projection::Owner::new(
-                    cluster,
-                    SHARDS,
-                    crate::timeline::Timeline::default(),
-                );
+                let owner =
+                    crate::Owner::new(cluster, SHARDS, phalanx_base::timeline::Timeline::default());
                 let connector = Connector::new((**server).clone(), None);
                 let server = Server::new(connector, owner, node, standing);
                 let mut store = Store::on_server(server, SHARDS);

@@ -11,8 +11,8 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::super::store::Store;
 use super::kit::World;
-use crate::projection::store::sql::TableSql;
-use crate::projection::store::sqlite::checksums::{RowChecksums, TableDigest};
+use crate::store::sql::TableSql;
+use crate::store::sqlite::checksums::{RowChecksums, TableDigest};
 
 type Row = Vec<Value>;
 
@@ -172,9 +172,6 @@ async fn a_row_that_is_not_as_it_was_stored_is_noticed_when_it_is_changed() {
         let connection = store.connection().unwrap();
         let written = sql.write(connection, vec![wrong], &mut tally).await;
         let error = written.unwrap_err();
-        assert!(
-            crate::projection::store::sqlite::file::is_damage(&error),
-            "{error:?}"
-        );
+        assert!(crate::store::sqlite::file::is_damage(&error), "{error:?}");
     }
 }

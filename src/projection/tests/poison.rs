@@ -6,10 +6,10 @@ use phalanx_actors::projection::{
     EventMeta, Handled, HandlerError, Projection, ProjectionRegistry, Row, Rows, Subscriptions,
     Table,
 };
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{World, all, on_both_stores, until};
-use crate::domain::{Account, AccountEvent};
 
 on_both_stores!(
     what_cannot_be_handled_is_set_aside_and_taken_in_later_in_order,
@@ -254,7 +254,7 @@ async fn many_dead_letters_hold_back_their_own_aggregates_only(mut world: World)
     projections.stop().await;
     if world.postgres.is_none() {
         let path = world.options().path;
-        let checked = crate::projection::store::sqlite::check::check(&path).await;
+        let checked = crate::store::sqlite::check::check(&path).await;
         assert_eq!(checked.unwrap(), EACH + 1);
     }
 }

@@ -6,6 +6,8 @@ use std::sync::atomic;
 
 use jiff::Timestamp;
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::{Accounts, MaintenanceJobs};
+use phalanx_domain::{WorkshopDay, WorkshopDayEvent};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -13,8 +15,6 @@ use serde_json::Value as Json;
 
 use super::super::*;
 use super::kit::{World, all, at_once, on_both_stores, rows};
-use crate::domain::views::{Accounts, MaintenanceJobs};
-use crate::domain::{WorkshopDay, WorkshopDayEvent};
 
 on_both_stores!(
     filters_sorts_and_cursors_agree_with_a_plain_model,

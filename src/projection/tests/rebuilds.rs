@@ -8,12 +8,12 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{SHARDS, World, all, at_once, on_both_stores, rows, until};
-use crate::domain::{Account, AccountEvent};
-use crate::projection::pipeline::supervisor::SupervisorMessage;
-use crate::projection::pipeline::work::Control;
+use crate::pipeline::supervisor::SupervisorMessage;
+use crate::pipeline::work::Control;
 
 on_both_stores!(
     a_rebuild_beside_a_busy_view_fails_no_query_and_gives_the_same_rows,

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::{AccountTotals, Accounts, Orders};
+use phalanx_domain::{Order, OrderEvent};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::super::*;
 use super::kit::{World, all, at_once, on_both_stores, rows};
-use crate::domain::views::{AccountTotals, Accounts, Orders};
-use crate::domain::{Order, OrderEvent};
-use crate::projection::state::stored::{BuildState, OffsetMove};
-use crate::projection::store::postgres::server::WriterLock;
+use crate::state::stored::{BuildState, OffsetMove};
+use crate::store::postgres::server::WriterLock;
 
 on_both_stores!(
     however_often_it_is_restarted_the_totals_are_the_fold_of_the_journal,
@@ -223,7 +223,7 @@ async fn a_file_that_is_gone_or_broken_or_of_another_journal_is_built_again() {
     for harm in 0..4 {
         match harm {
             0 => {}
-            1 => crate::projection::store::sqlite::file::remove(&path).unwrap(),
+            1 => crate::store::sqlite::file::remove(&path).unwrap(),
             2 => std::fs::write(&path, b"this is no database, but long enough to be one").unwrap(),
             _ => {}
         }

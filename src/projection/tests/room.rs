@@ -1,14 +1,14 @@
 //! Read models leave the disk to commands, and the log of their file short.
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::Accounts;
+use phalanx_journal::MemoryDisk;
 
 use super::super::*;
 use super::kit::{SHARDS, World, at_once, rows, until};
-use crate::domain::views::Accounts;
-use crate::journal::MemoryDisk;
-use crate::projection::control::wal_truncation::keep_short;
-use crate::projection::store::sqlite::disk_quota::CACHE_TTL;
-use crate::projection::store::sqlite::file::{log_length, log_of};
+use crate::control::wal_truncation::keep_short;
+use crate::store::sqlite::disk_quota::CACHE_TTL;
+use crate::store::sqlite::file::{log_length, log_of};
 
 /// So much that the file's log does not matter.
 const RESERVE: u64 = 1 << 30;

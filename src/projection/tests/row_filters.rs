@@ -5,10 +5,10 @@ use std::sync::Arc;
 use phalanx_actors::projection::{
     EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table,
 };
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{SHARDS, World, all, on_both_stores, rows, until};
-use crate::domain::{Account, AccountEvent};
 
 on_both_stores!(
     pages_and_changes_show_the_same_rows,

@@ -7,13 +7,13 @@ use jiff::Timestamp;
 use phalanx_actors::projection::{
     EventMeta, Handled, Projection, ProjectionRegistry, Row, Rows, Subscriptions, Table, Value,
 };
+use phalanx_domain::{Account, AccountEvent};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
 use super::super::*;
 use super::kit::{World, on_both_stores, until};
-use crate::domain::{Account, AccountEvent};
 
 on_both_stores!(
     filters_find_their_rows_and_count_them,

@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use harness::postgres::Postgres;
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::{AccountTotals, Accounts, MaintenanceJobs};
+use phalanx_domain::{Account, AccountEvent, WorkshopDay, WorkshopDayEvent};
 use serde_json::Value as Json;
 
 use super::super::*;
 use super::kit::{World, all, at_once, until, writes};
 use super::rebuilds::Counts;
-use crate::domain::views::{AccountTotals, Accounts, MaintenanceJobs};
-use crate::domain::{Account, AccountEvent, WorkshopDay, WorkshopDayEvent};
 
 fn registry() -> ProjectionRegistry {
     let mut registry = ProjectionRegistry::default();

@@ -4,11 +4,11 @@ use phalanx_actors::projection::{
     ColumnType, EventMeta, Handled, Key, Projection, ProjectionRegistry, Row, Rows, Subscriptions,
     Table, Value,
 };
+use phalanx_domain::{Account, AccountEvent};
 
 use super::super::*;
 use super::kit::{World, all, on_both_stores, until};
-use crate::domain::{Account, AccountEvent};
-use crate::projection::store::sqlite::check::check;
+use crate::store::sqlite::check::check;
 
 on_both_stores!(
     terms_follow_their_rows,

@@ -10,11 +10,11 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::{Projection, ProjectionRegistry, Row, Subscriptions, Table};
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_actors::testkit::{Projecting, projecting};
+use phalanx_domain::{Account, AccountEvent, Customer, CustomerEvent, Order, OrderEvent};
+use phalanx_journal::Journal;
 
 use super::super::*;
 use super::kit::{SHARDS, World, all, on_both_stores, until, writes};
-use crate::domain::{Account, AccountEvent, Customer, CustomerEvent, Order, OrderEvent};
-use crate::journal::Journal;
 
 on_both_stores!(
     no_name_is_lost_in_a_first_build_live_in_a_rebuild_or_after_a_downtime,
@@ -364,7 +364,7 @@ fn the_test_kit_keeps_the_order_within_an_aggregate() {
         owner: "ada".to_owned(),
         currency: "EUR".to_owned(),
     };
-    projecting::<crate::domain::views::AccountTotals>()
+    projecting::<phalanx_domain::views::AccountTotals>()
         .given::<Account>("a", [opened.clone(), deposited.clone()])
         .given::<Account>("b", [opened, deposited])
         .then_same_in_any_order();

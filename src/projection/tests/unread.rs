@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_domain::views::Accounts;
 
 use super::super::*;
 use super::kit::{World, at_once, rows, until, writes};
-use crate::domain::views::Accounts;
 
 /// No turn comes within a test.
 const NEVER: Duration = Duration::from_secs(3600);

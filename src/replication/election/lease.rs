@@ -14,9 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use phalanx_net::NodeId;
 use tokio::time::Instant;
-
-use crate::net::NodeId;
 
 /// One follower's newest lease grant: its promise to vote for no other leader.
 #[derive(Debug, Clone, Copy)]

@@ -12,9 +12,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use phalanx_net::NodeId;
 use tokio::time::Instant;
-
-use crate::net::NodeId;
 
 /// The moment is the shortest election timeout divided by this: several round trips, and little beside an election.
 const TIE_WINDOW_DIVISOR: u32 = 8;

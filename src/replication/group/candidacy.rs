@@ -3,11 +3,11 @@
 //! Invariant: the group campaigns exactly when all flags are clear.
 
 use parking_lot::Mutex;
+use phalanx_net::status::LogEnd;
 
 use super::ShardRaft;
 use super::status::end_at;
-use crate::net::status::LogEnd;
-use crate::replication::storage::types::RaftLogId;
+use crate::storage::types::RaftLogId;
 
 /// Reasons not to stand for election.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl Candidacy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::storage::types::Committed;
+    use crate::storage::types::Committed;
 
     #[test]
     fn a_copy_that_is_built_anew_takes_memberships_of_old_for_the_past() {

@@ -15,9 +15,9 @@ use std::time::Duration;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_net::NodeId;
 
 use super::Group;
-use crate::net::NodeId;
 
 /// Turns of all followers together. Two followers get two each, because the other's lease may outlast the
 /// first. More would postpone the ordinary election, whose timeout restarts with each pre-vote.

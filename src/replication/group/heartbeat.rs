@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_net::NodeId;
 
 use super::Group;
 use super::service::RaftCalls;
-use crate::net::NodeId;
-use crate::util::aligned_interval::AlignedInterval;
 
 /// Sends heartbeats until it is dropped. `reaches` says whether a node is there, this one included.
 pub async fn send_heartbeats(
@@ -52,7 +52,7 @@ impl Group {
             && !self.makes_way(reaches)
             && let Err(error) = self.raft.trigger().heartbeat().await
         {
-            tracing::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
+            phalanx_base::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
         }
     }
 }

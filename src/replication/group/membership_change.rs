@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, ServerState};
+use phalanx_net::NodeId;
+use phalanx_net::status::{MAX_LAG, MembershipChangeOutcome};
 
 use super::{Group, text};
-use crate::net::NodeId;
-use crate::net::status::{MAX_LAG, MembershipChangeOutcome};
 
 /// Changes of the membership in one call; the longest way takes six.
 const MAX_CHANGES: usize = 8;
@@ -152,7 +152,7 @@ impl Group {
         if told.await.is_err() {
             // It is far behind or dead. It may go on campaigning, which the others refuse while they hear from
             // a leader.
-            tracing::debug!(
+            phalanx_base::debug!(
                 shard = self.shard,
                 "removing a voter that has not learned of its removal"
             );
@@ -214,7 +214,7 @@ impl Group {
 
     /// Makes a change and waits until this node sees it.
     async fn change(&self, change: ChangeMembers<NodeId, BasicNode>) -> Result<(), String> {
-        tracing::info!(shard = self.shard, %change, "changing the membership");
+        phalanx_base::info!(shard = self.shard, %change, "changing the membership");
         let changed = self.raft.change_membership(change, true);
         let changed = tokio::time::timeout(CHANGE_TIMEOUT, changed).await;
         let response = changed

@@ -15,12 +15,12 @@ use parking_lot::RwLock;
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Service};
 
 use super::vote_floor::NotCaughtUp;
 use super::{Group, text};
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallKind, Service};
-use crate::replication::network::wire;
+use crate::network::wire;
 
 /// Why a group did not answer a peer's Raft call. The peer receives the text.
 #[derive(Debug, thiserror::Error)]

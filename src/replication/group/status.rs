@@ -8,13 +8,13 @@ use openraft::Instant as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_net::NodeId;
+use phalanx_net::leader_cache::{LeaderCache, LeaderInfo};
+use phalanx_net::status::{FollowerView, LogEnd, MAX_LAG, ShardView};
 use tokio::time::Instant;
 
 use super::Group;
-use crate::net::NodeId;
-use crate::net::leader_cache::{LeaderCache, LeaderInfo};
-use crate::net::status::{FollowerView, LogEnd, MAX_LAG, ShardView};
-use crate::replication::storage::types::{RaftLogId, RaftStoredMembership};
+use crate::storage::types::{RaftLogId, RaftStoredMembership};
 
 impl Group {
     /// Tells the board who leads, whenever that changes, until the group is shut down.
@@ -114,7 +114,7 @@ impl Group {
     }
 
     /// Whether the group runs, and this node is one of several voters.
-    pub(crate) fn is_one_of_several_voters(&self) -> bool {
+    pub fn is_one_of_several_voters(&self) -> bool {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         let voters: Vec<NodeId> = now.membership_config.voter_ids().collect();
@@ -202,7 +202,7 @@ impl Group {
         };
         if news {
             let retired = without.is_some();
-            tracing::info!(
+            phalanx_base::info!(
                 shard = self.shard,
                 retired,
                 "this node's replica was retired or reinstated"

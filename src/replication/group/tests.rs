@@ -13,21 +13,21 @@ use parking_lot::Mutex;
 use phalanx_actors::format::record::{Draft, Record, RecordHead};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::ports::{Proposed, SystemClock};
+use phalanx_journal::{Identity, JournalOptions, LogPayload, MemoryDisk, Storage};
+use phalanx_net::handshake::peer_addresses::{PeerAddress, PeerAddresses};
+use phalanx_net::leader_cache::LeaderCache;
+use phalanx_net::rpc::transport::{
+    CallKind, Service, Services, Transport, TransportIdentity, TransportOptions,
+};
+use phalanx_net::status::{LogEnd, MembershipChangeOutcome};
+use phalanx_net::tls::Security;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::heartbeat;
 use super::service::RaftCalls;
 use super::*;
-use crate::journal::{Identity, JournalOptions, LogPayload, MemoryDisk, Storage};
-use crate::net::handshake::peer_addresses::{PeerAddress, PeerAddresses};
-use crate::net::leader_cache::LeaderCache;
-use crate::net::rpc::transport::{
-    CallKind, Service, Services, Transport, TransportIdentity, TransportOptions,
-};
-use crate::net::status::{LogEnd, MembershipChangeOutcome};
-use crate::net::tls::Security;
-use crate::replication::storage::types::RaftLogId;
+use crate::storage::types::RaftLogId;
 
 const SHARD: ShardId = 0;
 const LONG: Duration = Duration::from_secs(20);
@@ -270,7 +270,7 @@ async fn propose(member: &Member, term: u64, position: u64) -> (Option<Proposed>
 
 fn log_of(member: &Member) -> Vec<(u64, LogPayload)> {
     let entries = member.journal.read_log(SHARD, 0..1000, usize::MAX).unwrap();
-    let entry = |entry: crate::journal::LogEntry| (entry.index, entry.payload);
+    let entry = |entry: phalanx_journal::LogEntry| (entry.index, entry.payload);
     entries.into_iter().map(entry).collect()
 }
 
@@ -365,10 +365,7 @@ async fn a_node_that_just_started_keeps_the_promises_of_the_one_before() {
     )
     .await
     .unwrap();
-    let vote = openraft::raft::VoteRequest::new(
-        crate::replication::storage::types::RaftVote::new(99, 1),
-        None,
-    );
+    let vote = openraft::raft::VoteRequest::new(crate::storage::types::RaftVote::new(99, 1), None);
     let ask = wire::vote_ask_to_bytes(SHARD, &vote).unwrap().slice(4..);
     let refused = again.vote(&ask).await.unwrap_err().to_string();
     assert!(refused.contains("honors any lease"), "{refused}");

@@ -15,13 +15,13 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 
 use super::Group;
-use crate::net::NodeId;
-use crate::net::rpc::peers::Peers;
-use crate::net::rpc::transport::{CallKind, Lane};
-use crate::replication::network::wire;
-use crate::replication::storage::types::{self, RaftLogId, RaftVote};
+use crate::network::wire;
+use crate::storage::types::{self, RaftLogId, RaftVote};
 
 /// Why a replica does not take part.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ impl VoteFloor {
 impl Group {
     /// Takes the next step towards voting freely, given the shard's current `voters`. Returns whether a
     /// restart would be safe without the floor.
-    pub(crate) async fn lift_vote_floor(&self, voters: &[NodeId], peers: &dyn Peers) -> bool {
+    pub async fn lift_vote_floor(&self, voters: &[NodeId], peers: &dyn Peers) -> bool {
         if matches!(self.vote_floor.stage(), Stage::Unknown) {
             let stage = self.survey(voters, peers).await;
             *self.vote_floor.0.lock() = stage;

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::service::RaftCallError;
 use super::{Group, text};
-use crate::replication::network::wire;
-use crate::replication::storage::types::RaftLogId;
+use crate::network::wire;
+use crate::storage::types::RaftLogId;
 
 impl Group {
     /// Votes, unless a lease granted before the restart may still be valid. A leader serves reads on such
@@ -31,7 +31,7 @@ impl Group {
         let answer = match tokio::time::timeout(lease, &mut voted).await {
             Ok(answer) => answer,
             Err(_) => {
-                tracing::warn!(
+                phalanx_base::warn!(
                     shard = self.shard,
                     "the disk takes so long for a vote that leaders may lose their lease; if this \
                      is its usual speed, raise raft.election_timeout_min_ms to four times the \

@@ -13,10 +13,9 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use phalanx_net::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-use crate::net::NodeId;
 
 /// Intervals of rest after which a follower races the others for one. Whoever rests is overtaken for that very
 /// reason, and would go on resting when it has become the quicker one.

@@ -14,8 +14,8 @@ use openraft::entry::RaftEntry as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use super::{RpcError, Way};
-use crate::replication::storage::log_store::ShardLog;
-use crate::replication::storage::types::{RaftLogId, RaftVote, TypeConfig};
+use crate::storage::log_store::ShardLog;
+use crate::storage::types::{RaftLogId, RaftVote, TypeConfig};
 
 /// How far before the last entry those lie that are asked for. Who lacks more has more to wait for than probes.
 const DISTANCES: [u64; 6] = [1, 4, 16, 64, 256, 1024];

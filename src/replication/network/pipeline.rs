@@ -22,12 +22,11 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
-
+use phalanx_net::rpc::transport::{CallError, CallKind, Lane, Pending};
 use tokio::time::Instant;
 
 use super::{Way, failed, unreadable, wire};
-use crate::net::rpc::transport::{CallError, CallKind, Lane, Pending};
-use crate::replication::storage::types::{RaftLogId, TypeConfig};
+use crate::storage::types::{RaftLogId, TypeConfig};
 
 /// Requests on their way to one follower of one shard.
 const MAX_IN_FLIGHT: usize = 16;
@@ -320,7 +319,7 @@ where
         }
         // Heartbeats and news follow upon what was confirmed.
         if answer.is_conflict() && sent.prev == sent.last {
-            tracing::error!(
+            phalanx_base::error!(
                 shard = self.way.shard,
                 peer = self.way.target,
                 "a member lacks entries that it had confirmed; resending them: its data directory \

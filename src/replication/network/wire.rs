@@ -18,10 +18,10 @@ use openraft::raft::{
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::net::NodeId;
-use crate::replication::storage::types::{
+use crate::storage::types::{
     self, CommandBatch, RaftEntry, RaftLogId, RaftVote, StoredLogId, StoredVote, TypeConfig,
 };
 
@@ -290,12 +290,12 @@ pub(crate) fn take_over_answer_to_bytes(refusal: Option<String>) -> Result<Bytes
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use harness::golden::Golden;
     use openraft::{BasicNode, Membership};
     use phalanx_actors::format::record::{Draft, RecordHead};
     use phalanx_actors::names::StreamName;
 
     use super::*;
-    use crate::cluster::protocol::golden::Golden;
 
     fn record(sequence: u64) -> Record {
         let stream = StreamName::new("account", "a-1").unwrap();

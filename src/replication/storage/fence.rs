@@ -11,10 +11,10 @@
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError};
+use phalanx_net::NodeId;
+use phalanx_net::status::LogEnd;
 
 use super::types::{self, RaftVote};
-use crate::net::NodeId;
-use crate::net::status::LogEnd;
 
 /// The vote that survives a discard: the `stored` one if it is readable and of a later term, otherwise a vote
 /// for `node`, the leader of `term`.

@@ -16,11 +16,11 @@ use openraft::{EntryPayload, OptionalSend};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_journal::{Done, Journal, LogEntry, LogPayload, StorageFailure};
 use tokio::sync::oneshot;
 
 use super::types::{self, CommandBatch, RaftEntry, RaftLogId, RaftVote, TypeConfig};
-use crate::journal::{Done, Journal, LogEntry, LogPayload, StorageFailure};
-use crate::replication::election::vote_guard::VoteGuard;
+use crate::election::vote_guard::VoteGuard;
 
 /// Bytes that one read for replication or applying may bring into memory. One more entry may follow,
 /// so a message of replication is never larger than this and `raft.max_batch_bytes`.
@@ -108,9 +108,9 @@ impl ShardLog {
         end: u64,
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, JournalError> {
-        fail::fail_point!("replication::read_log", |_| Err(JournalError::Io(
-            Arc::new(io::Error::other("a failpoint"))
-        )));
+        phalanx_base::util::failpoints::fail_point!("replication::read_log", |_| Err(
+            JournalError::Io(Arc::new(io::Error::other("a failpoint")))
+        ));
         self.journal
             .fetch_log(self.shard, start..end, max_bytes)
             .await

@@ -10,21 +10,21 @@ use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_journal::{
+    Applied, AppliedRecord, Done, Journal, LogEntry, LogPayload, RetainedState, StorageFailure,
+};
+use phalanx_net::NodeId;
+use phalanx_net::status::LogEnd;
 use tokio::sync::oneshot;
 
 use super::fence;
 use super::types::{self, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
-use crate::journal::{
-    Applied, AppliedRecord, Done, Journal, LogEntry, LogPayload, RetainedState, StorageFailure,
-};
-use crate::net::NodeId;
-use crate::net::status::LogEnd;
 
 const READ_BYTES: usize = 4 << 20;
 
 /// Why a log could not be read or rewritten.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LogError {
+pub enum LogError {
     #[error(transparent)]
     Read(#[from] JournalError),
     #[error(transparent)]
@@ -35,13 +35,13 @@ pub(crate) enum LogError {
 
 /// What a replica's log ends with.
 #[derive(Debug, Clone)]
-pub(crate) struct ReplicaSummary {
-    pub(crate) end: LogEnd,
+pub struct ReplicaSummary {
+    pub end: LogEnd,
     /// The voters of its newest membership; none if the replica was still being rebuilt.
-    pub(crate) voters: BTreeSet<NodeId>,
-    pub(crate) last_position: u64,
+    pub voters: BTreeSet<NodeId>,
+    pub last_position: u64,
     /// When its newest record was decided, in microseconds since the Unix epoch.
-    pub(crate) last_time_us: Option<i64>,
+    pub last_time_us: Option<i64>,
 }
 
 fn end_at(id: RaftLogId) -> LogEnd {
@@ -63,7 +63,7 @@ fn follow(membership: &mut RaftStoredMembership, entry: &LogEntry) -> Result<(),
 
 /// Summarizes a replica; `None` if its log is empty. With `reads_all`, the whole log is read and so verified,
 /// and the applied mark is not used. `progress` hears of the share that is done.
-pub(crate) fn inspect(
+pub fn inspect(
     journal: &Journal,
     shard: ShardId,
     reads_all: bool,
@@ -116,7 +116,7 @@ async fn written(write: impl FnOnce(Done)) -> Result<(), StorageFailure> {
 }
 
 /// Replaces the replica in `target` with the one in `source`.
-pub(crate) async fn replace_replica(
+pub async fn replace_replica(
     target: &Journal,
     source: &Journal,
     shard: ShardId,
@@ -162,7 +162,7 @@ pub(crate) async fn replace_replica(
 }
 
 /// Appends `records`, and then a membership whose only voter is `node`, in a term of their own.
-pub(crate) async fn make_sole_voter(
+pub async fn make_sole_voter(
     journal: &Journal,
     shard: ShardId,
     node: NodeId,

@@ -14,9 +14,9 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
 use phalanx_actors::replay::ports::{Proposed, ProposedCallback};
+use phalanx_base::util::failpoints::crash_point;
 
 use super::types::{Entered, RaftLogId, TypeConfig};
-use crate::util::failpoints::crash_point;
 
 /// Reports the outcome of one proposal.
 pub struct ProposalResponder<T> {

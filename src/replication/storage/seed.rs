@@ -7,10 +7,10 @@ use openraft::{BasicNode, EntryPayload};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
+use phalanx_journal::{Applied, AppliedRecord, Done, Journal, LogEntry, LogPayload};
+use phalanx_net::NodeId;
 
 use super::types::{self, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
-use crate::journal::{Applied, AppliedRecord, Done, Journal, LogEntry, LogPayload};
-use crate::net::NodeId;
 
 /// The term of the records. The membership is in term 0, as after a bootstrap.
 const TERM: u64 = 1;
@@ -18,7 +18,7 @@ const TERM: u64 = 1;
 /// Appends to an empty shard that no Raft group is using. Entries are applied at once, so the journal
 /// is usable only after all of them are reported done.
 #[derive(Debug)]
-pub(crate) struct LogSeed {
+pub struct LogSeed {
     journal: Journal,
     shard: ShardId,
     membership: RaftStoredMembership,
@@ -27,7 +27,7 @@ pub(crate) struct LogSeed {
 
 impl LogSeed {
     /// Writes the vote, and the entry that makes `node` the only voter.
-    pub(crate) fn begin(
+    pub fn begin(
         journal: Journal,
         shard: ShardId,
         node: NodeId,
@@ -56,7 +56,7 @@ impl LogSeed {
     }
 
     /// Appends one entry. The records must continue the shard's positions, and there must be some.
-    pub(crate) fn append(&mut self, records: Vec<Record>, done: Done) -> Result<(), CodecError> {
+    pub fn append(&mut self, records: Vec<Record>, done: Done) -> Result<(), CodecError> {
         let index = self.next_index;
         let applied = (0..).zip(&records).map(|(slot, record)| AppliedRecord {
             index,

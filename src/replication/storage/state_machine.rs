@@ -14,11 +14,11 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Journal as _;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_journal::{Applied, AppliedRecord, Journal};
 
 use super::log_store::{codec_error, journal_error};
 use super::types::{self, CommandBatch, RaftLogId, RaftStoredMembership, TypeConfig};
-use crate::journal::{Applied, AppliedRecord, Journal};
-use crate::util::failpoints::crash_point;
 
 /// Bytes of records that are applied before the index rows of as many before them are waited for. After a crash
 /// a shard may have as much to apply as tables in memory hold, and all of it would wait in memory.

@@ -13,12 +13,11 @@ use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 use openraft::{BasicNode, LogId, Membership, RaftTypeConfig, StoredMembership};
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::format::record::Record;
+use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::responder::ProposalResponder;
-
-use crate::net::NodeId;
 
 /// The type configuration of every shard's raft group: at most one leader per term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +34,7 @@ impl RaftTypeConfig for TypeConfig {
     type Payload = EntryPayload<Self::D, Self::NodeId, Self::Node>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = crate::replication::election::runtime::CoalescingRuntime;
+    type AsyncRuntime = crate::election::runtime::CoalescingRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where

@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod conda;
 pub mod erasure;
 pub mod fault;
+pub mod golden;
 pub mod http;
 pub mod load;
 pub mod node;

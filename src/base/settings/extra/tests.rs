@@ -2,14 +2,13 @@
 //! `test_section.test_limit` in a new one.
 
 use super::*;
-use crate::node::NodeBuilder;
 use crate::settings::schema::collect_values;
 use crate::settings::{LoadedSettings, Origin, SettingsError};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Section {
-    pub(crate) test_limit: u32,
+pub struct Section {
+    pub test_limit: u32,
 }
 
 impl Default for Section {
@@ -94,21 +93,4 @@ fn the_released_loader_refuses_a_value_that_its_caller_would_drop() {
         error.to_string().contains("LoadedSettings::load"),
         "{error}"
     );
-}
-
-#[tokio::test]
-async fn a_node_refuses_invalid_extra_settings_from_code() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut settings = Settings::default();
-    settings.node.data_dir = directory.path().join("node");
-    settings.http.listen.set_port(0);
-    settings.cluster.listen.set_port(0);
-    let mut extra = ExtraSettings::default();
-    extra.actors.test_limit = 10;
-
-    let builder = NodeBuilder::default().samples().extra_settings(extra);
-    let error = Box::pin(builder.start(settings)).await.unwrap_err();
-
-    let expected = "`actors.test_limit` = 10 must be from 1 to 9";
-    assert!(error.to_string().contains(expected), "{error}");
 }

@@ -101,7 +101,7 @@ fn issuer_rules(issuer: &IssuerSettings) -> Vec<(&'static str, bool, &'static st
 }
 
 /// Whether nobody on the network can alter what is fetched from a URL: it is HTTPS, or loopback.
-pub(crate) fn is_protected_url(url: &str) -> bool {
+pub fn is_protected_url(url: &str) -> bool {
     let Ok(uri) = url.parse::<Uri>() else {
         return false;
     };

@@ -92,15 +92,15 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
 /// A node that only its own machine can reach, with a peer that seems to be elsewhere. Releases have started
 /// so, and a proxy or a name for loopback can make it work, so it breaks no rule.
 #[derive(Debug)]
-pub(crate) struct LoopbackMember {
-    pub(crate) key: &'static str,
-    pub(crate) message: String,
+pub struct LoopbackMember {
+    pub key: &'static str,
+    pub message: String,
     /// The node announces loopback to a peer whose IP address is not of this machine.
-    pub(crate) is_certain: bool,
+    pub is_certain: bool,
 }
 
 impl LoopbackMember {
-    pub(crate) fn find(cluster: &ClusterSettings) -> Option<Self> {
+    pub fn find(cluster: &ClusterSettings) -> Option<Self> {
         let announces_loopback = is_loopback(&cluster.advertised_address());
         let (key, value) = if cluster.listen.ip().to_canonical().is_loopback() {
             ("cluster.listen", cluster.listen.to_string())
@@ -157,7 +157,7 @@ fn unique<T: Eq + Hash + std::fmt::Debug>(
 
 /// Whether a text is `host:port`, with an IPv6 address in brackets, a port from 1, and a host that leads
 /// others to one machine: a wildcard leads each to itself.
-pub(crate) fn is_host_port(text: &str) -> bool {
+pub fn is_host_port(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
     };

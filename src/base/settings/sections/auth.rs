@@ -96,11 +96,11 @@ impl IssuerSettings {
     pub(crate) const REQUIRED_KEYS: [&str; 2] = ["url", "audience"];
 
     /// `url` without the trailing slash, in which providers differ.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.url.trim().trim_end_matches('/')
     }
 
-    pub(crate) fn proxy_url(&self) -> Option<String> {
+    pub fn proxy_url(&self) -> Option<String> {
         match self.proxy.trim() {
             "" => None,
             url if url.contains("://") => Some(url.to_owned()),

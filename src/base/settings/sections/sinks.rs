@@ -98,19 +98,19 @@ pub enum SaslMechanism {
 }
 
 impl SinkSettings {
-    pub(crate) fn timeout(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms.unwrap_or(15_000))
     }
 
-    pub(crate) fn max_in_flight(&self) -> usize {
+    pub fn max_in_flight(&self) -> usize {
         self.max_in_flight.unwrap_or(8)
     }
 
-    pub(crate) fn uses_tls(&self) -> bool {
+    pub fn uses_tls(&self) -> bool {
         self.tls.unwrap_or(self.ca_file.is_some())
     }
 
-    pub(crate) fn proxy_url(&self) -> Option<String> {
+    pub fn proxy_url(&self) -> Option<String> {
         match self.proxy.trim() {
             "" => None,
             url if url.contains("://") => Some(url.to_owned()),

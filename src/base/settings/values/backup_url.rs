@@ -7,14 +7,14 @@ use percent_encoding::percent_decode_str;
 
 /// Where a backup is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum BackupUrl {
+pub enum BackupUrl {
     Directory(PathBuf),
     S3 { bucket: String, prefix: String },
 }
 
 /// Why a text is no [`BackupUrl`]. It never repeats the text, which may hold a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BackupUrlError {
+pub enum BackupUrlError {
     #[error("must be file:///directory or s3://bucket/prefix")]
     Scheme,
     #[error("must name an absolute directory in UTF-8, with three slashes: file:///var/backups")]
@@ -29,7 +29,7 @@ pub(crate) enum BackupUrlError {
 
 impl BackupUrl {
     /// Also accepts a plain path that starts with `/`, `./` or `../`.
-    pub(crate) fn parse(text: &str) -> Result<Self, BackupUrlError> {
+    pub fn parse(text: &str) -> Result<Self, BackupUrlError> {
         let text = text.trim();
         if ["/", "./", "../"].iter().any(|s| text.starts_with(s)) {
             return Ok(Self::Directory(PathBuf::from(text).components().collect()));

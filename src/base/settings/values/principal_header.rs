@@ -22,7 +22,7 @@ pub(crate) const TAKEN: [&str; 12] = [
 ///
 /// # Errors
 /// Why it cannot be the one that names the caller.
-pub(crate) fn principal_header(name: &str) -> Result<Option<HeaderName>, &'static str> {
+pub fn principal_header(name: &str) -> Result<Option<HeaderName>, &'static str> {
     if name.is_empty() {
         return Ok(None);
     }

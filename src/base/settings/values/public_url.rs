@@ -48,13 +48,13 @@ impl PublicUrl {
     }
 
     /// What a path is put behind.
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The path prefix under which a proxy serves the nodes, without a trailing slash; empty if none.
     /// It needs no escaping in JSON, HTML or a header.
-    pub(crate) fn path(&self) -> &str {
+    pub fn path(&self) -> &str {
         let rest = self.0.split_once("://").map_or("", |(_, rest)| rest);
         let mut path = rest.find('/').and_then(|at| rest.get(at..)).unwrap_or("");
         // A link that starts with two slashes would name a host.
@@ -65,20 +65,20 @@ impl PublicUrl {
     }
 
     /// The origin of the pages that are served there; `None` if no URL is set.
-    pub(crate) fn origin(&self) -> Option<WebOrigin> {
+    pub fn origin(&self) -> Option<WebOrigin> {
         let (scheme, rest) = self.0.split_once("://")?;
         WebOrigin::new(scheme, rest.split('/').next()?).ok()
     }
 
     /// The path at which clients read an aggregate, with the prefix.
-    pub(crate) fn aggregate_path(&self, stream: &StreamName) -> String {
+    pub fn aggregate_path(&self, stream: &StreamName) -> String {
         let (kind, id) = (stream.aggregate_type(), id_in_url(stream.id()));
         format!("{}/v1/aggregates/{kind}/{id}", self.path())
     }
 }
 
 /// An aggregate id as a path segment. Of the characters of ids, only `|` is not allowed there (RFC 3986).
-pub(crate) fn id_in_url(id: &str) -> Cow<'_, str> {
+pub fn id_in_url(id: &str) -> Cow<'_, str> {
     if id.contains('|') {
         id.replace('|', "%7C").into()
     } else {

@@ -6,7 +6,7 @@
 //! password.
 
 mod parameters;
-pub(crate) mod password_file;
+pub mod password_file;
 mod uri;
 
 use std::fmt;
@@ -55,7 +55,7 @@ impl StoreAddress {
     }
 
     /// Where to look up the password for each connection, unless the setting or `PGPASSWORD` has one.
-    pub(crate) fn password_file(text: &str) -> Option<PasswordFile> {
+    pub fn password_file(text: &str) -> Option<PasswordFile> {
         if text == "sqlite" {
             return None;
         }
@@ -63,7 +63,7 @@ impl StoreAddress {
     }
 
     /// What the setting, or a `PG*` environment variable, asks for and does not get.
-    pub(crate) fn warnings(text: &str) -> Vec<String> {
+    pub fn warnings(text: &str) -> Vec<String> {
         if text == "sqlite" {
             return Vec::new();
         }
@@ -105,7 +105,7 @@ impl StoreAddress {
 }
 
 /// Where the tables are.
-pub(crate) const SCHEMA: &str = "phalanx";
+pub const SCHEMA: &str = "phalanx";
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// Why a text is not an origin or a host name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub(crate) enum InvalidOrigin {
+pub enum InvalidOrigin {
     #[error("has a wildcard; list each one in full")]
     Wildcard,
     #[error("must start with a scheme, as in https://app.example.com")]
@@ -23,18 +23,18 @@ pub(crate) enum InvalidOrigin {
 
 /// The scheme, host and port of a page.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct WebOrigin {
+pub struct WebOrigin {
     /// In lower case.
-    pub(crate) scheme: String,
+    pub scheme: String,
     /// In lower case; an IPv6 address in its shortest form, in brackets.
-    pub(crate) host: String,
+    pub host: String,
     /// `None` for the scheme's default port.
-    pub(crate) port: Option<u16>,
+    pub port: Option<u16>,
 }
 
 impl WebOrigin {
     /// Accepts upper case, surrounding spaces, a trailing slash and the default port.
-    pub(crate) fn parse(text: &str) -> Result<Self, InvalidOrigin> {
+    pub fn parse(text: &str) -> Result<Self, InvalidOrigin> {
         if text.contains('*') {
             return Err(InvalidOrigin::Wildcard);
         }
@@ -48,7 +48,7 @@ impl WebOrigin {
     }
 
     /// The origin of `host[:port]` under a scheme.
-    pub(crate) fn new(scheme: &str, authority: &str) -> Result<Self, InvalidOrigin> {
+    pub fn new(scheme: &str, authority: &str) -> Result<Self, InvalidOrigin> {
         if authority.contains(['/', '?', '#']) {
             return Err(InvalidOrigin::Path);
         }
@@ -64,7 +64,7 @@ impl WebOrigin {
 }
 
 /// The host of an entry of `http.allowed_hosts`, which may be written with a scheme and a port.
-pub(crate) fn parse_host(text: &str) -> Result<String, InvalidOrigin> {
+pub fn parse_host(text: &str) -> Result<String, InvalidOrigin> {
     let text = text.trim();
     let origin = if let Ok(address) = text.parse::<Ipv6Addr>() {
         return Ok(format!("[{address}]"));
@@ -77,7 +77,7 @@ pub(crate) fn parse_host(text: &str) -> Result<String, InvalidOrigin> {
 }
 
 /// Splits `host[:port]`.
-pub(crate) fn split_port(authority: &str) -> (&str, Option<&str>) {
+pub fn split_port(authority: &str) -> (&str, Option<&str>) {
     match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, Some(port)),
         _ => (authority, None),
@@ -86,7 +86,7 @@ pub(crate) fn split_port(authority: &str) -> (&str, Option<&str>) {
 
 /// Whether a host is an IP address or `localhost` (RFC 6761). Browsers do not ask DNS for these, so
 /// they cannot be rebound.
-pub(crate) fn is_address_or_localhost(host: &str) -> bool {
+pub fn is_address_or_localhost(host: &str) -> bool {
     let last_label = host.rsplit('.').next().unwrap_or(host);
     last_label.eq_ignore_ascii_case("localhost")
         || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use phalanx_base::settings::VARIABLE_PREFIX;
+
 use super::DemoError;
 use super::traffic::PRINCIPAL_HEADER;
 use crate::cli::cluster::local::{LocalCluster, LocalError, say};
-use crate::settings::VARIABLE_PREFIX;
 
 /// Long enough to see a node missing in the console.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(15);

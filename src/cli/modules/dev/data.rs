@@ -4,8 +4,6 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::journal;
-
 pub(super) const DATA_DIR: &str = ".phalanx/dev";
 /// Keeps the data out of the project's repository.
 const IGNORE_FILE: &str = ".phalanx/.gitignore";
@@ -39,10 +37,10 @@ fn delete(directory: &Path) -> Result<(), DataError> {
     if metadata.is_dir() && fs::read_dir(directory)?.next().is_none() {
         return Ok(());
     }
-    if !metadata.is_dir() || !journal::is_data_dir(directory) {
+    if !metadata.is_dir() || !phalanx_journal::is_data_dir(directory) {
         return Err(DataError::Foreign);
     }
-    journal::check_unused(directory)?;
+    phalanx_journal::check_unused(directory)?;
     Ok(fs::remove_dir_all(directory)?)
 }
 

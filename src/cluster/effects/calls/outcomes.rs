@@ -15,17 +15,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::cluster::effects::delivery::{ATTEMPT_TIMEOUT, keep_trying, persist};
-use crate::cluster::protocol::RequestError;
-use crate::cluster::routing::Router;
+use crate::effects::delivery::{ATTEMPT_TIMEOUT, keep_trying, persist};
+use crate::protocol::RequestError;
+use crate::routing::Router;
 
 /// The outputs of one source's calls of one name. A rejection is a receipt, and needs no event.
 #[derive(Debug)]
-pub(crate) struct CallLog;
+pub struct CallLog;
 
 /// Both the command and the event. Stored: never reorder its variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum CallEvent {
+pub enum CallEvent {
     /// `output` is JSON text.
     Returned { output: String },
 }
@@ -53,19 +53,19 @@ impl Aggregate for CallLog {
 
 /// The outcome that a call has for ever.
 #[derive(Debug)]
-pub(in crate::cluster::effects) struct Stored {
-    pub(in crate::cluster::effects) outcome: Outcome,
+pub(in crate::effects) struct Stored {
+    pub(in crate::effects) outcome: Outcome,
     /// `None` for a rejection.
-    pub(in crate::cluster::effects) output: Option<Box<RawValue>>,
+    pub(in crate::effects) output: Option<Box<RawValue>>,
 }
 
 /// The place of one call's outcome.
 #[derive(Debug, Clone)]
-pub(in crate::cluster::effects) struct Outcomes {
-    pub(in crate::cluster::effects) router: Router,
-    pub(in crate::cluster::effects) target: StreamName,
+pub(in crate::effects) struct Outcomes {
+    pub(in crate::effects) router: Router,
+    pub(in crate::effects) target: StreamName,
     /// It has the effect's key, cause and origin.
-    pub(in crate::cluster::effects) envelope: CommandEnvelope,
+    pub(in crate::effects) envelope: CommandEnvelope,
 }
 
 impl Outcomes {
@@ -75,13 +75,13 @@ impl Outcomes {
     }
 
     /// The output of a call that is known to be done.
-    pub(in crate::cluster::effects) async fn output(&self) -> Result<Box<RawValue>, RequestError> {
+    pub(in crate::effects) async fn output(&self) -> Result<Box<RawValue>, RequestError> {
         let output = self.find().await?.and_then(|stored| stored.output);
         output.ok_or_else(|| RequestError::new(FailureKind::Internal, "its output is unreadable"))
     }
 
     /// Asks once, with a dry run: only a stored reply gets past its precondition.
-    pub(in crate::cluster::effects) async fn find_within(
+    pub(in crate::effects) async fn find_within(
         &self,
         within: Duration,
     ) -> Result<Option<Stored>, RequestError> {

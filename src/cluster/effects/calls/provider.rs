@@ -13,14 +13,14 @@ use parking_lot::Mutex;
 use phalanx_actors::effects::Attempt;
 use phalanx_actors::effects::calls::Returned;
 use phalanx_actors::runtime::types::CallHandler;
+use phalanx_base::settings::CallSettings;
+use phalanx_base::util::Backoff;
+use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::runner::{RunError, Runner};
 use super::status::{Breaker, CallStatus};
-use crate::settings::CallSettings;
-use crate::util::Backoff;
-use crate::util::log_throttle::LogThrottle;
 
 const ATTEMPTS: &str = "phalanx_call_attempts_total";
 const DURATION: &str = "phalanx_call_duration_seconds";
@@ -205,7 +205,7 @@ impl Provider {
     fn passed(&self) {
         self.update(|state| {
             if state.is_open() {
-                tracing::info!(call = %self.name, "a call has passed; its breaker is closed");
+                phalanx_base::info!(call = %self.name, "a call has passed; its breaker is closed");
             }
             state.close();
             state.last_error = None;
@@ -215,7 +215,7 @@ impl Provider {
     fn failed(&self, lane: Lane, error: &str) {
         let error: String = error.chars().take(MAX_ERROR_CHARS).collect();
         if self.logged.is_news(&error) {
-            tracing::warn!(call = %self.name, error = error.as_str(), "a call failed; trying again");
+            phalanx_base::warn!(call = %self.name, error = error.as_str(), "a call failed; trying again");
         }
         self.update(|state| {
             let was_open = state.is_open();
@@ -225,7 +225,7 @@ impl Provider {
                 state.circuits[Lane::First as usize].fail();
             }
             if state.is_open() && !was_open {
-                tracing::warn!(call = %self.name, "a call keeps failing; its breaker is open");
+                phalanx_base::warn!(call = %self.name, "a call keeps failing; its breaker is open");
             }
         });
     }
@@ -305,10 +305,8 @@ mod tests {
     use super::*;
 
     fn provider(max_in_flight: usize) -> Arc<Provider> {
-        let settings = CallSettings {
-            max_in_flight,
-            ..CallSettings::default()
-        };
+        let mut settings = CallSettings::default();
+        settings.max_in_flight = max_in_flight;
         Arc::new(Provider::new("charge", None, settings))
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::effects::client::{Call, EffectsClient};
-use crate::net::NodeId;
+use crate::effects::client::{Call, EffectsClient};
 
 /// How long a shard without a leader delays the answer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,16 +33,16 @@ pub(crate) struct CallStatus {
 }
 
 /// A leader's answer: the same for all shards of its node.
-pub(in crate::cluster::effects) type NodeCalls = (NodeId, Vec<CallStatus>);
+pub(in crate::effects) type NodeCalls = (NodeId, Vec<CallStatus>);
 
 #[derive(Debug, Serialize)]
-pub(crate) struct ClusterCalls {
+pub struct ClusterCalls {
     calls: Vec<CallStatus>,
     /// Whether the leader of every shard has answered.
     complete: bool,
 }
 
-pub(crate) async fn of_cluster(client: EffectsClient<'_>) -> ClusterCalls {
+pub async fn of_cluster(client: EffectsClient<'_>) -> ClusterCalls {
     let (call, within) = (Call::Calls, client.within.min(LEADER_TIMEOUT));
     let shards = 0..client.router.shards();
     let answers = join_all(shards.map(|shard| client.call::<NodeCalls>(shard, &call, within)));

@@ -12,13 +12,13 @@ use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::request::Failure;
+use phalanx_journal::{EffectRange, Journal, queue_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Schedule;
-use crate::cluster::effects::client::{Call, Cursor, EffectsClient, unreadable};
-use crate::cluster::effects::delivery;
-use crate::journal::{EffectRange, Journal, queue_key};
+use crate::effects::client::{Call, Cursor, EffectsClient, unreadable};
+use crate::effects::delivery;
 
 /// Rows that are read at once.
 const PAGE_ROWS: usize = 256;
@@ -31,10 +31,10 @@ const SEARCH_TIME: Duration = Duration::from_secs(2);
 
 /// Which schedules to list. It travels in bincode, like the types below.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Filter {
-    pub(crate) aggregate_type: Option<String>,
-    pub(crate) aggregate_id: Option<String>,
-    pub(crate) principal: Option<String>,
+pub struct Filter {
+    pub aggregate_type: Option<String>,
+    pub aggregate_id: Option<String>,
+    pub principal: Option<String>,
 }
 
 /// What one leader is asked.
@@ -47,15 +47,15 @@ pub(crate) struct Search {
 
 /// A schedule that has not ended.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Scheduled {
-    pub(crate) schedule: StreamName,
-    pub(crate) target: StreamName,
-    pub(crate) command: String,
+pub struct Scheduled {
+    pub schedule: StreamName,
+    pub target: StreamName,
+    pub command: String,
     /// The command's fields, as JSON text.
-    pub(crate) body: String,
-    pub(crate) due_us: i64,
-    pub(crate) principal: Option<String>,
-    pub(crate) is_parked: bool,
+    pub body: String,
+    pub due_us: i64,
+    pub principal: Option<String>,
+    pub is_parked: bool,
 }
 
 /// One leader's schedules, each with its place.
@@ -67,7 +67,7 @@ pub(crate) struct Found {
 }
 
 /// At most `limit` schedules from `cursor` on, and where to go on. It fails rather than leave a shard out.
-pub(crate) async fn list(
+pub async fn list(
     client: EffectsClient<'_>,
     filter: &Filter,
     cursor: &Cursor,

@@ -1,9 +1,10 @@
 //! Leading nothing, leading all the same, and leading again.
 
+use phalanx_net::status::{StaysDrained, Undrained};
+
 use super::*;
-use crate::cluster::manager::UndrainError;
-use crate::cluster::manager::drain::Leaderless;
-use crate::net::status::{StaysDrained, Undrained};
+use crate::manager::UndrainError;
+use crate::manager::drain::Leaderless;
 
 const NOW: Duration = Duration::ZERO;
 const LATER: Duration = Duration::from_secs(3_600);

@@ -1,7 +1,7 @@
 //! What a node learns of shards whose copy it lacks, or may lack.
 
 use super::*;
-use crate::cluster::manager::leader_discovery::REFRESH_INTERVAL;
+use crate::manager::leader_discovery::REFRESH_INTERVAL;
 
 #[tokio::test]
 async fn a_member_that_leaves_learns_that_its_copy_is_back() {
@@ -19,10 +19,10 @@ async fn a_leader_of_whom_the_own_copy_has_not_heard_is_asked_whether_it_counts_
     let house = house(ALL_THERE, &[(2, 0), (3, 0)], None);
     house.manager.sync.discovery.fill_gaps().await;
     assert!(house.groups.retired.lock().is_empty());
-    house
-        .groups
-        .leaders
-        .hear(1, crate::net::leader_cache::LeaderHint { node: 2, term: 6 });
+    house.groups.leaders.hear(
+        1,
+        phalanx_net::leader_cache::LeaderHint { node: 2, term: 6 },
+    );
     house.manager.sync.discovery.fill_gaps().await;
     assert_eq!(*house.groups.retired.lock(), [(1, None)]);
     let leader = Some(2);

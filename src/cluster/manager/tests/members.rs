@@ -6,6 +6,8 @@ use super::*;
 #[derive(Debug)]
 struct Taker;
 
+impl_peers!(Taker);
+
 impl Answering for Taker {
     fn members(&self) -> Vec<NodeId> {
         vec![2]
@@ -35,7 +37,7 @@ impl Answering for Taker {
         } else {
             Response::failed(FailureKind::NoLeader, "an election")
         };
-        let answer = protocol::said(to, &said, crate::net::handshake::PROTOCOL_MAX).unwrap();
+        let answer = protocol::said(to, &said, phalanx_net::handshake::PROTOCOL_MAX).unwrap();
         Box::pin(std::future::ready(Ok(answer)))
     }
 }

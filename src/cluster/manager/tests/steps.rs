@@ -1,7 +1,7 @@
 //! Steps of moving copies that are refused.
 
 use super::*;
-use crate::cluster::manager::rebalancer::Round;
+use crate::manager::rebalancer::Round;
 
 /// One that is refused in every round keeps nobody else from being moved.
 #[tokio::test(start_paused = true)]

@@ -15,8 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_actors::names::ShardId;
-
-use crate::net::NodeId;
+use phalanx_net::NodeId;
 
 /// Shards whose copies change at the same time.
 pub const MAX_CONCURRENT_MOVES: usize = 3;

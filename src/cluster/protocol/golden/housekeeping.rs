@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use phalanx_actors::format::record::{Draft, Record, RecordHead};
-
-use super::Golden;
-use crate::cluster::membership::cache::MembershipSnapshot;
-use crate::cluster::membership::members::{MemberState, MembersState};
-use crate::cluster::protocol::*;
-use crate::net::rpc::transport::CallKind;
-use crate::net::status::{
+use phalanx_base::settings::values::roles::Role;
+use phalanx_net::rpc::transport::CallKind;
+use phalanx_net::status::{
     Drained, MembershipChangeOutcome, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
     UndrainedShard,
 };
-use crate::settings::values::roles::Role;
+
+use super::{Golden, check_housekeeping};
+use crate::membership::cache::MembershipSnapshot;
+use crate::membership::members::{MemberState, MembersState};
+use crate::protocol::*;
 
 #[test]
 fn transfers_drains_and_membership_changes() {
     let mut golden = Golden::version(5);
-    golden.housekeeping("transfer.ask", &(3_u32, 2_u64));
+    check_housekeeping(&mut golden, "transfer.ask", &(3_u32, 2_u64));
     let moved = Moved {
         shard: 3,
         from: 1,
@@ -45,10 +45,14 @@ fn transfers_drains_and_membership_changes() {
         MoveError::Elsewhere { shard, to, leader },
         MoveError::TooSlow { shard, to },
     ];
-    golden.housekeeping::<Result<Moved, MoveError>>("transfer.moved", &Ok(moved.clone()));
+    check_housekeeping::<Result<Moved, MoveError>>(
+        &mut golden,
+        "transfer.moved",
+        &Ok(moved.clone()),
+    );
     for (at, error) in errors.into_iter().enumerate() {
         let name = format!("transfer.error.{at}");
-        golden.housekeeping::<Result<Moved, MoveError>>(&name, &Err(error));
+        check_housekeeping::<Result<Moved, MoveError>>(&mut golden, &name, &Err(error));
     }
     let drained = Drained {
         node: 1,
@@ -59,8 +63,12 @@ fn transfers_drains_and_membership_changes() {
             reason: reason(),
         }],
     };
-    golden.housekeeping("drain.answer", &drained);
-    golden.housekeeping("reshape.ask", &(3_u32, BTreeSet::from([1_u64, 2, 4])));
+    check_housekeeping(&mut golden, "drain.answer", &drained);
+    check_housekeeping(
+        &mut golden,
+        "reshape.ask",
+        &(3_u32, BTreeSet::from([1_u64, 2, 4])),
+    );
     let outcomes: [Result<MembershipChangeOutcome, String>; 4] = [
         Ok(MembershipChangeOutcome::Done),
         Ok(MembershipChangeOutcome::Unfinished { reason: reason() }),
@@ -68,7 +76,7 @@ fn transfers_drains_and_membership_changes() {
         Err(reason()),
     ];
     for (at, outcome) in outcomes.iter().enumerate() {
-        golden.housekeeping(&format!("reshape.answer.{at}"), outcome);
+        check_housekeeping(&mut golden, &format!("reshape.answer.{at}"), outcome);
     }
     golden.end();
 }
@@ -87,9 +95,9 @@ fn how_a_drain_is_taken_back() {
         Err(StaysDrained::Leaving { node }),
         Err(StaysDrained::Stopping { node }),
     ];
-    golden.housekeeping("undrain.answer", &answers[0]);
+    check_housekeeping(&mut golden, "undrain.answer", &answers[0]);
     for (at, refused) in answers[1..].iter().enumerate() {
-        golden.housekeeping(&format!("undrain.error.{at}"), refused);
+        check_housekeeping(&mut golden, &format!("undrain.error.{at}"), refused);
     }
     golden.end();
 }
@@ -99,15 +107,19 @@ fn committed_events() {
     let mut golden = Golden::version(5);
     let wanted = vec![(0, Some(70_000)), (3, None)];
     let wait_ms = 5_000;
-    golden.housekeeping("copies.ask", &ReplicasRequest { wanted, wait_ms });
+    check_housekeeping(
+        &mut golden,
+        "copies.ask",
+        &ReplicasRequest { wanted, wait_ms },
+    );
     let copies = vec![(0, 70_001), (3, 0)];
-    golden.housekeeping("copies.answer", &ReplicasResponse { copies });
+    check_housekeeping(&mut golden, "copies.answer", &ReplicasResponse { copies });
     let ask = RecordsRequest {
         shard: 3,
         after: 70_000,
         max_bytes: 65_536,
     };
-    golden.housekeeping("records.ask", &ask);
+    check_housekeeping(&mut golden, "records.ask", &ask);
     let record = |number: u64| {
         let head = RecordHead {
             stream: "account\0a-1",
@@ -150,7 +162,7 @@ fn a_ping_and_its_answers() {
         roles: [(4, [Role::Command].into())].into(),
     };
     let sequence = 300_u64;
-    golden.housekeeping("ping.ask", &sequence);
+    check_housekeeping(&mut golden, "ping.ask", &sequence);
     let time = Timestamp::from_microsecond(1_700_000_000_000_005).unwrap();
     let snapshot = MembershipSnapshot { sequence, members };
     for (at, news) in [None, Some(snapshot)].into_iter().enumerate() {
@@ -170,13 +182,13 @@ fn a_question_that_is_handed_on_and_its_answers() {
         within_ms: 4_000,
         request: b"asked".to_vec(),
     };
-    golden.housekeeping("relay.ask", &relayed);
+    check_housekeeping(&mut golden, "relay.ask", &relayed);
     let unanswered = Unanswered {
         reason: "away".to_owned(),
         unasked: true,
     };
     for (at, answer) in [Ok(b"said".to_vec()), Err(unanswered)].iter().enumerate() {
-        golden.housekeeping(&format!("relay.answer.{at}"), answer);
+        check_housekeeping(&mut golden, &format!("relay.answer.{at}"), answer);
     }
     golden.end();
 }

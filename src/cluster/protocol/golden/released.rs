@@ -9,7 +9,7 @@ use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 
-use crate::cluster::protocol::*;
+use crate::protocol::*;
 
 fn stream() -> StreamName {
     StreamName::new("account", "a-1").unwrap()

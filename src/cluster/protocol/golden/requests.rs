@@ -10,7 +10,7 @@ use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 
 use super::Golden;
-use crate::cluster::protocol::*;
+use crate::protocol::*;
 
 fn plain() -> Vec<Request> {
     let command = |precondition, full: bool| {
@@ -112,7 +112,7 @@ fn requests_of_version_5() {
 
 #[test]
 fn a_trusted_command_needs_version_8() {
-    use crate::cluster::protocol::requests::{decode, encode};
+    use crate::protocol::requests::{decode, encode};
 
     let mut golden = Golden::version(8);
     let heading = RequestHeader {

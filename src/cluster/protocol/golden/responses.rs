@@ -8,7 +8,7 @@ use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind, StateView};
 
 use super::{Golden, raw, recorded};
-use crate::cluster::protocol::*;
+use crate::protocol::*;
 
 fn answers() -> Vec<Response> {
     let stream = StreamName::new("account", "a-1").unwrap();

@@ -1,9 +1,10 @@
 //! How a node tells how it is, in every version.
 
+use phalanx_net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
+use phalanx_net::status::{FollowerView, NodeView, ShardView};
+
 use super::Golden;
-use crate::cluster::protocol::*;
-use crate::net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
-use crate::net::status::{FollowerView, NodeView, ShardView};
+use crate::protocol::*;
 
 fn sample() -> NodeView {
     let led = ShardView {

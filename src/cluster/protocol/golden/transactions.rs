@@ -12,7 +12,7 @@ use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelop
 use phalanx_actors::runtime::types::InvalidTransaction;
 
 use super::{Golden, raw};
-use crate::cluster::protocol::*;
+use crate::protocol::*;
 
 fn account(id: &str) -> StreamName {
     StreamName::new("account", id).unwrap()

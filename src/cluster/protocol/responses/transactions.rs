@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Event, Failed, Rejection, Weighed, What, events_weight, of_event, of_failure, to_event,
 };
-use crate::cluster::protocol::WireError;
+use crate::protocol::WireError;
 
 /// A failure of the whole request has the form of a command's, so that a relaying node can give it too.
 #[derive(Debug, Serialize, Deserialize)]

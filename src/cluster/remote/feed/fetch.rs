@@ -10,14 +10,14 @@ use std::time::Duration;
 use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 use tokio::time::Instant;
 
 use super::pages::fit;
 use super::{Inner, Remote, State};
-use crate::cluster::protocol::{self, RecordsRequest, RecordsResponse};
-use crate::cluster::remote::error::RemoteError;
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallKind, Lane};
+use crate::protocol::{self, RecordsRequest, RecordsResponse};
+use crate::remote::error::RemoteError;
 
 /// How long a member may take.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,7 +102,7 @@ impl Inner {
                     return Some(answer);
                 }
                 Err(reason) => {
-                    tracing::debug!(shard, after, member, %reason, "failed to fetch events from a member");
+                    phalanx_base::debug!(shard, after, member, %reason, "failed to fetch events from a member");
                     let until = Instant::now() + FAILED_PEER_BACKOFF;
                     remote.state.lock().blamed.insert(member, until);
                 }

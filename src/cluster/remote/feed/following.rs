@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::aligned_interval::GRANULARITY;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Inner;
-use crate::cluster::protocol::{self, ReplicasRequest, ReplicasResponse};
-use crate::net::NodeId;
-use crate::net::rpc::transport::{CallKind, Lane};
-use crate::util::aligned_interval::GRANULARITY;
+use crate::protocol::{self, ReplicasRequest, ReplicasResponse};
 
 /// How often a node looks which copies it has itself.
 pub(super) const REPLICA_POLL_INTERVAL: Duration = GRANULARITY;
@@ -192,7 +192,7 @@ impl Inner {
         let answer = protocol::read_housekeeping(&answer);
         answer
             .inspect_err(
-                |error| tracing::warn!(member, %error, "failed to get a member's replica list"),
+                |error| phalanx_base::warn!(member, %error, "failed to get a member's replica list"),
             )
             .ok()
     }

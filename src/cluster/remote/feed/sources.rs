@@ -14,14 +14,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::aligned_interval::AlignedInterval;
+use phalanx_net::{NodeId, metrics};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::following::{Duty, REPLICA_POLL_INTERVAL};
 use super::{ClusterFeed, Inner, ReplicaState, State};
-use crate::net::{NodeId, metrics};
-use crate::util::aligned_interval::AlignedInterval;
 
 /// For how long a shard is followed after its last use, so that a reader may be busy between two reads.
 pub(super) const LINGER: Duration = Duration::from_secs(5);
@@ -82,7 +82,7 @@ impl ClusterFeed {
     }
 
     /// As [`Self::run`]. Unless the node `needs_all` of them, each shard is followed only while it is in use.
-    pub(crate) async fn follow_shards(self, needs_all: bool) {
+    pub async fn follow_shards(self, needs_all: bool) {
         let inner = &self.0;
         let mut rounds = AlignedInterval::every(REPLICA_POLL_INTERVAL);
         let mut tasks = JoinSet::new();

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::format::record::{Draft, RecordHead};
+use phalanx_net::rpc::transport::{CallError, Lane};
 use proptest::prelude::*;
 
 use super::pages::{Pages, fit};
 use super::*;
-use crate::net::rpc::peers::answering::Answering;
-use crate::net::rpc::transport::{CallError, Lane};
+use crate::test_peers::{Answering, impl_peers};
 
 const READER: NodeId = 9;
 const MEMBERS: [NodeId; 3] = [1, 2, 3];
@@ -142,7 +142,7 @@ impl Member {
             copy: Mutex::new(copy),
             voters: Mutex::default(),
         });
-        let nobody = Arc::new(crate::net::rpc::peers::NoPeers);
+        let nobody = Arc::new(phalanx_net::rpc::peers::NoPeers);
         let (local, copies) = (Arc::clone(&log), Arc::clone(&kept));
         Arc::new(Self {
             log,
@@ -158,6 +158,8 @@ impl Member {
 
 #[derive(Debug, Clone)]
 struct Net(BTreeMap<NodeId, Arc<Member>>);
+
+impl_peers!(Net);
 
 impl Answering for Net {
     fn members(&self) -> Vec<NodeId> {

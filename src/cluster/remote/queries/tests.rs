@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::test_peers::{Answering, impl_peers};
+
 use super::*;
-use crate::net::rpc::peers::answering::Answering;
 
 const ME: NodeId = 1;
 
@@ -39,6 +40,8 @@ impl Others {
         asked.into_iter().map(|(node, _)| node).collect()
     }
 }
+
+impl_peers!(Others);
 
 impl Answering for Others {
     fn members(&self) -> Vec<NodeId> {

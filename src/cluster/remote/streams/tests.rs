@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::format::record::{Draft, RecordHead};
 use phalanx_actors::replay::ports::JournalError;
+use phalanx_net::rpc::transport::CallError;
 
 use super::*;
-use crate::cluster::remote::feed::ReplicaState;
-use crate::net::rpc::peers::answering::Answering;
-use crate::net::rpc::transport::CallError;
+use crate::remote::feed::ReplicaState;
+use crate::test_peers::{Answering, impl_peers};
 
 const SHARD: ShardId = 0;
 
@@ -132,6 +132,8 @@ struct Net {
     members: BTreeMap<NodeId, ClusterStreams>,
     asked: Mutex<Vec<NodeId>>,
 }
+
+impl_peers!(Net);
 
 impl Answering for Net {
     fn members(&self) -> Vec<NodeId> {

@@ -11,26 +11,26 @@ use axum::extract::State;
 use http::Uri;
 use http::{StatusCode, request};
 use jiff::Timestamp;
+use phalanx_auth::Need;
+use phalanx_auth::audit::{self, AuditWriter, Entry};
+use phalanx_base::util::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::caller;
-use crate::auth::Need;
-use crate::auth::audit::{self, AuditWriter, Entry};
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::AppState;
-use crate::http::metrics::audit_entries;
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::AppState;
+use crate::metrics::audit_entries;
+use crate::request::query;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{
     Tag, array, integer, limit, nullable_string, object, query, string,
 };
-use crate::http::routes::{NodeRole, Permission};
-use crate::util::Backoff;
+use crate::routes::{NodeRole, Permission};
 
 /// Entries that may wait for a quorum; further ones stay in the log only.
 const MAX_PENDING: usize = 1024;
@@ -137,7 +137,7 @@ pub(crate) fn begin(
         .filter(|_| !erases && !is_source);
     let text = text.filter(|text| (1..=MAX_BODY_BYTES).contains(&text.len()));
     let (principal, path) = (caller.principal(), parts.uri.path());
-    tracing::info!(principal, method, path, "operator action");
+    phalanx_base::info!(principal, method, path, "operator action");
     let entry = Entry {
         time,
         principal: principal.to_owned(),
@@ -210,7 +210,7 @@ async fn store(app: Arc<App>, entry: Entry) {
         status,
         ..
     } = entry;
-    tracing::error!(
+    phalanx_base::error!(
         time,
         principal,
         method,

@@ -6,12 +6,12 @@
 use http::request;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::StreamName;
+use phalanx_auth::{Fields, Need};
 use serde_json::Value;
 
 use super::{caller, forbidden, may, refuse, require};
-use crate::auth::{Fields, Need};
-use crate::http::api::app::App;
-use crate::http::response::problem::Problem;
+use crate::api::app::App;
+use crate::response::problem::Problem;
 
 enum Verdict {
     Allowed,

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use http::request;
 use phalanx_actors::names::StreamName;
+use phalanx_auth::{Caller, Need, Scope};
 
 use super::{caller, check};
-use crate::auth::{Caller, Need, Scope};
-use crate::http::api::app::App;
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
+use crate::api::app::App;
+use crate::request::query;
+use crate::response::problem::Problem;
 
 /// Admits a request for events.
 ///

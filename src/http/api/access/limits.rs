@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::request;
+use phalanx_auth::usage::{Exhausted, Permit, Resource};
+use phalanx_auth::{Caller, Need};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::{caller, denied};
-use crate::auth::usage::{Exhausted, Permit, Resource};
-use crate::auth::{Caller, Need};
-use crate::http::api::app::App;
-use crate::http::api::query_proxy;
-use crate::http::request::headers::IDEMPOTENT_REPLAY;
-use crate::http::response::Reply;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::{NodeRole, Permission, Rules};
+use crate::api::app::App;
+use crate::api::query_proxy;
+use crate::request::headers::IDEMPOTENT_REPLAY;
+use crate::response::Reply;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::{NodeRole, Permission, Rules};
 
 /// Counts a request against the caller's rate limit.
 ///

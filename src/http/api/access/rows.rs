@@ -10,17 +10,17 @@ use std::sync::Arc;
 use http::uri::{PathAndQuery, Uri};
 use http::{StatusCode, request};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use phalanx_auth::{Caller, Match, Need, Scope};
+use phalanx_projection::{ColumnFilter, Lag, LinkGrants, RowFilter, ViewError};
 use serde_json::Value;
 
 use super::{caller, check};
-use crate::auth::{Caller, Match, Need, Scope};
-use crate::http::api::app::App;
-use crate::http::api::sse::is_polyfill_parameter;
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply};
-use crate::http::routes::{Permission, Rules};
-use crate::projection::{ColumnFilter, Lag, LinkGrants, RowFilter, ViewError};
+use crate::api::app::App;
+use crate::api::sse::is_polyfill_parameter;
+use crate::request::query;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply};
+use crate::routes::{Permission, Rules};
 
 /// Narrows a request of a caller who may not read all rows of `view`.
 ///

@@ -7,23 +7,23 @@ use axum::extract::State;
 use http::header::CACHE_CONTROL;
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderValue, StatusCode, request};
+use phalanx_auth::tickets::{StreamTicket, TicketStore};
+use phalanx_cluster::protocol::QueryResponse;
+use phalanx_cluster::remote::queries::{Query, QueryTarget, Unanswered};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{INVALID_TOKEN, bearer_token, caller, limits, note_unauthenticated};
-use crate::auth::tickets::{StreamTicket, TicketStore};
-use crate::cluster::protocol::QueryResponse;
-use crate::cluster::remote::queries::{Query, QueryTarget, Unanswered};
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, NoQuery};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, integer, object, string};
-use crate::http::routes::{NodeRole, Permission, Rules};
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery};
+use crate::request::connection_state::ConnectionState;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, integer, object, string};
+use crate::routes::{NodeRole, Permission, Rules};
 
 /// What a member asks for, followed by a ticket's id. No route has this path, so no client can.
 const LOOKUP_PATH: &str = "/members/stream-tickets/";

@@ -5,20 +5,20 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::join_all;
 use http::StatusCode;
+use phalanx_cluster::protocol::QueryResponse;
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
+use phalanx_net::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::cluster::protocol::QueryResponse;
-use crate::cluster::remote::queries::{Query, QueryTarget};
-use crate::http::api::Endpoint;
-use crate::http::api::aggregates::command;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, NoQuery};
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::Tag;
-use crate::http::routes::{NodeRole, Permission};
-use crate::net::NodeId;
+use crate::api::Endpoint;
+use crate::api::aggregates::command;
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery};
+use crate::response::{Answered, rendered};
+use crate::routes::operation::Tag;
+use crate::routes::{NodeRole, Permission};
 
 /// What a member asks for. No route has this path, so no client can.
 const MEMBER_PATH: &str = "/members/activity";

@@ -2,18 +2,18 @@
 
 use axum::extract::State;
 use http::StatusCode;
+use phalanx_backup::{Backup, Point, PointError, Status, is_point_name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::backup::{Backup, Point, PointError, Status, is_point_name};
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::Tag;
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::Tag;
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -9,26 +9,26 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, State};
 use http::StatusCode;
 use http::request::Parts;
+use phalanx_base::settings::is_host_port;
+use phalanx_cluster::manager::{ChangeError, UndrainError};
+use phalanx_cluster::membership::advice::ClusterStatus;
+use phalanx_net::NodeId;
+use phalanx_net::status::{
+    Drained, MemberChange, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::cluster::manager::{ChangeError, UndrainError};
-use crate::cluster::membership::advice::ClusterStatus;
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody, parameters};
-use crate::http::api::segments::decode;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, any_object};
-use crate::http::routes::{NodeRole, Permission};
-use crate::net::NodeId;
-use crate::net::status::{
-    Drained, MemberChange, MembershipStatus, MoveError, Moved, StaysDrained, Undrained,
-};
-use crate::settings::is_host_port;
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, parameters};
+use crate::api::segments::decode;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, any_object};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     const MOVING: &str = "Accepted; replicas are still moving.";

@@ -9,19 +9,19 @@ use std::sync::atomic::Ordering;
 use axum::extract::State;
 use http::StatusCode;
 use http::Uri;
+use phalanx_base::telemetry::metrics::measure_process;
+use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::routing::Router;
 use serde_json::{Value, json};
 
-use crate::cluster::manager::ClusterManager;
-use crate::cluster::routing::Router;
-use crate::http::api::Endpoint;
-use crate::http::api::extract::AppState;
-use crate::http::metrics::set_ready;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, json as json_reply, typed};
-use crate::http::routes::operation::{Response, Tag, any_object, query};
-use crate::http::routes::{NodeRole, Permission};
-use crate::telemetry::metrics::measure_process;
+use crate::api::Endpoint;
+use crate::api::extract::AppState;
+use crate::metrics::set_ready;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, json as json_reply, typed};
+use crate::routes::operation::{Response, Tag, any_object, query};
+use crate::routes::{NodeRole, Permission};
 
 const LIVEZ: &str = "/livez";
 const STARTUPZ: &str = "/startupz";
@@ -122,7 +122,7 @@ fn checks(router: &Router, manager: &ClusterManager) -> Checks {
 }
 
 /// The checks of `/readyz`.
-pub(crate) fn readiness_checks(router: &Router, manager: &ClusterManager) -> Checks {
+pub fn readiness_checks(router: &Router, manager: &ClusterManager) -> Checks {
     let mut checks = checks(router, manager);
     checks.push(("copies".to_owned(), router.caught_up()));
     checks

@@ -7,23 +7,23 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::variant::as_utf8;
+use phalanx_auth::Need;
+use phalanx_modules::{Candidate, DeployError, Deployed, Deployment, Installed, Modules};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::auth::Need;
-use crate::http::api::Endpoint;
-use crate::http::api::access::caller;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
-use crate::http::api::segments::decode;
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered, typed};
-use crate::http::routes::operation::{self, Response, Tag};
-use crate::http::routes::{NodeRole, Permission};
-use crate::modules::{self, Candidate, DeployError, Deployed, Deployment, Installed, Modules};
+use crate::api::Endpoint;
+use crate::api::access::caller;
+use crate::api::app::App;
+use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
+use crate::api::segments::decode;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered, typed};
+use crate::routes::operation::{self, Response, Tag};
+use crate::routes::{NodeRole, Permission};
 
 const JAVASCRIPT: &str = "text/javascript";
 /// What the OpenAPI document names for a source, because generators of clients refuse the other.
@@ -231,7 +231,7 @@ async fn run(app: &App, parts: &request::Parts, name: &str, candidate: Candidate
     let dry_run = dry_run.map_or(Ok(false), |it| query::boolean("dry_run", &it))?;
     let name = decode(name).unwrap_or_default().into_owned();
     if matches!(candidate, Candidate::Source(_)) {
-        modules::check_name(&name)
+        phalanx_modules::check_name(&name)
             .map_err(|error| Problem::new(Code::ModuleInvalid, error.to_string()))?;
     }
     let principal = caller(parts).map(|it| it.principal().to_owned());

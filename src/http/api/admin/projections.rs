@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use axum::extract::State;
 use http::Uri;
+use phalanx_projection::{Coverage, OperationError, ProjectionStatus, RetryCursor, Views};
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::json;
 
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, NoQuery, Segments};
-use crate::http::api::segments::decode;
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery, Segments};
+use crate::api::segments::decode;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{
     Tag, array, at_least, cursor, integer, limit, object, query, reference, string,
 };
-use crate::http::routes::{NodeRole, Permission};
-use crate::projection::{Coverage, OperationError, ProjectionStatus, RetryCursor, Views};
+use crate::routes::{NodeRole, Permission};
 
 /// A retry handles every event that waits behind the dead letter.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -271,7 +271,7 @@ async fn retry_all(
 }
 
 async fn find(app: &App) -> Result<Views, Box<Problem>> {
-    let views = crate::http::api::views::running(app).await?;
+    let views = crate::api::views::running(app).await?;
     views.ok_or_else(|| OperationError::Unknown.into())
 }
 
@@ -331,10 +331,10 @@ impl From<OperationError> for Box<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_projection::StoreError;
     use sqlx::Connection as _;
 
     use super::*;
-    use crate::projection::StoreError;
 
     #[tokio::test]
     async fn a_full_disk_is_said_to_be_one() {

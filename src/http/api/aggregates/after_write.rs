@@ -11,10 +11,10 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Failure, StateView};
+use phalanx_cluster::routing::Router;
 use tokio::sync::Semaphore;
 
-use crate::cluster::routing::Router;
-use crate::http::metrics::late_reads;
+use crate::metrics::late_reads;
 
 /// What counts as late in the metrics while no window is set.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(60);

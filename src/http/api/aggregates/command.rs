@@ -15,34 +15,34 @@ use hyper::body::Body;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_auth::Need;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_cluster::effects::outcome::Settlement;
+use phalanx_cluster::effects::schedule::When;
+use phalanx_cluster::protocol::RequestError;
 use serde_json::Value;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::{entity_tags, state, versioned};
-use crate::auth::Need;
-use crate::cluster::effects::outcome::Settlement;
-use crate::cluster::effects::schedule::When;
-use crate::cluster::protocol::RequestError;
-use crate::http::api::Endpoint;
-use crate::http::api::access;
-use crate::http::api::app::App;
-use crate::http::api::body;
-use crate::http::api::effects::{scheduled, wait};
-use crate::http::api::extract::{AggregatePath, AppState, Connection, Segments};
-use crate::http::api::segments::decode;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::headers::{
+use crate::api::Endpoint;
+use crate::api::access;
+use crate::api::app::App;
+use crate::api::body;
+use crate::api::effects::{scheduled, wait};
+use crate::api::extract::{AggregatePath, AppState, Connection, Segments};
+use crate::api::segments::decode;
+use crate::request::connection_state::ConnectionState;
+use crate::request::headers::{
     CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return,
 };
-use crate::http::request::query;
-use crate::http::response::answers::{refusal, timed_out};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Content, Reply, render, reply};
-use crate::http::routes::operation::{JSON, Response, Tag, header, query, reference, slot, string};
-use crate::http::routes::{NodeRole, Permission};
-use crate::util::failpoints::crash_point;
+use crate::request::query;
+use crate::response::answers::{refusal, timed_out};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Content, Reply, render, reply};
+use crate::routes::operation::{JSON, Response, Tag, header, query, reference, slot, string};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) const PATH: &str = "/v1/aggregates/{type}/{id}/commands/{command}";
 

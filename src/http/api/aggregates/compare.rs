@@ -19,20 +19,20 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::{entity_tags, read_conditions, versioned};
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AggregatePath, AppState, Connection, JsonText, NoQuery};
-use crate::http::request::headers::{POSITION, ReadHeaders};
-use crate::http::request::query;
-use crate::http::request::timer::LazyTimer;
-use crate::http::response::answers::{not_found, not_reached, sequence_mismatch, timed_out};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, json, reply};
-use crate::http::routes::operation::{
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AggregatePath, AppState, Connection, JsonText, NoQuery};
+use crate::request::headers::{POSITION, ReadHeaders};
+use crate::request::query;
+use crate::request::timer::LazyTimer;
+use crate::response::answers::{not_found, not_reached, sequence_mismatch, timed_out};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, json, reply};
+use crate::routes::operation::{
     JSON, Tag, array, at_least, header, integer, object, query, reference, slot, string,
 };
-use crate::http::routes::{NodeRole, Permission};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let required = |name, description| {

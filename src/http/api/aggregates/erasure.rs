@@ -12,27 +12,25 @@ use phalanx_actors::format::variant;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_cluster::effects::outcome::Settlement;
+use phalanx_erasure::{Obstacle, Status};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::command::{self, Command, Options};
-use crate::cluster::effects::outcome::Settlement;
-use crate::erasure::{self, Obstacle, Status};
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::effects::wait;
-use crate::http::api::extract::{AggregatePath, AppState, NoQuery};
-use crate::http::api::problem_reply::problem_reply_under;
-use crate::http::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY, POSITION};
-use crate::http::response::answers::{erasure_refusal, timed_out};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Content, Reply, json, rendered};
-use crate::http::routes::operation::{
-    JSON, Response, Tag, any_object, array, integer, object, string,
-};
-use crate::http::routes::{NodeRole, Permission};
-use crate::util::failpoints::crash_point;
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::effects::wait;
+use crate::api::extract::{AggregatePath, AppState, NoQuery};
+use crate::api::problem_reply::problem_reply_under;
+use crate::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY, POSITION};
+use crate::response::answers::{erasure_refusal, timed_out};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Content, Reply, json, rendered};
+use crate::routes::operation::{JSON, Response, Tag, any_object, array, integer, object, string};
+use crate::routes::{NodeRole, Permission};
 
 /// What an erasure shares with a command.
 const COMMAND_PARAMETERS: [&str; 7] = [
@@ -281,7 +279,7 @@ pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), 
 /// 404 `not-erased`; 503 when the shard's leader cannot be asked.
 pub(crate) async fn status(app: &App, stream: &StreamName) -> Result<Status, Problem> {
     let limit = app.limits.request_timeout();
-    let asked = Box::pin(erasure::status(
+    let asked = Box::pin(phalanx_erasure::status(
         &app.router,
         stream,
         app.limits.answer_within(),
@@ -308,7 +306,10 @@ async fn show_status(
 /// `GET /v1/erasures`.
 async fn show_progress(State(app): AppState, _: NoQuery) -> Answered {
     let limit = app.limits.request_timeout();
-    let asked = Box::pin(erasure::progress(&app.router, app.limits.answer_within()));
+    let asked = Box::pin(phalanx_erasure::progress(
+        &app.router,
+        app.limits.answer_within(),
+    ));
     let progress = tokio::time::timeout(limit, asked).await;
     let progress = (progress.map_err(|_| timed_out(false, limit))?).map_err(Problem::from)?;
     rendered(&json!({
@@ -329,7 +330,10 @@ async fn purge(State(app): AppState, _: NoQuery, body: Body) -> Answered {
     )
     .await?;
     let limit = app.limits.request_timeout();
-    let asked = Box::pin(erasure::purge_now(&app.router, app.limits.answer_within()));
+    let asked = Box::pin(phalanx_erasure::purge_now(
+        &app.router,
+        app.limits.answer_within(),
+    ));
     let count = tokio::time::timeout(limit, asked).await;
     let partly = "the purge may have begun on some shards: ask again";
     let count = count.map_err(|_| timed_out(true, limit).and(partly))?;

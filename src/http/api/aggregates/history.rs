@@ -10,21 +10,21 @@ use http::header::LINK;
 use http::{HeaderValue, StatusCode};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, HistoryPage, RecordedEvent, parts};
+use phalanx_base::settings::values::public_url::id_in_url;
+use phalanx_cluster::listing;
 use serde_json::json;
 
 use super::erasure::refuse_erased;
-use crate::cluster::listing;
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AggregatePath, AppState, Connection};
-use crate::http::request::query;
-use crate::http::response::answers::{not_found, timed_out};
-use crate::http::response::problem::Problem;
-use crate::http::response::render::put_position;
-use crate::http::response::{Answered, typed};
-use crate::http::routes::operation::{Response, Tag, array, at_least, limit, query, slot};
-use crate::http::routes::{NodeRole, Permission};
-use crate::settings::values::public_url::id_in_url;
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AggregatePath, AppState, Connection};
+use crate::request::query;
+use crate::response::answers::{not_found, timed_out};
+use crate::response::problem::Problem;
+use crate::response::render::put_position;
+use crate::response::{Answered, typed};
+use crate::routes::operation::{Response, Tag, array, at_least, limit, query, slot};
+use crate::routes::{NodeRole, Permission};
 
 /// The most events of one page.
 const MAX_LIMIT: u64 = 1000;

@@ -7,21 +7,21 @@ use futures_util::future::try_join_all;
 use http::request;
 use phalanx_actors::names::{StreamName, is_valid_id};
 use phalanx_actors::request::Failure;
+use phalanx_auth::{Match, Scope};
+use phalanx_cluster::listing::{self, Found, Search};
 use serde_json::{Value, json};
 
-use crate::auth::{Match, Scope};
-use crate::cluster::listing::{self, Found, Search};
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, TypePath};
-use crate::http::api::{Endpoint, access};
-use crate::http::request::query;
-use crate::http::response::answers::timed_out;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{
+use crate::api::app::App;
+use crate::api::extract::{AppState, TypePath};
+use crate::api::{Endpoint, access};
+use crate::request::query;
+use crate::response::answers::timed_out;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{
     Tag, array, cursor, integer, limit, nullable_string, object, query, string,
 };
-use crate::http::routes::{NodeRole, Permission};
+use crate::routes::{NodeRole, Permission};
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;

@@ -10,30 +10,26 @@ use http::{HeaderValue, StatusCode, request};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::At;
 use phalanx_actors::request::{Accepted, Answer, StateView};
+use phalanx_auth::Caller;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::{read_conditions, versioned};
-use crate::auth::Caller;
-use crate::http::api::Endpoint;
-use crate::http::api::access;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AggregatePath, AppState, Connection};
-use crate::http::api::positions::{require_kept, require_reached};
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::headers::{POSITION, ReadHeaders};
-use crate::http::request::query;
-use crate::http::request::time::rfc3339;
-use crate::http::response::answers::{
-    not_found, not_reached, refusal, sequence_mismatch, timed_out,
-};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, render, reply};
-use crate::http::routes::operation::{
-    JSON, Tag, at_least, header, integer, object, query, slot, string,
-};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::access;
+use crate::api::app::App;
+use crate::api::extract::{AggregatePath, AppState, Connection};
+use crate::api::positions::{require_kept, require_reached};
+use crate::request::connection_state::ConnectionState;
+use crate::request::headers::{POSITION, ReadHeaders};
+use crate::request::query;
+use crate::request::time::rfc3339;
+use crate::response::answers::{not_found, not_reached, refusal, sequence_mismatch, timed_out};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, render, reply};
+use crate::routes::operation::{JSON, Tag, at_least, header, integer, object, query, slot, string};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) const PATH: &str = "/v1/aggregates/{type}/{id}";
 

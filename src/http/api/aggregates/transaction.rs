@@ -15,31 +15,31 @@ use phalanx_actors::names::Position;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView, Precondition};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::{ListItem, list_items};
+use phalanx_auth::Need;
+use phalanx_base::util::failpoints::crash_point;
+use phalanx_cluster::effects::outcome::Settlement;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::command;
-use crate::auth::Need;
-use crate::cluster::effects::outcome::Settlement;
-use crate::http::api::Endpoint;
-use crate::http::api::access::{self, limits};
-use crate::http::api::app::App;
-use crate::http::api::body;
-use crate::http::api::effects::wait;
-use crate::http::api::extract::{AppState, Connection, JsonText, Segments};
-use crate::http::api::segments::decode;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::headers::{
+use crate::api::Endpoint;
+use crate::api::access::{self, limits};
+use crate::api::app::App;
+use crate::api::body;
+use crate::api::effects::wait;
+use crate::api::extract::{AppState, Connection, JsonText, Segments};
+use crate::api::segments::decode;
+use crate::request::connection_state::ConnectionState;
+use crate::request::headers::{
     CommandHeaders, IDEMPOTENT_REPLAY, POSITION, PREFERENCE_APPLIED, Return, check_media_type,
 };
-use crate::http::request::query;
-use crate::http::response::answers::{timed_out, transaction_refusal};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply, json, render};
-use crate::http::routes::operation::{JSON, Response, Tag, query, reference, slot, string};
-use crate::http::routes::{NodeRole, Permission};
-use crate::util::failpoints::crash_point;
+use crate::request::query;
+use crate::response::answers::{timed_out, transaction_refusal};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply, json, render};
+use crate::routes::operation::{JSON, Response, Tag, query, reference, slot, string};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) const NAMED_PATH: &str = "/v1/transactions/{transaction}";
 

@@ -5,15 +5,15 @@ use http::StatusCode;
 use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry, VariantDescription};
 use serde_json::{Value, json};
 
-use crate::http::api::Endpoint;
-use crate::http::api::extract::{AppState, NoQuery, Segments, TypePath};
-use crate::http::api::segments::decode;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, json as json_reply, typed};
-use crate::http::routes::operation::SCHEMA_JSON;
-use crate::http::routes::operation::{Response, Tag, any_object};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::extract::{AppState, NoQuery, Segments, TypePath};
+use crate::api::segments::decode;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, json as json_reply, typed};
+use crate::routes::operation::SCHEMA_JSON;
+use crate::routes::operation::{Response, Tag, any_object};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -1,15 +1,15 @@
 //! Shows each call with its breaker.
 
 use axum::extract::State;
+use phalanx_cluster::effects::calls::status;
 use serde_json::json;
 
 use super::client;
-use crate::cluster::effects::calls::status;
-use crate::http::api::Endpoint;
-use crate::http::api::extract::{AppState, NoQuery};
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, array, integer, nullable_string, object, string};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::extract::{AppState, NoQuery};
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, array, integer, nullable_string, object, string};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let call = object(

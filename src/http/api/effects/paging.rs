@@ -2,13 +2,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use phalanx_cluster::effects::client::Cursor;
 use serde_json::Value;
 
-use crate::cluster::effects::client::Cursor;
-use crate::http::api::app::App;
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
-use crate::http::routes::operation;
+use crate::api::app::App;
+use crate::request::query;
+use crate::response::problem::Problem;
+use crate::routes::operation;
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: u64 = 1000;

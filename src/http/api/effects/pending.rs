@@ -5,23 +5,23 @@ use http::Uri;
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
 use phalanx_actors::format::lasting::Refusal;
+use phalanx_cluster::effects::client::{Listed, Listing, Resolution, Resolved};
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::client;
 use super::paging::{self, Paging};
-use crate::cluster::effects::client::{Listed, Listing, Resolution, Resolved};
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AggregatePath, AppState, NoQuery, Segments};
-use crate::http::api::segments::decode;
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, any_object, integer, object, query, reference, string};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AggregatePath, AppState, NoQuery, Segments};
+use crate::api::segments::decode;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, any_object, integer, object, query, reference, string};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let states = json!({"type": "string", "enum": ["pending", "parked"], "default": "pending"});

@@ -7,28 +7,28 @@ use jiff::Timestamp;
 use phalanx_actors::format::lasting::Refusal;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_auth::Need;
+use phalanx_cluster::effects::steps::{self, Saga, SagaStep, StepState};
+use phalanx_cluster::listing;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::client;
-use crate::auth::Need;
-use crate::cluster::effects::steps::{self, Saga, SagaStep, StepState};
-use crate::cluster::listing;
-use crate::http::api::aggregates::erasure::refuse_erased;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AggregatePath, AppState};
-use crate::http::api::streams::scan::{self, Progress, Scan, Scope};
-use crate::http::api::streams::selection::Selection;
-use crate::http::api::{Endpoint, access};
-use crate::http::request::query;
-use crate::http::response::answers::{not_found, not_reached, timed_out};
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{
+use crate::api::aggregates::erasure::refuse_erased;
+use crate::api::app::App;
+use crate::api::extract::{AggregatePath, AppState};
+use crate::api::streams::scan::{self, Progress, Scan, Scope};
+use crate::api::streams::selection::Selection;
+use crate::api::{Endpoint, access};
+use crate::request::query;
+use crate::response::answers::{not_found, not_reached, timed_out};
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{
     Tag, any_object, array, at_least, integer, nullable_string, object, query, string,
 };
-use crate::http::routes::{NodeRole, Permission};
+use crate::routes::{NodeRole, Permission};
 
 /// Sagas that one request follows at the same time.
 const CONCURRENT_SAGAS: usize = 8;

@@ -15,32 +15,32 @@ use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin, Precondition};
+use phalanx_auth::Need;
+use phalanx_base::util::duration;
+use phalanx_cluster::effects::client::{Cursor, Listing};
+use phalanx_cluster::effects::schedule::{
+    Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::batch::command_reply;
 use super::client;
-use crate::auth::Need;
-use crate::cluster::effects::client::{Cursor, Listing};
-use crate::cluster::effects::schedule::{
-    Schedule, ScheduleCommand, ScheduleState, ScheduledCommand, When,
-};
-use crate::http::api::Endpoint;
-use crate::http::api::access;
-use crate::http::api::aggregates::erasure::{refuse_erased, scheduled_reply};
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, Segments};
-use crate::http::api::segments::decode;
-use crate::http::request::headers::IDEMPOTENT_REPLAY;
-use crate::http::request::{query, time};
-use crate::http::response::answers::{refusal, timed_out};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, reference};
-use crate::http::routes::{NodeRole, Permission};
-use crate::util::duration;
+use crate::api::Endpoint;
+use crate::api::access;
+use crate::api::aggregates::erasure::{refuse_erased, scheduled_reply};
+use crate::api::app::App;
+use crate::api::extract::{AppState, Segments};
+use crate::api::segments::decode;
+use crate::request::headers::IDEMPOTENT_REPLAY;
+use crate::request::{query, time};
+use crate::response::answers::{refusal, timed_out};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, reference};
+use crate::routes::{NodeRole, Permission};
 
 /// A hundred years.
 const MAX_DELAY: Duration = Duration::from_hours(36_500 * 24);

@@ -1,13 +1,13 @@
 //! `?wait=` on a command: the members `settled` and `outcome` of its reply.
 
 use phalanx_actors::request::Accepted;
+use phalanx_cluster::effects::client::EffectsClient;
+use phalanx_cluster::effects::outcome::{self, SagaOutcome, Settlement};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::client;
-use crate::cluster::effects::client::EffectsClient;
-use crate::cluster::effects::outcome::{self, SagaOutcome, Settlement};
-use crate::http::api::app::App;
+use crate::api::app::App;
 
 #[derive(Serialize)]
 struct Members<'a> {

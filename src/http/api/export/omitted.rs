@@ -13,19 +13,19 @@ use phalanx_actors::names::StreamName;
 
 /// What an export, or one page of it, leaves behind. A page that releases claims has a negative count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Omitted {
-    pub(crate) claims: i64,
+pub struct Omitted {
+    pub claims: i64,
     /// Scheduled commands included.
-    pub(crate) timers: i64,
+    pub timers: i64,
     /// Commands of effects that have no outcome yet.
-    pub(crate) commands: i64,
+    pub commands: i64,
 }
 
 impl Omitted {
     /// The response header whose value is this type's `Display`.
-    pub(crate) const HEADER: &'static str = "phalanx-omitted";
+    pub const HEADER: &'static str = "phalanx-omitted";
 
-    pub(crate) fn parse(header: &str) -> Option<Self> {
+    pub fn parse(header: &str) -> Option<Self> {
         let count = |name: &str| {
             let mut members = header.split(',').filter_map(|it| it.trim().split_once('='));
             members.find(|(key, _)| *key == name)?.1.parse().ok()
@@ -71,7 +71,7 @@ impl fmt::Display for Omitted {
 /// Finds what is [`Omitted`] from the records alone, where no node can be asked. It holds the effects that
 /// are pending at one time.
 #[derive(Debug, Default)]
-pub(crate) struct OmittedCounter {
+pub struct OmittedCounter {
     claims: Omitted,
     /// With its name, if the effect is a timer.
     pending: HashMap<EffectId, Option<String>>,
@@ -80,7 +80,7 @@ pub(crate) struct OmittedCounter {
 
 impl OmittedCounter {
     /// Takes every record, in each shard's order.
-    pub(crate) fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
+    pub fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
         self.claims.count_claims(record);
         for change in effects::changes(record)? {
             let ended = match change {
@@ -103,7 +103,7 @@ impl OmittedCounter {
         Ok(())
     }
 
-    pub(crate) fn total(&self) -> Omitted {
+    pub fn total(&self) -> Omitted {
         Omitted {
             timers: signed(self.timers.len()),
             commands: signed(self.pending.len() - self.timers.len()),

@@ -14,9 +14,9 @@ use phalanx_actors::format::{idempotency, variant};
 use phalanx_actors::inbox::Attributes;
 use serde_json::value::RawValue;
 
-use crate::http::request::{headers, time};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::request::{headers, time};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// The most events in one batch.
 pub(super) const MAX_EVENTS: usize = 1000;

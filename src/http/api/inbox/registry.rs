@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use phalanx_actors::runtime::inboxes::{InboxDefinition, InboxRegistry};
+use phalanx_base::settings::InboxSettings;
+use phalanx_base::util::secret::SecretError;
+use phalanx_net::webhook_signature::WebhookSecrets;
 
-use crate::http::metrics;
-use crate::net::webhook_signature::WebhookSecrets;
-use crate::settings::InboxSettings;
-use crate::util::secret::SecretError;
+use crate::metrics;
 
 /// A section `[inboxes.NAME]` that cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum InboxSetupError {
+pub enum InboxSetupError {
     #[error("`inboxes.{name}`: this program has no such inbox; it has {known:?}")]
     Unknown {
         name: String,
@@ -24,7 +24,7 @@ pub(crate) enum InboxSetupError {
 
 impl InboxSetupError {
     /// A key of the section, to tell where it is defined.
-    pub(crate) fn key(&self) -> String {
+    pub fn key(&self) -> String {
         let (Self::Unknown { name, .. } | Self::Secret { name, .. }) = self;
         format!("inboxes.{name}.secret_files")
     }
@@ -38,11 +38,11 @@ pub(super) struct ServedInbox {
 
 /// The inboxes of a node, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Inboxes(BTreeMap<&'static str, ServedInbox>);
+pub struct Inboxes(BTreeMap<&'static str, ServedInbox>);
 
 impl Inboxes {
     /// Reads the secrets. A misspelt section is refused, because it would leave its inbox without them.
-    pub(crate) fn new(
+    pub fn new(
         registry: &InboxRegistry,
         settings: &BTreeMap<String, InboxSettings>,
     ) -> Result<Self, InboxSetupError> {
@@ -65,7 +65,7 @@ impl Inboxes {
         Ok(Self(inboxes))
     }
 
-    pub(crate) fn read_secrets(
+    pub fn read_secrets(
         name: &str,
         section: &InboxSettings,
     ) -> Result<WebhookSecrets, InboxSetupError> {

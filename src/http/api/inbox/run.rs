@@ -19,17 +19,17 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::cloud_event::Event;
-use crate::http::api::access;
-use crate::http::api::aggregates::command::Command;
-use crate::http::api::app::App;
-use crate::http::api::effects::batch::CONCURRENT_AGGREGATES;
-use crate::http::metrics::inbox_commands;
-use crate::http::request::headers;
-use crate::http::request::time::rfc3339;
-use crate::http::request::trace::TraceParent;
-use crate::http::response::answers::refusal;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::api::access;
+use crate::api::aggregates::command::Command;
+use crate::api::app::App;
+use crate::api::effects::batch::CONCURRENT_AGGREGATES;
+use crate::metrics::inbox_commands;
+use crate::request::headers;
+use crate::request::time::rfc3339;
+use crate::request::trace::TraceParent;
+use crate::response::answers::refusal;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// The outcome of one command.
 #[derive(Serialize, JsonSchema)]
@@ -189,7 +189,7 @@ impl<'a> Run<'a> {
         if !is_repeat && outcome != "accepted" {
             let attributes = &event.attributes;
             let sequence = attributes.extensions.get("sequence");
-            tracing::warn!(
+            phalanx_base::warn!(
                 inbox = self.inbox.name,
                 source = for_log(&attributes.source),
                 id = for_log(&attributes.id),

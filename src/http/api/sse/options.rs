@@ -5,9 +5,9 @@ use serde_json::Value;
 use serde_json::json;
 
 use super::LAST_EVENT_ID;
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
-use crate::http::routes::operation::{header, query, string};
+use crate::request::query;
+use crate::response::problem::Problem;
+use crate::routes::operation::{header, query, string};
 
 /// The query parameter that stands for `Last-Event-ID`.
 const ID_PARAMETER: &str = "lastEventId";

@@ -16,9 +16,9 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 
 use super::selection::Selection;
-use crate::http::api::positions::Checksum;
-use crate::http::request::query;
-use crate::http::response::render::put_number;
+use crate::api::positions::Checksum;
+use crate::request::query;
+use crate::response::render::put_number;
 
 /// Marks an id that covers only the shards that it names.
 const PARTIAL: &str = "only";

@@ -19,25 +19,25 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::history::{RecordedEvent, parts};
 use phalanx_actors::replay::ports::{Feed, FeedCursor};
+use phalanx_projection::REPLICA_MOVE_TIMEOUT;
 use tokio::time::Instant;
 
 use super::event_id::{self, IdError, Seen};
 use super::selection::{self, Selection};
-use crate::http::api::Endpoint;
-use crate::http::api::access::EventFilter;
-use crate::http::api::aggregates::history::put_event;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, Connection};
-use crate::http::api::positions::{
+use crate::api::Endpoint;
+use crate::api::access::EventFilter;
+use crate::api::aggregates::history::put_event;
+use crate::api::app::App;
+use crate::api::extract::{AppState, Connection};
+use crate::api::positions::{
     CHECKSUM_TIMEOUT, Checksum, Checksums, other_history, require_reached, require_resumable,
 };
-use crate::http::api::sse::{self, Ticket, Woken};
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::operation::{Response, Tag, query, string};
-use crate::http::routes::{NodeRole, Permission};
-use crate::projection::REPLICA_MOVE_TIMEOUT;
+use crate::api::sse::{self, Ticket, Woken};
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::operation::{Response, Tag, query, string};
+use crate::routes::{NodeRole, Permission};
 /// Stored bytes that are read of a shard before the next one has its turn.
 const READ_BYTES: usize = 64 << 10;
 /// Bytes that are sent as one piece.
@@ -400,7 +400,7 @@ impl Reader {
         let stream = &record.stream;
         let aggregate = format!("{}/{}", stream.aggregate_type(), stream.id());
         let position = format!("{shard}:{}", record.first_position);
-        tracing::error!(%aggregate, %position, reason, "an event stream ended");
+        phalanx_base::error!(%aggregate, %position, reason, "an event stream ended");
         self.ended = true;
         let mut behind = self.seen.clone();
         if let Some(seen) = behind.get_mut(shard) {
@@ -443,7 +443,7 @@ impl Reader {
 
     /// Ends the stream with the reason.
     fn fail(&mut self, out: &mut BytesMut, reason: &str) {
-        tracing::error!(reason, "an event stream ended");
+        phalanx_base::error!(reason, "an event stream ended");
         self.ended = true;
         let shown = match self.filter {
             Some(_) => UNREADABLE_JOURNAL,

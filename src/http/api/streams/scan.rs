@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use super::events::{not_here, nothing_to_read, unreadable};
 use super::selection::Selection;
-use crate::http::api::app::App;
-use crate::http::api::export;
-use crate::http::api::positions::require_resumable;
-use crate::http::request::{query, time};
-use crate::http::response::problem::Problem;
-use crate::http::routes::operation::{self, array, nullable_string, object, string};
+use crate::api::app::App;
+use crate::api::export;
+use crate::api::positions::require_resumable;
+use crate::request::{query, time};
+use crate::response::problem::Problem;
+use crate::routes::operation::{self, array, nullable_string, object, string};
 
 const DEFAULT_LIMIT: u64 = 50;
 const MAX_LIMIT: u64 = 1000;

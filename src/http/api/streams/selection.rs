@@ -3,9 +3,9 @@
 use phalanx_actors::names::ShardId;
 use serde_json::Value;
 
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
-use crate::http::routes::operation::{self, string};
+use crate::request::query;
+use crate::response::problem::Problem;
+use crate::routes::operation::{self, string};
 
 const PARAMETER: &str = "shards";
 

@@ -25,23 +25,24 @@ use phalanx_actors::request::StateView;
 use tokio::time::Instant;
 
 pub(crate) use self::hub::Hub;
+use phalanx_auth::Need;
+use phalanx_base::util::Backoff;
+
 use self::hub::Subscription;
 use super::events::{not_here, nothing_to_read, unreadable};
-use crate::auth::Need;
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AggregatePath, AppState, Connection};
-use crate::http::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
-use crate::http::api::sse::{self, LastEventId, Ticket, Woken};
-use crate::http::api::{access, roles};
-use crate::http::request::query;
-use crate::http::response::answers::{not_found, timed_out};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::render::{put_identity, put_number};
-use crate::http::routes::operation::{Response, Tag};
-use crate::http::routes::{NodeRole, Permission};
-use crate::util::Backoff;
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AggregatePath, AppState, Connection};
+use crate::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
+use crate::api::sse::{self, LastEventId, Ticket, Woken};
+use crate::api::{access, roles};
+use crate::request::query;
+use crate::response::answers::{not_found, timed_out};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::render::{put_identity, put_number};
+use crate::routes::operation::{Response, Tag};
+use crate::routes::{NodeRole, Permission};
 
 /// Events that one message names, at most.
 const MAX_EVENTS: usize = 256;
@@ -352,7 +353,7 @@ impl Watcher {
             Err(problem) => {
                 let code = problem.code().describe().name;
                 if problem.code() != Code::AggregateErased {
-                    tracing::error!(code, detail = problem.detail(), "a watch ended");
+                    phalanx_base::error!(code, detail = problem.detail(), "a watch ended");
                 }
                 self.ended = true;
                 let mut out = BytesMut::new();

@@ -8,14 +8,14 @@ use schemars::transform::{RecursiveTransform, Transform as _};
 use serde_json::{Value, json};
 
 use super::{PROBLEMS, decoded, operations};
-use crate::http::api::Endpoint;
-use crate::http::api::extract::{AppState, NoQuery, Segments};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered, typed};
-use crate::http::routes::operation::SCHEMA_JSON;
-use crate::http::routes::operation::{Response, Tag, any_object, array, object};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::extract::{AppState, NoQuery, Segments};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered, typed};
+use crate::routes::operation::SCHEMA_JSON;
+use crate::routes::operation::{Response, Tag, any_object, array, object};
+use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let all = object(

@@ -19,23 +19,23 @@ use axum::body::Body;
 use axum::extract::State;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderValue, StatusCode, request};
+use phalanx_cluster::remote::queries::QueryTarget;
+use phalanx_projection::{ChangeId, ChangeNotification, ChangeSubscription, ViewError};
 use tokio::time::Instant;
 
-use crate::cluster::remote::queries::QueryTarget;
-use crate::http::api::Endpoint;
-use crate::http::api::app::App;
-use crate::http::api::extract::{AppState, Connection, Segments};
-use crate::http::api::positions::{CHECKSUM_TIMEOUT, Checksums};
-use crate::http::api::problem_reply::problem_reply_under;
-use crate::http::api::query_proxy::{self, ASK, HandedOn, PAGE_WAIT, PLACE, row_filter};
-use crate::http::api::sse::{self, LastEventId, Options, Ticket, Woken};
-use crate::http::request::query;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, typed};
-use crate::http::routes::operation::{Response, Tag, slot};
-use crate::http::routes::{NodeRole, Permission};
-use crate::projection::{ChangeId, ChangeNotification, ChangeSubscription, ViewError};
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, Connection, Segments};
+use crate::api::positions::{CHECKSUM_TIMEOUT, Checksums};
+use crate::api::problem_reply::problem_reply_under;
+use crate::api::query_proxy::{self, ASK, HandedOn, PAGE_WAIT, PLACE, row_filter};
+use crate::api::sse::{self, LastEventId, Options, Ticket, Woken};
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, typed};
+use crate::routes::operation::{Response, Tag, slot};
+use crate::routes::{NodeRole, Permission};
 
 /// Rows that are told of in one piece.
 const PIECE_ROWS: usize = 256;

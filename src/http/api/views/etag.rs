@@ -6,7 +6,7 @@ use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::http::response::{Content, Reply};
+use crate::response::{Content, Reply};
 
 /// Tags a row or a page, and empties it if `If-None-Match` has that tag.
 pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {

@@ -6,18 +6,18 @@
 use std::borrow::Cow;
 
 use http::{StatusCode, request};
+use phalanx_cluster::protocol::QueryResponse;
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
+use phalanx_projection::{Coverage, ViewError};
 use serde::Deserialize;
 
-use crate::cluster::protocol::QueryResponse;
-use crate::cluster::remote::queries::{Query, QueryTarget};
-use crate::http::api::app::App;
-use crate::http::api::query_proxy::{self, ask_until, reply_of};
-use crate::http::api::segments::decode;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, Reply};
-use crate::http::routes::{Permission, Rules};
-use crate::projection::{Coverage, ViewError};
+use crate::api::app::App;
+use crate::api::query_proxy::{self, ask_until, reply_of};
+use crate::api::segments::decode;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, Reply};
+use crate::routes::{Permission, Rules};
 
 /// Between nodes only. In a request, it asks for whole rows or a refusal. In an answer, it says whether they were.
 pub(crate) const WHOLE: &str = "phalanx-whole";

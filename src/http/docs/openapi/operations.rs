@@ -7,13 +7,13 @@ use schemars::transform::RecursiveTransform;
 use schemars::{Schema as Derived, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use crate::http::api::Endpoint;
-use crate::http::docs::schema::Components;
-use crate::http::docs::schema::simplify::simplified;
-use crate::http::request::callers::{Callers, MAX_BYTES};
-use crate::http::response::code::Code;
-use crate::http::routes::Permission;
-use crate::http::routes::operation::{Response, Schema, header, query, reference, string};
+use crate::api::Endpoint;
+use crate::docs::schema::Components;
+use crate::docs::schema::simplify::simplified;
+use crate::request::callers::{Callers, MAX_BYTES};
+use crate::response::code::Code;
+use crate::routes::Permission;
+use crate::routes::operation::{Response, Schema, header, query, reference, string};
 
 /// Renders operations, and collects the named schemas that it derives on the way.
 pub(super) struct Renderer<'a> {

@@ -5,9 +5,9 @@
 use phalanx_actors::transaction::MAX_ITEMS;
 use serde_json::{Value, json};
 
-use crate::http::docs::asyncapi::cloud_event;
-use crate::http::docs::schema::Components;
-use crate::http::routes::operation::{
+use crate::docs::asyncapi::cloud_event;
+use crate::docs::schema::Components;
+use crate::routes::operation::{
     any_object, array, at_least, integer, nullable_string, object, reference, string,
 };
 

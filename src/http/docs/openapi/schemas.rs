@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::http::docs::schema::Components;
-use crate::http::response::code::Code;
-use crate::http::routes::operation::reference;
+use crate::docs::schema::Components;
+use crate::response::code::Code;
+use crate::routes::operation::reference;
 
 pub(super) fn add(components: &mut Components) {
     // Without `additionalProperties`, TypeScript generators take an object to be empty.

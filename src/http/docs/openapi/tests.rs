@@ -1,10 +1,10 @@
 //! The document against the declarations and the rules of OpenAPI 3.1.
 
+use phalanx_domain::move_money::MoveMoney;
+use phalanx_domain::{Account, Order, Prescription, WorkshopDay};
 use serde_json::Map;
 
 use super::*;
-use crate::domain::move_money::MoveMoney;
-use crate::domain::{Account, Order, Prescription, WorkshopDay};
 
 fn sample() -> Value {
     let mut registry = TypeRegistry::default();
@@ -18,7 +18,7 @@ fn sample() -> Value {
 
 #[test]
 fn the_header_that_names_callers_appears_where_it_is_read() {
-    let settings = crate::settings::HttpSettings {
+    let settings = phalanx_base::settings::HttpSettings {
         principal_header: "X-Forwarded-User".to_owned(),
         require_principal: true,
         ..Default::default()
@@ -60,7 +60,7 @@ fn walk(value: &Value, check: &mut impl FnMut(&Map<String, Value>)) {
 
 #[test]
 fn every_endpoint_declares_a_successful_reply() {
-    for endpoint in crate::http::endpoints() {
+    for endpoint in crate::endpoints() {
         let mut statuses = endpoint.operation.responses.iter().map(|it| it.status);
         assert!(
             statuses.any(|status| (200..300).contains(&status)),

@@ -5,8 +5,8 @@ use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, Va
 use serde_json::{Map, Value, json};
 
 use super::schemas::{cloud_event, command_reply, inserted_event, rejection, reply_event};
-use crate::http::docs::schema::Components;
-use crate::http::routes::operation::{any_object, reference, string};
+use crate::docs::schema::Components;
+use crate::routes::operation::{any_object, reference, string};
 
 /// What the slots of the aggregates' endpoints hold for any type or transaction.
 pub(super) fn general_slots() -> Value {

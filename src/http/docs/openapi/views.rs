@@ -1,11 +1,11 @@
 //! The row schema and the filter parameters of one view.
 
 use phalanx_actors::projection::{Column, ColumnKind, ColumnType, ProjectionDefinition, Table};
+use phalanx_projection::MAX_IN_VALUES;
 use serde_json::{Map, Value, json};
 
-use crate::http::docs::schema::Components;
-use crate::http::routes::operation::{any_object, query, reference};
-use crate::projection::MAX_IN_VALUES;
+use crate::docs::schema::Components;
+use crate::routes::operation::{any_object, query, reference};
 
 /// What the slots of the views' endpoints hold for any view.
 pub(super) fn general_slots() -> Value {

@@ -16,25 +16,25 @@ use http::request::Parts;
 use http::{Method, StatusCode, Version};
 use parking_lot::RwLock;
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_base::telemetry::user_code::{Failure, Monitor};
 use tokio::sync::{Semaphore, watch};
 
 use super::stream;
-use crate::http::api::app::App;
-use crate::http::api::{access, body};
-use crate::http::metrics::RouteMetrics;
-use crate::http::request::caller::NamedByProxy;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::request::headers;
-use crate::http::request::trace::TRACEPARENT;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, reply};
-use crate::http::routes::{NodeRole, Permission, Rules};
-use crate::http::server::admission::admit;
-use crate::http::server::layer::{Handled, Route, collect};
-use crate::http::server::local::track_commands;
-use crate::http::server::spans;
-use crate::telemetry::user_code::{Failure, Monitor};
+use crate::api::app::App;
+use crate::api::{access, body};
+use crate::metrics::RouteMetrics;
+use crate::request::caller::NamedByProxy;
+use crate::request::connection_state::ConnectionState;
+use crate::request::headers;
+use crate::request::trace::TRACEPARENT;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, reply};
+use crate::routes::{NodeRole, Permission, Rules};
+use crate::server::admission::admit;
+use crate::server::layer::{Handled, Route, collect};
+use crate::server::local::track_commands;
+use crate::server::spans;
 
 /// What the requests under one prefix share.
 #[derive(Debug)]

@@ -16,11 +16,11 @@ use http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::gate::Gate;
-use crate::http::api::access;
-use crate::http::request::connection_state::{Answering, ConnectionState};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-use crate::http::routes::Rules;
+use crate::api::access;
+use crate::request::connection_state::{Answering, ConnectionState};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::routes::Rules;
 
 type Piece = Result<Bytes, axum::Error>;
 

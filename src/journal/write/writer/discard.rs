@@ -12,18 +12,18 @@
 //! bypass it, so the deletion is atomic.
 
 use phalanx_actors::names::ShardId;
+use phalanx_base::util::failpoints::crash_point;
 
 use super::{Pending, Writer, Writing};
-use crate::journal::format::disk::{Batch, Disk, DiskError, Durability, Scan, Table};
-use crate::journal::format::erasure_rows;
-use crate::journal::format::mark::ShardMark;
-use crate::journal::format::rows::{self, VoteRow};
-use crate::journal::format::types::{Done, RetainedState, StorageFailure};
-use crate::journal::open::{check_shard, damage};
-use crate::journal::read::log::ReadError;
-use crate::journal::write::shard::LogState;
-use crate::journal::write::shared::Shared;
-use crate::util::failpoints::crash_point;
+use crate::format::disk::{Batch, Disk, DiskError, Durability, Scan, Table};
+use crate::format::erasure_rows;
+use crate::format::mark::ShardMark;
+use crate::format::rows::{self, VoteRow};
+use crate::format::types::{Done, RetainedState, StorageFailure};
+use crate::open::{check_shard, damage};
+use crate::read::log::ReadError;
+use crate::write::shard::LogState;
+use crate::write::shared::Shared;
 
 impl Writer {
     /// Throws everything of a damaged shard away but for what is kept, on the writer's thread.

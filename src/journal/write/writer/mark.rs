@@ -10,9 +10,9 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Clock as _;
 
 use super::Pending;
-use crate::journal::format::disk::DiskError;
-use crate::journal::format::mark::{Marks, SLOTS, ShardMark};
-use crate::journal::write::shared::Shared;
+use crate::format::disk::DiskError;
+use crate::format::mark::{Marks, SLOTS, ShardMark};
+use crate::write::shared::Shared;
 
 /// How long the mark may lag on disk behind what was written of it.
 pub(super) const MARK_SYNC_INTERVAL: Duration = Duration::from_secs(2);

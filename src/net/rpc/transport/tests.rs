@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::*;
-use crate::net::handshake::peer_addresses::PeerAddress;
+use crate::handshake::peer_addresses::PeerAddress;
 
 mod abuse;
 mod secured;

@@ -7,11 +7,11 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::Worker;
-use crate::outbox::calls::{Ack, Batch};
-use crate::outbox::delivery::task::{Control, Responder, WorkerError};
-use crate::outbox::error::{OutboxError, Refusal};
-use crate::outbox::message::Message;
-use crate::outbox::model::Parked;
+use crate::calls::{Ack, Batch};
+use crate::delivery::task::{Control, Responder, WorkerError};
+use crate::error::{OutboxError, Refusal};
+use crate::message::Message;
+use crate::model::Parked;
 
 /// How long a leader that stops or transfers the shard waits for answers that are on their way.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);

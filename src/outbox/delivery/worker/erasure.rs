@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::Worker;
-use crate::outbox::delivery::task::WorkerError;
-use crate::outbox::erasures::Erased;
+use crate::delivery::task::WorkerError;
+use crate::erasures::Erased;
 
 impl Worker<'_> {
     /// Does nothing unless the shard has a new erasure, or the worker has just started.
@@ -27,7 +27,7 @@ impl Worker<'_> {
             }
             if self.letters.erase(&stream, position) {
                 let subscription = &self.deps.name;
-                tracing::info!(subscription, %stream, "dropped the dead letter of an erased aggregate");
+                phalanx_base::info!(subscription, %stream, "dropped the dead letter of an erased aggregate");
                 self.metrics.erased.increment(1);
                 self.save_soon();
             }

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_base::settings::{SaslMechanism, SinkSettings};
+use phalanx_net::http_client::tls_config;
 use rskafka::client::{Credentials, SaslConfig};
 use rskafka::messenger::{Messenger, RequestError, SaslError, SyncVersionsError};
 use rskafka::protocol::error::Error as ErrorCode;
@@ -29,9 +31,7 @@ use tokio_rustls::rustls::pki_types::{InvalidDnsNameError, ServerName};
 
 use super::super::{SetupError, read_secret};
 use super::key;
-use crate::net::http_client::tls_config;
-use crate::outbox::message::{MEDIA_TYPE, Message};
-use crate::settings::{SaslMechanism, SinkSettings};
+use crate::message::{MEDIA_TYPE, Message};
 
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// `acks` for all in-sync replicas.
@@ -98,6 +98,7 @@ impl Security {
                 Some(SaslMechanism::Plain) | None => SaslConfig::Plain(credentials),
                 Some(SaslMechanism::ScramSha256) => SaslConfig::ScramSha256(credentials),
                 Some(SaslMechanism::ScramSha512) => SaslConfig::ScramSha512(credentials),
+                Some(_) => unreachable!("the settings have no other mechanism"),
             });
         }
         Ok(Self { tls, sasl })

@@ -2,9 +2,8 @@
 
 use http::header::PROXY_AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
-
-use crate::net::webhook_signature::{ID, SIGNATURE, TIMESTAMP};
-use crate::util::secret::Expected;
+use phalanx_base::util::secret::Expected;
+use phalanx_net::webhook_signature::{ID, SIGNATURE, TIMESTAMP};
 
 /// Headers that describe the message itself.
 const RESERVED: [&str; 5] = [

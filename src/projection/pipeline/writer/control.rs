@@ -6,13 +6,13 @@ use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
 
 use super::Writer;
-use crate::projection::pipeline::plan::{Planned, plan};
-use crate::projection::pipeline::work::Control;
-use crate::projection::state::build::{Build, Progress};
-use crate::projection::state::error::{OperationError, StoreError};
-use crate::projection::state::stored::BuildState;
-use crate::projection::store::Store;
-use crate::projection::store::postgres::server::{ShardEnd, WriterLock};
+use crate::pipeline::plan::{Planned, plan};
+use crate::pipeline::work::Control;
+use crate::state::build::{Build, Progress};
+use crate::state::error::{OperationError, StoreError};
+use crate::state::stored::BuildState;
+use crate::store::Store;
+use crate::store::postgres::server::{ShardEnd, WriterLock};
 
 impl Writer {
     pub(super) async fn control(&mut self, control: Control) {
@@ -33,7 +33,7 @@ impl Writer {
                 self.spaces.remove(&build.id);
                 if let Err(error) = self.drop_build(&build).await {
                     self.store.roll_back().await;
-                    tracing::warn!(%error, "failed to remove an old build; the next start will");
+                    phalanx_base::warn!(%error, "failed to remove an old build; the next start will");
                 }
             }
             Control::Offsets { build, reply } => {
@@ -65,7 +65,7 @@ impl Writer {
             Control::Checkpoint { anew, reply } => {
                 let done = self.store.checkpoint(anew).await;
                 if let Err(error) = &done {
-                    tracing::warn!(%error, "failed to checkpoint the WAL of the read models");
+                    phalanx_base::warn!(%error, "failed to checkpoint the WAL of the read models");
                     self.store.report(error);
                 }
                 let _gone = reply.send(done.unwrap_or(false));

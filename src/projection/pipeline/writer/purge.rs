@@ -1,9 +1,9 @@
 //! The writer's part in a purge.
 
 use super::Writer;
-use crate::projection::pipeline::work::PurgeWork;
-use crate::projection::state::error::StoreError;
-use crate::projection::store::sqlite::file::shows_damage;
+use crate::pipeline::work::PurgeWork;
+use crate::state::error::StoreError;
+use crate::store::sqlite::file::shows_damage;
 
 impl Writer {
     pub(super) async fn handle_purge(&mut self, work: PurgeWork) {

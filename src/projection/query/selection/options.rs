@@ -6,10 +6,10 @@
 use phalanx_actors::projection::Table;
 
 use super::{filtered_column, refused};
-use crate::projection::state::error::ViewError;
+use crate::state::error::ViewError;
 
 /// Rows that `page[offset]` skips, at most. The store reads each of them.
-pub(crate) const MAX_OFFSET: u32 = 100_000;
+pub const MAX_OFFSET: u32 = 100_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PageOptions {

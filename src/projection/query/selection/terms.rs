@@ -9,10 +9,10 @@ use phalanx_actors::projection::{
 };
 
 use super::{filtered_column, refused};
-use crate::projection::state::build::{BuildId, stored_as};
-use crate::projection::state::error::ViewError;
-use crate::projection::store::sql::placeholders;
-use crate::projection::store::terms::search_terms;
+use crate::state::build::{BuildId, stored_as};
+use crate::state::error::ViewError;
+use crate::store::sql::placeholders;
+use crate::store::terms::search_terms;
 
 /// Items and words of one query, at most. Each costs a range of an index.
 const MAX_TERMS: usize = 256;

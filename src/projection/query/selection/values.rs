@@ -4,7 +4,7 @@ use jiff::fmt::temporal::Pieces;
 use phalanx_actors::projection::{Column, ColumnKind, ColumnType, Table, Value, float_to_stored};
 
 use super::refused;
-use crate::projection::state::error::ViewError;
+use crate::state::error::ViewError;
 
 /// Refuses a list or JSON column, whose stored text has no meaningful order or equality.
 pub(super) fn comparable(

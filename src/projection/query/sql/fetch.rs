@@ -9,9 +9,9 @@ use sqlx::sqlite::{SqliteColumn, SqliteConnection, SqliteRow};
 use sqlx::{Column, Row as _, TypeInfo as _, ValueRef as _};
 
 use super::rows::{SqlRows, SqlValue};
-use crate::projection::query::snapshot::Builds;
-use crate::projection::store::database::{self, Connection, answered};
-use crate::projection::store::postgres;
+use crate::query::snapshot::Builds;
+use crate::store::database::{self, Connection, answered};
+use crate::store::postgres;
 
 /// Rows of a result, at most.
 const MAX_ROWS: usize = 10_000;

@@ -14,7 +14,7 @@ use serde_json::Error;
 
 /// A bound value, or one of a result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum SqlValue {
+pub enum SqlValue {
     Null,
     Boolean(bool),
     Integer(i64),
@@ -38,15 +38,15 @@ mod bits {
 
 /// All rows of a query. It travels between nodes as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SqlRows {
+pub struct SqlRows {
     /// Empty if there are no rows.
     pub(crate) columns: Vec<String>,
-    pub(crate) rows: Vec<Vec<SqlValue>>,
+    pub rows: Vec<Vec<SqlValue>>,
 }
 
 impl SqlRows {
     /// Reads each row as a struct or map, a tuple, or the value of its only column.
-    pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
         let columns = &self.columns;
         let mut seen = BTreeSet::new();
         let repeated = columns

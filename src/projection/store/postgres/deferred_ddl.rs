@@ -15,10 +15,10 @@ use sqlx::postgres::PgDatabaseError;
 use tokio::time::Instant;
 
 use super::server::qualified;
-use crate::projection::state::build::{Build, BuildId, stored_as};
-use crate::projection::state::error::StoreError;
-use crate::projection::store::sql::shown_columns;
-use crate::projection::store::{Place, Store};
+use crate::state::build::{Build, BuildId, stored_as};
+use crate::state::error::StoreError;
+use crate::store::sql::shown_columns;
+use crate::store::{Place, Store};
 
 /// How long a lock is waited for, in milliseconds. Whoever reads next stands behind it meanwhile.
 const LOCK_TIMEOUT_MS: u32 = 50;
@@ -86,15 +86,15 @@ impl DeferredDdl {
         let detail = said.and_then(PgDatabaseError::detail).unwrap_or_default();
         let remedy = remedy(said.map(PgDatabaseError::code));
         match &self.task {
-            Task::Show { view, .. } => tracing::warn!(
+            Task::Show { view, .. } => phalanx_base::warn!(
                 view, %error, detail, remedy,
                 "a view for SQL tools shows old rows; HTTP views are not affected"
             ),
-            Task::Hide { view } => tracing::warn!(
+            Task::Hide { view } => phalanx_base::warn!(
                 view, %error, detail, remedy,
                 "the view of an unregistered projection cannot be dropped yet; a purge waits for it"
             ),
-            Task::Remove { tables, .. } => tracing::warn!(
+            Task::Remove { tables, .. } => phalanx_base::warn!(
                 ?tables, %error, detail, remedy,
                 "obsolete tables cannot be dropped yet"
             ),

@@ -11,15 +11,15 @@ use std::time::Duration;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::ColumnType;
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::timeline::record_at;
 use tokio::time::Instant;
 
 use super::server::{another_history, first_of};
-use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::{OffsetMove, RecordMark};
-use crate::projection::store::Store;
-use crate::projection::store::database::{Connection, answered};
-use crate::projection::store::fields::Fields;
-use crate::timeline::record_at;
+use crate::state::error::StoreError;
+use crate::state::stored::{OffsetMove, RecordMark};
+use crate::store::Store;
+use crate::store::database::{Connection, answered};
+use crate::store::fields::Fields;
 
 /// How long a comparison waits for records that are on their way from other members.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);

@@ -16,8 +16,8 @@ use sqlx::AssertSqlSafe;
 use sqlx::postgres::PgConnection;
 
 use super::kept_bytes;
-use crate::projection::state::error::StoreError;
-use crate::projection::store::database::answered;
+use crate::state::error::StoreError;
+use crate::store::database::answered;
 
 /// Bytes of an entry, at most. The bound is 2704 with what belongs to an entry besides, on all versions.
 pub(crate) const MAX_BYTES: usize = 2600;
@@ -70,7 +70,7 @@ impl Indexes {
             let done = sqlx::raw_sql(AssertSqlSafe(text)).execute(&mut *connection);
             let done = Box::pin(answered(done)).await;
             done.map_err(|error| explained(error, &name))?;
-            tracing::warn!(
+            phalanx_base::warn!(
                 index = name,
                 "dropping an index because a row's text is too long for it"
             );

@@ -11,10 +11,10 @@ use sqlx::postgres::{PgConnection, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Connection as _, PgPool, Postgres, Row as _};
 
 use super::session::{Connector, is_wrong_password, set_up_reader};
-use crate::projection::state::build::{Build, BuildId};
-use crate::projection::state::error::StoreError;
-use crate::projection::state::lag::Reached;
-use crate::projection::store::database::{PING_TIMEOUT, answered};
+use crate::state::build::{Build, BuildId};
+use crate::state::error::StoreError;
+use crate::state::lag::Reached;
+use crate::store::database::{PING_TIMEOUT, answered};
 
 /// A connection that was used so recently is taken as it is.
 pub(crate) const PING_AFTER_IDLE: Duration = Duration::from_millis(500);

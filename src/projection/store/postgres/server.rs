@@ -15,18 +15,18 @@ use std::fmt;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::{ColumnType, ProjectionDefinition, Value, quoted};
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::settings::values::store_address::SCHEMA;
+use phalanx_base::timeline::Timeline;
 
 use super::deferred_ddl::DeferredDdl;
 use super::history::unconfirmed;
 use super::session::Connector;
-use crate::projection::state::build::stored_as;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::store_status::StoreStatusCell;
-use crate::projection::state::stored::{BuildState, StoredBuild};
-use crate::projection::store::database::Database;
-use crate::projection::store::{FORMAT, Place, Store};
-use crate::settings::values::store_address::SCHEMA;
-use crate::timeline::Timeline;
+use crate::state::build::stored_as;
+use crate::state::error::StoreError;
+use crate::state::store_status::StoreStatusCell;
+use crate::state::stored::{BuildState, StoredBuild};
+use crate::store::database::Database;
+use crate::store::{FORMAT, Place, Store};
 
 /// Names the writer lock among the advisory locks of the database.
 const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;

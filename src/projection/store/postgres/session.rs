@@ -6,12 +6,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use phalanx_base::settings::values::store_address::SCHEMA;
+use phalanx_base::settings::values::store_address::password_file::PasswordFile;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Row as _};
 
-use crate::projection::state::error::StoreError;
-use crate::settings::values::store_address::SCHEMA;
-use crate::settings::values::store_address::password_file::PasswordFile;
+use crate::state::error::StoreError;
 
 /// How long opening a connection may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,11 +6,11 @@ use phalanx_actors::names::ShardId;
 use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::file::{self, connect_options};
-use crate::projection::state::error::StartError;
+use crate::state::error::StartError;
 
 /// `log_end` gives the last position of a shard that has a replica here. No event may be stored meanwhile: it
 /// would take a position that the file has read.
-pub(crate) async fn discard_if_ahead(
+pub async fn discard_if_ahead(
     path: &Path,
     log_end: impl Fn(ShardId) -> Option<u64>,
 ) -> Result<(), StartError> {
@@ -19,7 +19,7 @@ pub(crate) async fn discard_if_ahead(
     let is_ahead =
         |&(shard, offset): &(ShardId, u64)| log_end(shard).is_some_and(|end| end < offset);
     if let Some((shard, _)) = offsets.into_iter().find(is_ahead) {
-        tracing::warn!(
+        phalanx_base::warn!(
             path = %path.display(), shard,
             "the read models hold events that this data directory lacks; building them again"
         );

@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::file::{self, Files};
-use crate::projection::state::build::Build;
-use crate::projection::state::entry::Entry;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::metrics;
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::StoreError;
+use crate::state::metrics;
 
 /// Where damage is reported. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -86,7 +86,7 @@ impl CorruptionAlarm {
     pub(crate) fn ring(&self, error: &StoreError) {
         let first = self.0.rung.lock().replace(error.to_string()).is_none();
         if first {
-            tracing::error!(
+            phalanx_base::error!(
                 path = %self.0.path.display(), %error,
                 "the read models are damaged; building them again from the journal"
             );

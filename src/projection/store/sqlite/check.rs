@@ -16,13 +16,13 @@ use sqlx::ConnectOptions as _;
 use super::checksums::{RowChecksums, TableDigest};
 use super::commit_digest;
 use super::file::{check_header, connect_options};
-use crate::projection::state::build::stored_as;
-use crate::projection::state::error::StoreError;
-use crate::projection::state::stored::{BuildState, StoredBuild};
-use crate::projection::store::database::{Connection, Database};
-use crate::projection::store::fields::Fields;
-use crate::projection::store::sql::{read_columns, read_types};
-use crate::projection::store::{dead_letters, list};
+use crate::state::build::stored_as;
+use crate::state::error::StoreError;
+use crate::state::stored::{BuildState, StoredBuild};
+use crate::store::database::{Connection, Database};
+use crate::store::fields::Fields;
+use crate::store::sql::{read_columns, read_types};
+use crate::store::{dead_letters, list};
 
 /// Looks through a file; gives the number of rows that it has.
 ///
@@ -34,7 +34,7 @@ pub(crate) async fn check(path: &Path) -> Result<u64, StoreError> {
     let mut database = Database::Sqlite(options.connect().await?);
     let checked = check_all(&mut database.connection()).await;
     if let Err(error) = database.close().await {
-        tracing::debug!(%error, "failed to close a connection");
+        phalanx_base::debug!(%error, "failed to close a connection");
     }
     checked
 }

@@ -8,7 +8,7 @@
 use phalanx_actors::projection::Value;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::projection::state::error::StoreError;
+use crate::state::error::StoreError;
 
 /// Gives rows of one stored table their sums, and checks them.
 #[derive(Debug, Clone)]

@@ -11,10 +11,10 @@
 use phalanx_actors::projection::{ColumnType, Value};
 
 use super::checksums::{TableDigest, stored, sum};
-use crate::projection::state::build::BuildId;
-use crate::projection::state::error::StoreError;
-use crate::projection::store::database::Connection;
-use crate::projection::store::fields::Fields;
+use crate::state::build::BuildId;
+use crate::state::error::StoreError;
+use crate::store::database::Connection;
+use crate::store::fields::Fields;
 
 /// The table of seals, in a file alone.
 pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS phalanx_seals (

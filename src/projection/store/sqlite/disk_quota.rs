@@ -14,7 +14,7 @@ use phalanx_actors::replay::ports::{DiskSpace, Journal};
 use tokio::time::Instant;
 
 use super::file::{log_length, log_of};
-use crate::projection::state::build::Build;
+use crate::state::build::Build;
 
 /// Rows that answer leave off growing when less than so many reserves of the journal are free ...
 const LIVE_RESERVES: u64 = 2;
@@ -122,8 +122,8 @@ impl Rows {
             space.and_then(|space| self.lack_of(space, log_bytes))
         };
         match (&self.lack, &lack) {
-            (None, Some(reason)) => tracing::warn!(reason, "{} are paused", self.what),
-            (Some(_), None) => tracing::info!("{} have resumed", self.what),
+            (None, Some(reason)) => phalanx_base::warn!(reason, "{} are paused", self.what),
+            (Some(_), None) => phalanx_base::info!("{} have resumed", self.what),
             _ => {}
         }
         self.lack = lack;

@@ -15,10 +15,10 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteSynchronous};
 use tokio::time::Instant;
 
 use super::alarm::CorruptionAlarm;
-use crate::projection::state::error::StoreError;
-use crate::projection::store::database::Database;
-use crate::projection::store::fields::Fields;
-use crate::projection::store::{Place, Store};
+use crate::state::error::StoreError;
+use crate::store::database::Database;
+use crate::store::fields::Fields;
+use crate::store::{Place, Store};
 
 /// Version of the tables in a file: with sums of rows, and seals.
 const FORMAT: &str = "2";
@@ -66,7 +66,7 @@ pub(crate) struct FilePlace {
 
 /// How every connection is opened.
 pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
-    let cache_kib = crate::util::cgroup::scaled(16 << 20) >> 10;
+    let cache_kib = phalanx_base::util::cgroup::scaled(16 << 20) >> 10;
     SqliteConnectOptions::new()
         .filename(path)
         .journal_mode(SqliteJournalMode::Wal)
@@ -93,7 +93,7 @@ impl Store {
             alarm: CorruptionAlarm::new(path),
         };
         if beside(path, NOTE).exists() {
-            tracing::error!(
+            phalanx_base::error!(
                 path = %path.display(),
                 "the read models were found damaged; building them again"
             );
@@ -102,12 +102,12 @@ impl Store {
         }
         match Self::try_open(&place, shards).await {
             Ok(Some(store)) => return Ok(store),
-            Ok(None) => tracing::warn!(
+            Ok(None) => phalanx_base::warn!(
                 path = %path.display(),
                 "the read models belong to another journal or release; building them again"
             ),
             Err(error) if is_damage(&error) => {
-                tracing::error!(
+                phalanx_base::error!(
                     path = %path.display(), %error,
                     "the read models cannot be read; building them again"
                 );
@@ -138,7 +138,7 @@ impl Store {
         if let Some(database) = self.database.take()
             && let Err(error) = database.close().await
         {
-            tracing::debug!(%error, "failed to close the damaged read models");
+            phalanx_base::debug!(%error, "failed to close the damaged read models");
         }
         let newest = self.newest;
         *self = Self::renew(&place, self.shards).await?;
@@ -221,7 +221,7 @@ pub(crate) fn check_header(path: &Path) -> Result<(), StoreError> {
 /// Notes that the file is no good, so that the next start builds everything again.
 pub(crate) fn condemn(path: &Path) {
     if let Err(error) = std::fs::write(beside(path, NOTE), []) {
-        tracing::error!(%error, "failed to record that the read models are damaged");
+        phalanx_base::error!(%error, "failed to record that the read models are damaged");
     }
 }
 
@@ -302,7 +302,7 @@ async fn let_go(path: &Path) {
     let deadline = Instant::now() + CLOSE_TIMEOUT;
     while is_open(&file) {
         if Instant::now() > deadline {
-            tracing::warn!(path = %path.display(), "the damaged read models still have open connections");
+            phalanx_base::warn!(path = %path.display(), "the damaged read models still have open connections");
             return;
         }
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::projection::ACQUIRE_TIMEOUT;
-use crate::projection::state::error::ViewError;
+use crate::ACQUIRE_TIMEOUT;
+use crate::state::error::ViewError;
 
 /// One slot for each view, and some that all views share.
 #[derive(Debug)]

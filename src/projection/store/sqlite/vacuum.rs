@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::sync::Weak;
 
-use crate::projection::state::error::StoreError;
-use crate::projection::store::database::{Connection, INTERRUPT_STEPS};
-use crate::projection::store::{Place, Store};
+use crate::state::error::StoreError;
+use crate::store::database::{Connection, INTERRUPT_STEPS};
+use crate::store::{Place, Store};
 
 impl Store {
     /// Needs twice the used size of the file on its disk: for a temporary copy, and for the write-ahead log. The old

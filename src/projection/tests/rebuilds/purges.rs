@@ -14,16 +14,14 @@ use phalanx_actors::projection::{
     Subscriptions, Table, Value,
 };
 use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
+use phalanx_domain::views::{Accounts, Customers};
+use phalanx_domain::{Account, AccountEvent};
+use phalanx_journal::{Journal, MemoryDisk};
 
 use super::registry;
-use crate::domain::views::{Accounts, Customers};
-use crate::domain::{Account, AccountEvent};
-use crate::journal::{Journal, MemoryDisk};
-use crate::projection::store::sqlite::check::check;
-use crate::projection::tests::kit::{
-    SHARDS, World, all, at_once, on_both_stores, rows, until, writes,
-};
-use crate::projection::{Activity, Freshness, ProjectionDeps, Projections, ViewError, Views};
+use crate::store::sqlite::check::check;
+use crate::tests::kit::{SHARDS, World, all, at_once, on_both_stores, rows, until, writes};
+use crate::{Activity, Freshness, ProjectionDeps, Projections, ViewError, Views};
 
 on_both_stores!(
     an_erasure_drops_rows_and_letters_and_one_rebuild_removes_the_rest,

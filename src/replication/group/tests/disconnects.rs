@@ -2,12 +2,12 @@
 
 use futures_util::StreamExt as _;
 use openraft::raft::VoteRequest;
+use phalanx_net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
 use tokio::time::{sleep, sleep_until};
 
 use super::late::{first_of_three, journal_on};
 use super::*;
-use crate::net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
-use crate::replication::storage::types::RaftVote;
+use crate::storage::types::RaftVote;
 
 const HEARTBEAT: Duration = Duration::from_millis(200);
 const MIN_TIMEOUT: Duration = Duration::from_millis(400);

@@ -5,10 +5,10 @@ use std::sync::atomic::AtomicUsize;
 
 use futures_util::StreamExt as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
+use phalanx_net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
 
 use super::*;
-use crate::net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
-use crate::replication::storage::types::{RaftLogId, RaftVote};
+use crate::storage::types::{RaftLogId, RaftVote};
 
 pub(crate) const LEASE: Duration = Duration::from_millis(300);
 

@@ -6,7 +6,7 @@ use openraft::raft::AppendEntriesRequest;
 
 use super::late::{Script, first_of_three, leader_with};
 use super::*;
-use crate::replication::storage::types::{RaftEntry, RaftVote};
+use crate::storage::types::{RaftEntry, RaftVote};
 
 const LAST: u64 = 20_000;
 

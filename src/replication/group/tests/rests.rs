@@ -8,7 +8,7 @@ use openraft::{EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
 
 use super::late::{Script, first_of_three, journal_on, leader_with};
 use super::*;
-use crate::replication::storage::types::{RaftEntry, RaftVote};
+use crate::storage::types::{RaftEntry, RaftVote};
 
 /// Longer than a test waits for anything.
 const ENDLESS: Duration = Duration::from_secs(3600);

@@ -2,13 +2,13 @@
 
 use openraft::raft::VoteRequest;
 use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_journal::RetainedState;
 use tokio::sync::oneshot;
 
 use super::late::{LEASE, Script, first_of_three, journal_on};
 use super::*;
-use crate::journal::RetainedState;
-use crate::replication::storage::fence::{note_to_keep, vote_to_keep};
-use crate::replication::storage::types::{Committed, RaftLogId, RaftVote};
+use crate::storage::fence::{note_to_keep, vote_to_keep};
+use crate::storage::types::{Committed, RaftLogId, RaftVote};
 
 /// The copy before may have confirmed its own removal. Then somebody who was away and lacks what came
 /// after that still asks here for a vote, and would get it from an empty log.

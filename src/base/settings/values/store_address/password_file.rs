@@ -15,7 +15,7 @@ const DEFAULT_SOCKET_DIRECTORY: &str = "/var/run/postgresql";
 
 /// Where to look, and for which connection.
 #[derive(Debug, Clone)]
-pub(crate) struct PasswordFile {
+pub struct PasswordFile {
     /// The named file, then the one in the home directory.
     paths: Vec<PathBuf>,
     /// The names of the server, the preferred one first.
@@ -26,14 +26,14 @@ pub(crate) struct PasswordFile {
 }
 
 /// A password, and where it is from.
-pub(crate) struct Password {
-    pub(crate) text: String,
-    pub(crate) origin: String,
+pub struct Password {
+    pub text: String,
+    pub origin: String,
 }
 
 /// Why there is no password.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoPassword {
+pub enum NoPassword {
     #[error("there is no home directory with a .pgpass")]
     NoHome,
     #[error("{} cannot be read: {source}", path.display())]
@@ -71,7 +71,7 @@ impl PasswordFile {
     }
 
     /// Reads the password as it is now. An error is that of the first file.
-    pub(crate) fn read(&self) -> Result<Password, NoPassword> {
+    pub fn read(&self) -> Result<Password, NoPassword> {
         let results = self.paths.iter().map(|path| self.read_from(path));
         let found = results.reduce(|first, next| first.or_else(|error| next.or(Err(error))));
         found.unwrap_or(Err(NoPassword::NoHome))

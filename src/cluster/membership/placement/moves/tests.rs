@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::membership::placement::place;
+use crate::membership::placement::place;
 
 fn member(id: NodeId, zone: &str) -> Member {
     Member {

@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use super::*;
-use crate::cluster::remote::feed::sources::LINGER;
+use crate::remote::feed::sources::LINGER;
 
 const STEP: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);

@@ -12,11 +12,11 @@ use phalanx_actors::runtime::envelope::CommandEnvelope;
 use ring::digest::{SHA256, digest};
 
 use super::{read, stream_of};
-use crate::http::api::aggregates::erasure::refuse_erased;
-use crate::http::api::app::App;
-use crate::http::response::answers::refusal;
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
+use crate::api::aggregates::erasure::refuse_erased;
+use crate::api::app::App;
+use crate::response::answers::refusal;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// The code of a reservation. It is stored, and never shown.
 const RESERVED: &str = "scheduled";

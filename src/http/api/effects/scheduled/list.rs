@@ -5,21 +5,21 @@ use http::request;
 use jiff::Timestamp;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::{InvalidId, is_valid_id};
+use phalanx_auth::Need;
+use phalanx_cluster::effects::schedule::listing::{self, Filter, Scheduled};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::auth::Need;
-use crate::cluster::effects::schedule::listing::{self, Filter, Scheduled};
-use crate::http::api::Endpoint;
-use crate::http::api::access;
-use crate::http::api::effects::client;
-use crate::http::api::effects::paging::{self, Paging};
-use crate::http::api::extract::AppState;
-use crate::http::request::query;
-use crate::http::response::problem::Problem;
-use crate::http::response::{Answered, rendered};
-use crate::http::routes::operation::{Tag, query, reference, string};
-use crate::http::routes::{NodeRole, Permission};
+use crate::api::Endpoint;
+use crate::api::access;
+use crate::api::effects::client;
+use crate::api::effects::paging::{self, Paging};
+use crate::api::extract::AppState;
+use crate::request::query;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, query, reference, string};
+use crate::routes::{NodeRole, Permission};
 
 pub(super) fn endpoint() -> Endpoint {
     Endpoint::get("/v1/scheduled", list)

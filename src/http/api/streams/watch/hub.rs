@@ -110,7 +110,7 @@ impl Inner {
         let streams = shards.get(&shard).filter(|streams| !streams.is_empty());
         let (Some(streams), Ok(records)) = (streams, &records) else {
             if let Err(error) = records {
-                tracing::error!(shard, %error, "stopped watching a shard");
+                phalanx_base::error!(shard, %error, "stopped watching a shard");
             }
             // Whoever still watches notices that the senders are gone.
             shards.remove(&shard);

@@ -6,14 +6,14 @@
 //! the last, so nodes without checksum support can resume from such an id too.
 
 use phalanx_actors::names::Position;
+#[cfg(doc)]
+use phalanx_projection::ChangeId;
 use tokio::time::Instant;
 
-use crate::http::api::app::App;
-use crate::http::api::positions::{Checksum, Checksums, require_reached, require_resumable};
-use crate::http::response::code::Code;
-use crate::http::response::problem::Problem;
-#[cfg(doc)]
-use crate::projection::ChangeId;
+use crate::api::app::App;
+use crate::api::positions::{Checksum, Checksums, require_reached, require_resumable};
+use crate::response::code::Code;
+use crate::response::problem::Problem;
 
 /// Adds the checksum to a follower's id, if the records can be read by the deadline.
 pub(crate) async fn with_checksum(

@@ -10,16 +10,16 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Response, StatusCode, request};
+use phalanx_cluster::protocol::QueryResponse;
+use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use tokio::time::Instant;
 
-use crate::cluster::protocol::QueryResponse;
-use crate::cluster::remote::queries::{Query, QueryTarget};
-use crate::http::api::app::App;
-use crate::http::api::query_proxy::{PAGE_WAIT, PLACE, ask, query_of, reply_of, with_row_filter};
-use crate::http::api::sse::{self, LAST_EVENT_ID, Options, Ticket, Woken};
-use crate::http::api::views::source::ask_for_whole;
-use crate::http::request::connection_state::ConnectionState;
-use crate::http::response::problem::Problem;
+use crate::api::app::App;
+use crate::api::query_proxy::{PAGE_WAIT, PLACE, ask, query_of, reply_of, with_row_filter};
+use crate::api::sse::{self, LAST_EVENT_ID, Options, Ticket, Woken};
+use crate::api::views::source::ask_for_whole;
+use crate::request::connection_state::ConnectionState;
+use crate::response::problem::Problem;
 
 /// For how long a member may have nothing to tell.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);

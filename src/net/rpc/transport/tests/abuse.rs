@@ -10,8 +10,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tonic::Streaming;
 
 use super::*;
-use crate::net::handshake::frame::FrameDecoder;
-use crate::net::handshake::unauthenticated::MAX_CONNECTIONS;
+use crate::handshake::frame::FrameDecoder;
+use crate::handshake::unauthenticated::MAX_CONNECTIONS;
 
 /// Far beyond what a test takes: nobody is sent away because time is up.
 const PATIENT: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ async fn patient() -> (Transport, String, Arc<Echo>, tempfile::TempDir) {
 
 /// A message of gRPC.
 fn message(frame: &Frame) -> Bytes {
-    let bytes = crate::net::handshake::frame::tests::encoded(frame);
+    let bytes = crate::handshake::frame::tests::encoded(frame);
     let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
     [&[0][..], &length, &bytes].concat().into()
 }
@@ -129,7 +129,7 @@ async fn first_words_without_end_are_refused_and_not_kept() {
 async fn a_member_that_does_not_read_its_answers_is_not_answered_without_end() {
     const CALLS: u64 = 2000;
     let (_server, address, echo, _dir) = patient().await;
-    let hello = crate::net::handshake::tests::hello_of(2, 1);
+    let hello = crate::handshake::tests::hello_of(2, 1);
     let hello = message(&Frame::plain(Tag::Hello, 0, hello));
     let call = |id| {
         message(&Frame {

@@ -9,7 +9,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
 use super::*;
-use crate::net::tls::tests::secured;
+use crate::tls::tests::secured;
 
 /// The security of a node whose certificate says this; the directory holds its files.
 fn security(ca: &Authority, node: NodeId, wish: &Wish) -> (Security, tempfile::TempDir) {

@@ -1,0 +1,12 @@
+//! What all layers of a node share: settings, telemetry, the timeline and small utilities.
+
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    reason = "public for the layers above"
+)]
+
+pub mod settings;
+pub mod telemetry;
+pub mod timeline;
+pub mod util;

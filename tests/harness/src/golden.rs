@@ -1,0 +1,51 @@
+//! Compares messages between nodes with their lines in `tests/golden/protocol_<version>.txt`.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+
+/// The lines of one version.
+pub struct Golden {
+    pub lines: &'static str,
+    missing: String,
+}
+
+impl Golden {
+    pub fn version(version: u32) -> Self {
+        let lines = match version {
+            // Version 6 differs in the ids that it accepts, and in no message. The leader calls of
+            // version 7 are pinned in `leader_calls`, and version 8 keeps their envelope.
+            5..=7 => include_str!("../../golden/protocol_5.txt"),
+            8 => concat!(
+                include_str!("../../golden/protocol_5.txt"),
+                include_str!("../../golden/protocol_8.txt"),
+            ),
+            _ => panic!("version {version} has no file"),
+        };
+        Self {
+            lines,
+            missing: String::new(),
+        }
+    }
+
+    /// Compares with the line of that name and gives what stands there.
+    pub fn check(&mut self, name: &str, written: &[u8]) -> Bytes {
+        let hex: String = written.iter().map(|byte| format!("{byte:02x}")).collect();
+        let stored = self.lines.lines().find_map(|line| {
+            let (found, bytes) = line.split_once(' ')?;
+            (found == name).then_some(bytes)
+        });
+        if stored != Some(&hex) {
+            writeln!(self.missing, "{name} {hex}").expect("a string grows");
+        }
+        let digits = stored.unwrap_or(&hex).as_bytes().chunks(2);
+        let byte = |pair: &[u8]| {
+            u8::from_str_radix(std::str::from_utf8(pair).expect("ASCII"), 16).expect("hex digits")
+        };
+        digits.map(byte).collect::<Vec<u8>>().into()
+    }
+
+    pub fn end(self) {
+        assert!(self.missing.is_empty(), "not as pinned:\n{}", self.missing);
+    }
+}
