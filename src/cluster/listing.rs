@@ -120,3 +120,25 @@ impl LeaderService for Index {
 fn internal(error: impl ToString) -> Failure {
     Failure::new(FailureKind::Internal, error.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_call_and_its_reply_keep_their_bytes() {
+        let stream = StreamName::new("a", "b").unwrap();
+        let search = Search {
+            aggregate_type: "a".to_owned(),
+            prefix: "p".to_owned(),
+            after: Some(stream.clone()),
+            limit: 5,
+        };
+        let (call, found): (_, Vec<Found>) = (search, vec![(stream, 7)]);
+        assert_eq!(
+            codec::to_bytes(&call).unwrap(),
+            b"\x01a\x01p\x01\x03a\0b\x05"
+        );
+        assert_eq!(codec::to_bytes(&found).unwrap(), b"\x01\x03a\0b\x07");
+    }
+}

@@ -94,3 +94,32 @@ impl LeaderService for Modules {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::compatibility::ReasonCode;
+    use crate::sample::Findings;
+
+    #[track_caller]
+    fn pinned<T: Serialize + DeserializeOwned>(json: &str) {
+        let message: T = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&message).unwrap(), json);
+    }
+
+    #[test]
+    fn calls_and_replies_keep_their_bytes() {
+        pinned::<Request>(r#"{"adopt":1}"#);
+        pinned::<Request>(
+            r#"{"try":{"module":"m","base":1,"index":"h","texts":{"h":"t"},"streams":2,"time":{"secs":3,"nanos":4}}}"#,
+        );
+        pinned::<Findings>(
+            r#"{"sampled":1,"reasons":[{"code":"in-use","detail":"d"}],"warnings":["w"]}"#,
+        );
+        pinned::<Vec<ReasonCode>>(
+            r#"["name-taken","event-unreadable","schema-changed","replay-diverged","pending-command"]"#,
+        );
+    }
+}

@@ -139,3 +139,58 @@ impl ShardStatus {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::{Parked, Refusal};
+
+    #[track_caller]
+    fn pinned<T: Serialize + DeserializeOwned>(json: &str) {
+        let message: T = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&message).unwrap(), json);
+    }
+
+    #[test]
+    fn calls_keep_their_bytes() {
+        for call in [
+            r#"{"Definitions":{"name":"s"}}"#,
+            r#"{"Change":{"name":"s","change":{"Create":{"id":1,"publication":"p","sink":"k","paused":null,"starts":[]}}}}"#,
+            r#"{"Assign":{"revision":1,"assignments":{"s":{"id":2,"publication":"p","sink":null,"is_paused":true,"start":{"id":3,"after":4}}}}}"#,
+            r#"{"Ready":{"name":"s","wait_ms":1}}"#,
+            r#"{"Lease":{"name":"s","limit":1,"lease_ms":2}}"#,
+            r#"{"Acknowledge":{"name":"s","ack":{"lease":1,"request_id":2,"refused":["e"]}}}"#,
+            r#"{"Extend":{"name":"s","lease":1}}"#,
+            r#"{"Release":{"name":"s","lease":1}}"#,
+            r#"{"Letters":{"name":"s"}}"#,
+            r#"{"Retry":{"name":"s","id":"e","skips":true}}"#,
+        ] {
+            pinned::<Request>(call);
+        }
+        pinned::<Vec<Request>>(r#"["Head","Status","Save","PreparePurge"]"#);
+        pinned::<Vec<Change>>(
+            r#"["Delete",{"Pause":"r"},"Resume",{"Seek":[[1,{"id":2,"after":3}]]}]"#,
+        );
+    }
+
+    #[test]
+    fn replies_keep_their_bytes() {
+        pinned::<Batch>(r#"{"lease":1,"events":[{"id":"e"}]}"#);
+        pinned::<Vec<BreakerState>>(r#"["closed","half_open","open"]"#);
+        pinned::<ShardStatus>(
+            r#"{"lag":{"events":1,"seconds":0.5},"parked":2,"breaker":"open","last_error":"r"}"#,
+        );
+        pinned::<Parked>(concat!(
+            r#"{"id":"e","aggregate_type":"a","aggregate_id":"b","sequence_number":1,"event_type":"t","#,
+            r#""attempts":2,"reason":"r","parked_at":"2026-01-02T03:04:05Z","is_retrying":true,"#,
+            r#""is_provisional":false,"position":3,"resume_at":[1,0],"skip_to":[2,0]}"#,
+        ));
+        pinned::<Vec<Refusal>>(concat!(
+            r#"["UnknownSubscription",{"UnknownPublication":["p"]},{"UnknownSink":["k"]},"#,
+            r#""UnknownLetter","Exists",{"TooMany":1},"NotPulled","Retrying","StaleToken","#,
+            r#"{"UnknownPosition":[1,2]},"UnknownRefusedId"]"#,
+        ));
+    }
+}

@@ -112,6 +112,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn calls_and_reports_keep_their_bytes() {
+        let json = concat!(
+            r#"[["FirstRecord","FirstChecksum",{"Status":{"url":"u","needed":7,"check":true,"stored":5}}],"#,
+            r#"{"shard":1,"leader":2,"committed":9,"stored":7,"lag":{"events":2,"seconds":0.5},"#,
+            r#""error":"e","is_elsewhere":true}]"#,
+        );
+        let messages: (Vec<Call>, Report) = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&messages).unwrap(), json);
+    }
+
+    #[test]
     fn calls_and_reports_keep_the_released_form() {
         let call = r#"{"Status":{"needed":7,"url":"file:///b"}}"#;
         let call: Call = serde_json::from_str(call).unwrap();

@@ -1,5 +1,8 @@
 //! Lists, follows and operates effects from any node, by calls to the leaders of their shards.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};

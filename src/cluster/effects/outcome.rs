@@ -390,7 +390,6 @@ pub(super) async fn record_of(
 
 #[cfg(test)]
 mod tests {
-    use phalanx_actors::format::codec;
 
     use super::*;
 
@@ -433,14 +432,5 @@ mod tests {
             assert_eq!(walk.is_complete, is_complete);
             assert_eq!(walk.next.len(), 1, "the reply is followed");
         }
-    }
-
-    #[test]
-    fn the_calls_and_answers_of_release_0_2_0_keep_their_bytes() {
-        let step = Step::Event(StreamName::new("a", "b").unwrap(), 3);
-        let course = codec::to_bytes(&Course::Settled(vec![step.clone()])).unwrap();
-        assert_eq!(course, b"\x00\x01\x00\x03a\0b\x03");
-        let call = codec::to_bytes(&Call::Follow(step, Duration::from_secs(2))).unwrap();
-        assert_eq!(call, b"\x01\x00\x03a\0b\x03\x02\x00");
     }
 }
