@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, Precondition};
 use phalanx_actors::{Aggregate, Context};
 use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::internal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -155,8 +156,4 @@ pub async fn read(
 
 fn stream(segment: u64) -> Result<StreamName, Failure> {
     StreamName::new(Audit::TYPE, &segment.to_string()).map_err(internal)
-}
-
-fn internal(error: impl ToString) -> Failure {
-    Failure::new(FailureKind::Internal, error.to_string())
 }

@@ -20,15 +20,16 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use phalanx_actors::format::erasure::original_checksum;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::{BoxFuture, Feed};
+use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_cluster::routing::calls::{Replying, ServiceCall as _, internal};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::leaders::{CONCURRENT_CALLS, Call, Leaders, Question, Report, SERVICE, hash, internal};
+use self::leaders::{CONCURRENT_CALLS, Call, Leaders, Question, Report, hash};
 pub use self::point::PointError;
 pub(crate) use self::purging::Purged;
 use phalanx_base::settings::Settings;
@@ -91,7 +92,7 @@ impl Backup {
         });
         let service: Arc<dyn LeaderService> = this.clone();
         this.router
-            .serve_leader_calls(SERVICE, Arc::downgrade(&service));
+            .serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
         let mut tasks = Vec::new();
         if this.worker.is_some() {
             tasks.push(Tasks::current().spawn("backup-gauges", Arc::clone(&this).show_gauges()));
@@ -175,23 +176,24 @@ impl Backup {
         }
     }
 
-    async fn answer(&self, shard: ShardId, call: &[u8]) -> Result<Vec<u8>, Failure> {
+    async fn answer(&self, shard: ShardId, request: Bytes) -> Result<Bytes, Failure> {
         let slot = self.slots.get(shard as usize);
         let slot = slot.ok_or_else(|| internal("there is no such shard"))?;
-        let answer = match serde_json::from_slice(call).map_err(internal)? {
-            Call::FirstRecord => {
+        match Call::decode(&request)? {
+            Call::FirstRecord(reply) => {
                 let first = slot.first_record().await.map_err(internal)?;
-                serde_json::to_vec(&first.as_ref().map(hash))
+                reply.with(first.as_ref().map(hash))
             }
-            Call::FirstChecksum => {
+            Call::FirstChecksum(reply) => {
                 let first = slot.first_record().await.map_err(internal)?;
-                serde_json::to_vec(&first.as_ref().map(original_checksum))
+                reply.with(first.as_ref().map(original_checksum))
             }
-            Call::Status { url, question } => {
-                serde_json::to_vec(&self.report(slot, &url, question).await)
-            }
-        };
-        answer.map_err(internal)
+            Call::Status {
+                url,
+                question,
+                reply,
+            } => reply.with(self.report(slot, &url, question).await),
+        }
     }
 
     /// The answer to a member whose backup is at `url`.
@@ -253,15 +255,7 @@ async fn shard_status(
 }
 
 impl LeaderService for Backup {
-    fn call(
-        self: Arc<Self>,
-        leadership: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        Box::pin(async move {
-            self.answer(leadership.shard(), &request)
-                .await
-                .map(Bytes::from)
-        })
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
+        Box::pin(self.answer(leadership.shard(), request))
     }
 }

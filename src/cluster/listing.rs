@@ -6,22 +6,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use phalanx_actors::format::codec;
-use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_journal::Journal;
 use serde::{Deserialize, Serialize};
 
+use super::routing::calls::{Bincode, Limit, Reply, Replying, ServiceCall};
 use super::routing::{LeaderService, Router};
 
-const SERVICE: &str = "listing";
 /// Shards that one request asks at the same time.
 const CONCURRENT_SHARDS: usize = 16;
 
 /// Which aggregates to list. It travels between nodes in bincode.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Search {
     pub aggregate_type: String,
     pub prefix: String,
@@ -32,13 +30,21 @@ pub struct Search {
 /// An aggregate and its last sequence number.
 pub type Found = (StreamName, u64);
 
+#[derive(Debug, Serialize, Deserialize)]
+struct Call(Search, Reply<Vec<Found>>);
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "listing";
+    type Codec = Bincode;
+}
+
 #[derive(Debug)]
 struct Index(Journal);
 
 /// Answers searches in the shards that this node leads, until the future is dropped.
 pub fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + use<> {
     let index = Arc::new(Index(journal));
-    router.serve_leader_calls(SERVICE, Arc::<Index>::downgrade(&index));
+    router.serve_leader_calls(Call::SERVICE, Arc::<Index>::downgrade(&index));
     async move {
         let _index = index;
         std::future::pending::<()>().await;
@@ -55,8 +61,8 @@ pub async fn search(
     if let Some(after) = &search.after {
         router.check_id(after)?;
     }
-    let calls = stream::iter(0..router.shards()).map(|shard| ask(router, shard, search, within));
-    let mut answers = calls.buffer_unordered(CONCURRENT_SHARDS);
+    let calls = router.ask_all(|reply| Call(search.clone(), reply), Limit::Each(within));
+    let mut answers = stream::iter(calls).buffer_unordered(CONCURRENT_SHARDS);
     let mut found: Vec<Found> = Vec::new();
     while let Some(answer) = answers.next().await {
         found.extend(answer?);
@@ -79,30 +85,16 @@ pub async fn last_sequence(
         after: None,
         limit: 1,
     };
-    let mut found = ask(router, stream.shard(router.shards()), &search, within).await?;
-    let found = found.pop().filter(|(name, _)| name == stream);
+    let shard = stream.shard(router.shards());
+    let found = router.ask(shard, |reply| Call(search, reply), within);
+    let found = found.await?.pop().filter(|(name, _)| name == stream);
     Ok(found.map(|(_, last)| last))
 }
 
-async fn ask(
-    router: &Router,
-    shard: ShardId,
-    search: &Search,
-    within: Duration,
-) -> Result<Vec<Found>, Failure> {
-    let request = codec::to_bytes(search).map_err(internal)?.into();
-    let answer = router.call_leader(shard, SERVICE, request, within).await?;
-    codec::from_bytes(&answer).map_err(internal)
-}
-
 impl LeaderService for Index {
-    fn call(
-        self: Arc<Self>,
-        leadership: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
-            let search: Search = codec::from_bytes(&request).map_err(internal)?;
+            let Call(search, reply) = Call::decode(&request)?;
             leadership.barrier().await?;
             let shard = leadership.shard();
             let found = self.0.read_blocking(move |journal| {
@@ -112,17 +104,15 @@ impl LeaderService for Index {
             let found = found
                 .await
                 .map_err(|error| Failure::new(FailureKind::NotReady, error.to_string()))?;
-            codec::to_bytes(&found).map(Bytes::from).map_err(internal)
+            reply.with(found)
         })
     }
 }
 
-fn internal(error: impl ToString) -> Failure {
-    Failure::new(FailureKind::Internal, error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
+    use phalanx_actors::format::codec;
+
     use super::*;
 
     #[test]
@@ -134,11 +124,11 @@ mod tests {
             after: Some(stream.clone()),
             limit: 5,
         };
-        let (call, found): (_, Vec<Found>) = (search, vec![(stream, 7)]);
+        let call = Call(search, Reply::default());
         assert_eq!(
             codec::to_bytes(&call).unwrap(),
             b"\x01a\x01p\x01\x03a\0b\x05"
         );
-        assert_eq!(codec::to_bytes(&found).unwrap(), b"\x01\x03a\0b\x07");
+        assert_eq!(call.1.with(vec![(stream, 7)]).unwrap(), "\x01\x03a\0b\x07");
     }
 }

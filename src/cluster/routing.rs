@@ -15,6 +15,7 @@
 //!                                      else  -> forwarding -> Peers -> receive -> CommandModel
 //! ```
 
+pub mod calls;
 mod forwarding;
 mod head;
 mod leader_calls;

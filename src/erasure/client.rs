@@ -8,11 +8,12 @@ use futures_util::{StreamExt as _, stream};
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::{Limit, Reply};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::completion::ANSWER_TIMEOUT;
-use super::protocol::{CONCURRENT_SHARDS, Call, Located, ShardProgress, ask};
+use super::protocol::{CONCURRENT_SHARDS, Call, Located};
 use super::{Obstacle, Progress, Status};
 
 /// How far the purge of an aggregate is; `None` if it is not erased.
@@ -27,18 +28,20 @@ pub async fn status(
 ) -> Result<Option<Status>, Failure> {
     let deadline = Instant::now() + within;
     router.require_format_3().await?;
-    let (shard, locate) = (stream.shard(router.shards()), Call::Locate(stream.clone()));
-    let records = match ask::<Located>(router, shard, &locate, left(deadline)).await? {
+    let shard = stream.shard(router.shards());
+    let locate = |reply| Call::Locate(stream.clone(), reply);
+    let records = match router.ask(shard, locate, left(deadline)).await? {
         Located::NotErased => return Ok(None),
         Located::Unlisted(waiting_for) => return Ok(Some(Status { waiting_for })),
         Located::Listed(records) => records,
     };
-    let check = |record: Position| async move {
-        let call = Call::Check {
+    let check = |record: Position| {
+        let call = |reply| Call::Check {
             position: record.number,
             timeout: answer_timeout(deadline),
+            reply,
         };
-        ask::<Vec<Obstacle>>(router, record.shard, &call, left(deadline)).await
+        router.ask(record.shard, call, left(deadline))
     };
     let answers = try_join_all(records.into_iter().map(check)).await?;
     let waiting_for = sorted(answers.into_iter().flatten());
@@ -54,7 +57,7 @@ pub async fn status(
 pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
     let deadline = Instant::now() + within;
     router.require_format_3().await?;
-    let counts = ask_all::<u64>(router, &Call::Request, deadline).await?;
+    let counts = gather(router, Call::Request, deadline).await?;
     Ok(counts.into_iter().sum())
 }
 
@@ -68,7 +71,7 @@ pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Fai
     // A member that hangs costs each group of shards its timeout.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
     let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);
-    let shards = ask_all::<ShardProgress>(router, &Call::Progress { timeout }, deadline).await?;
+    let shards = gather(router, |reply| Call::Progress(timeout, reply), deadline).await?;
     let mut total = Progress {
         shards: router.shards(),
         ..Progress::default()
@@ -84,13 +87,12 @@ pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Fai
 }
 
 /// The answers of all leaders, by shard. One shard's failure does not keep the call from the others.
-pub(super) async fn ask_all<T: DeserializeOwned>(
+pub(super) async fn gather<T: DeserializeOwned>(
     router: &Router,
-    call: &Call,
+    call: impl FnOnce(Reply<T>) -> Call,
     deadline: Instant,
 ) -> Result<Vec<T>, Failure> {
-    let calls = stream::iter(0..router.shards());
-    let calls = calls.map(|shard| ask::<T>(router, shard, call, left(deadline)));
+    let calls = stream::iter(router.ask_all(call, Limit::Until(deadline)));
     let answers: Vec<Result<T, Failure>> = calls.buffered(CONCURRENT_SHARDS).collect().await;
     answers.into_iter().collect()
 }

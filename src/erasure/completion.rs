@@ -14,7 +14,7 @@ use phalanx_net::NodeId;
 use phalanx_projection::Views;
 
 use super::Obstacle;
-use super::protocol::{MemberState, Question, SERVICE, decode, encode};
+use super::protocol::{MemberState, Question};
 use super::service::Service;
 
 /// The longest time for the answer of a member or of the backup.
@@ -33,11 +33,15 @@ pub(super) async fn obstacles(
     };
     let position = position.min(last.position);
     let members = Box::pin(members(service)).await?;
-    let question = Question {
+    let question = |reply| Question {
         position,
         backup_url: backup_url(service).map(str::to_owned),
+        reply,
     };
-    let ask = |node| ask(service, node, shard, &question, timeout);
+    let ask = |node| {
+        let state = service.router.ask_member(node, shard, question, timeout);
+        async move { (node, state.await.unwrap_or(MemberState::Unpurged)) }
+    };
     let answers = join_all(members.into_iter().map(ask));
     let of_backup = Box::pin(backup_obstacles(service, shard, position, timeout));
     let (answers, of_backup) = join(answers, of_backup).await;
@@ -62,21 +66,6 @@ async fn members(service: &Service) -> Result<Vec<NodeId>, Failure> {
     };
     let has_started = |node: &NodeId| !members.is_silent(*node) || manager.reaches(*node);
     Ok(members.nodes.keys().copied().filter(has_started).collect())
-}
-
-async fn ask(
-    service: &Service,
-    node: NodeId,
-    shard: ShardId,
-    question: &Question,
-    timeout: Duration,
-) -> (NodeId, MemberState) {
-    let asked = async {
-        let request = encode(question)?;
-        let answer = (service.router).call_member(node, shard, SERVICE, request, timeout);
-        decode::<MemberState>(&Box::pin(answer).await?)
-    };
-    (node, asked.await.unwrap_or(MemberState::Unpurged))
 }
 
 fn of_members(answers: &BTreeMap<NodeId, MemberState>, group: &[NodeId]) -> BTreeSet<Obstacle> {

@@ -3,39 +3,41 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use phalanx_actors::format::codec;
-use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::request::Failure;
-use phalanx_cluster::effects::client::internal;
-use phalanx_cluster::routing::Router;
-use serde::de::DeserializeOwned;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_cluster::routing::calls::{Bincode, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
-
-pub(super) const SERVICE: &str = "erasure";
 
 /// Shards that are asked at the same time.
 pub(super) const CONCURRENT_SHARDS: usize = 16;
 
 /// What a shard's leader is asked.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
     /// Start a purge. The answer is the number of aggregates that no purge record lists.
-    Request,
-    /// The answer is a [`Located`].
-    Locate(StreamName),
+    Request(Reply<u64>),
+    Locate(StreamName, Reply<Located>),
     /// The answer lists the [`Obstacle`]s of the purge records up to `position`. Each member has `timeout`.
-    Check { position: u64, timeout: Duration },
-    /// The answer is a [`ShardProgress`].
-    Progress { timeout: Duration },
+    Check {
+        position: u64,
+        timeout: Duration,
+        reply: Reply<Vec<Obstacle>>,
+    },
+    /// With the time for each member.
+    Progress(Duration, Reply<ShardProgress>),
     /// Erase and list the schedules of format 2 for these targets. `age` is the time for which the caller has
     /// known of its purge. The answer is the position of a purge record that covers them, if there may be any.
     PurgeSchedules {
         targets: Vec<StreamName>,
         age: Duration,
+        reply: Reply<Option<u64>>,
     },
+}
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "erasure";
+    type Codec = Bincode;
 }
 
 /// Where the purge of an aggregate stands in the log.
@@ -50,7 +52,7 @@ pub enum Located {
 
 /// One shard's part of a [`Progress`](super::Progress).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ShardProgress {
+pub struct ShardProgress {
     pub(super) erased: u64,
     pub(super) due: u64,
     pub(super) blocked: u64,
@@ -58,12 +60,18 @@ pub(super) struct ShardProgress {
 }
 
 /// What a shard's leader asks every member.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Question {
     /// It is about the purge records up to here.
     pub(super) position: u64,
     /// The store that the leader purges.
     pub(super) backup_url: Option<String>,
+    pub(super) reply: Reply<MemberState>,
+}
+
+impl ServiceCall for Question {
+    const SERVICE: &str = Call::SERVICE;
+    type Codec = Bincode;
 }
 
 /// A member's answer to a [`Question`].
@@ -79,35 +87,19 @@ pub(super) enum MemberState {
     OtherBackup,
 }
 
-pub(super) fn encode(message: &impl Serialize) -> Result<Bytes, Failure> {
-    codec::to_bytes(message).map(Bytes::from).map_err(internal)
-}
-
-pub(super) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Failure> {
-    codec::from_bytes(message).map_err(internal)
-}
-
-/// Asks a shard's leader.
-pub async fn ask<T: DeserializeOwned>(
-    router: &Router,
-    shard: ShardId,
-    call: &Call,
-    within: Duration,
-) -> Result<T, Failure> {
-    let answer = router.call_leader(shard, SERVICE, encode(call)?, within);
-    decode(&Box::pin(answer).await?)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fmt::Debug;
+
+    use phalanx_cluster::routing::calls::Codec as _;
+    use serde::de::DeserializeOwned;
 
     use super::*;
 
     #[track_caller]
     fn pinned<T: Serialize + DeserializeOwned + PartialEq + Debug>(message: &T, bytes: &[u8]) {
-        assert_eq!(&encode(message).unwrap()[..], bytes);
-        assert_eq!(&decode::<T>(bytes).unwrap(), message);
+        assert_eq!(&Bincode::encode(message).unwrap()[..], bytes);
+        assert_eq!(&Bincode::decode::<T>(bytes).unwrap(), message);
     }
 
     #[test]
@@ -117,19 +109,22 @@ mod tests {
         let check = Call::Check {
             position: 7,
             timeout,
+            reply: Reply::default(),
         };
         let schedules = Call::PurgeSchedules {
             targets: vec![stream.clone()],
             age: timeout,
+            reply: Reply::default(),
         };
-        pinned(&Call::Request, b"\x00");
-        pinned(&Call::Locate(stream), b"\x01\x03a\0b");
+        pinned(&Call::Request(Reply::default()), b"\x00");
+        pinned(&Call::Locate(stream, Reply::default()), b"\x01\x03a\0b");
         pinned(&check, b"\x02\x07\x02\x00");
-        pinned(&Call::Progress { timeout }, b"\x03\x02\x00");
+        pinned(&Call::Progress(timeout, Reply::default()), b"\x03\x02\x00");
         pinned(&schedules, b"\x04\x01\x03a\0b\x02\x00");
         let question = Question {
             position: 7,
             backup_url: Some("u".to_owned()),
+            reply: Reply::default(),
         };
         pinned(&question, b"\x07\x01\x01u");
     }

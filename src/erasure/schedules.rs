@@ -14,13 +14,14 @@ use phalanx_actors::request::{Answer, Failure};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_base::util::failpoints::crash_point;
-use phalanx_cluster::effects::client::{internal, unreadable};
+use phalanx_cluster::effects::client::unreadable;
 use phalanx_cluster::effects::schedule::Schedule;
+use phalanx_cluster::routing::calls::internal;
 use phalanx_journal::Journal;
 use tokio::time::Instant;
 
 use super::awaiting::Awaiting;
-use super::client::ask_all;
+use super::client::gather;
 use super::listing::Listing;
 use super::protocol::Call;
 use super::request::{self, RequestCommand, RequestState};
@@ -102,9 +103,13 @@ pub(super) async fn erase_all(
             erase_beside(service, shard, target).await?;
         }
         let age = since.elapsed();
-        let call = Call::PurgeSchedules { targets, age };
+        let call = |reply| Call::PurgeSchedules {
+            targets,
+            age,
+            reply,
+        };
         let deadline = Instant::now() + CALL_TIMEOUT;
-        let answers = ask_all::<Option<u64>>(&service.router, &call, deadline).await?;
+        let answers = gather(&service.router, call, deadline).await?;
         for (other, record) in (0..).zip(answers) {
             if let Some(number) = record.filter(|_| other != shard) {
                 records.insert(other, number);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use phalanx_actors::format::effects;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::replay::ports::{BoxFuture, Clock};
+use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
@@ -18,8 +18,9 @@ use phalanx_base::settings::ErasureSettings;
 use phalanx_base::timeline::record_at;
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::failpoints::crash_point;
-use phalanx_cluster::effects::client::{internal, unreadable};
+use phalanx_cluster::effects::client::unreadable;
 use phalanx_cluster::manager::ClusterManager;
+use phalanx_cluster::routing::calls::{Replying, ServiceCall as _, internal};
 use phalanx_cluster::routing::{LeaderService, Router};
 use phalanx_journal::{ErasedStream, Journal};
 use phalanx_projection::ViewsHandle;
@@ -27,7 +28,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
-use super::protocol::{Call, Located, Question, SERVICE, ShardProgress, decode, encode};
+use super::protocol::{Call, Located, Question, ShardProgress};
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
 use super::{Obstacle, completion, purger};
@@ -96,7 +97,7 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
         scans: (0..shards).map(|_| Mutex::new(None)).collect(),
         has_scans: Notify::new(),
     });
-    (service.router).serve_leader_calls(SERVICE, Arc::<Service>::downgrade(&service));
+    (service.router).serve_leader_calls(Call::SERVICE, Arc::<Service>::downgrade(&service));
     let tasks = Tasks::current();
     let mut handles = Vec::new();
     for shard in 0..shards {
@@ -139,15 +140,21 @@ impl Service {
         let shard = leadership.shard();
         leadership.barrier().await?;
         match call {
-            Call::Request => encode(&self.request(shard).await?),
-            Call::Locate(stream) => encode(&self.locate(shard, stream).await?),
-            Call::Check { position, timeout } => {
-                encode(&completion::obstacles(self, shard, position, timeout).await?)
-            }
-            Call::Progress { timeout } => encode(&self.progress(shard, timeout).await?),
-            Call::PurgeSchedules { targets, age } => {
+            Call::Request(reply) => reply.with(self.request(shard).await?),
+            Call::Locate(stream, reply) => reply.with(self.locate(shard, stream).await?),
+            Call::Check {
+                position,
+                timeout,
+                reply,
+            } => reply.with(completion::obstacles(self, shard, position, timeout).await?),
+            Call::Progress(timeout, reply) => reply.with(self.progress(shard, timeout).await?),
+            Call::PurgeSchedules {
+                targets,
+                age,
+                reply,
+            } => {
                 let purged = schedules::purge_format_2(self, leadership, &targets, age);
-                encode(&Box::pin(purged).await?)
+                reply.with(Box::pin(purged).await?)
             }
         }
     }
@@ -234,22 +241,15 @@ fn as_aggregates(erased: &ErasedStream) -> u64 {
 }
 
 impl LeaderService for Service {
-    fn call(
-        self: Arc<Self>,
-        leadership: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        Box::pin(async move { self.answer(&leadership, decode(&request)?).await })
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
+        Box::pin(async move { self.answer(&leadership, Call::decode(&request)?).await })
     }
 
-    fn call_member(
-        self: Arc<Self>,
-        shard: ShardId,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+    fn call_member(&self, shard: ShardId, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
-            let question: Question = decode(&request)?;
-            encode(&completion::own_state(&self, shard, &question).await)
+            let question = Question::decode(&request)?;
+            let state = completion::own_state(self, shard, &question).await;
+            question.reply.with(state)
         })
     }
 }

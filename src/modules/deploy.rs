@@ -11,6 +11,7 @@ use phalanx_actors::modules::manifest::Manifest;
 use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_base::util::blocking;
+use phalanx_cluster::routing::calls::{Limit, internal};
 use phalanx_outbox::Outbox;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,9 +21,9 @@ use super::compatibility::{self, Reason, ReasonCode};
 use super::error::{DeployError, LoadError};
 use super::index::{Texts, sha256};
 use super::loader::{Installed, NewVersion};
-use super::log::{self, REQUEST_TIMEOUT, internal};
+use super::log::{self, REQUEST_TIMEOUT};
 use super::sample::{Findings, Trial};
-use super::service::{INSTALL_TIMEOUT, Request, SERVICE};
+use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
 /// The time for the samples of all shards.
 const SAMPLE_TIME: Duration = Duration::from_secs(5);
@@ -262,25 +263,20 @@ impl Modules {
         texts: &Texts,
     ) -> Result<Findings, Failure> {
         let shards = self.router.shards();
-        let trial = Request::Try(Trial {
+        let trial = Trial {
             module: name.to_owned(),
             base: before.index.revision,
             index: next.sha256.clone(),
             texts: texts.clone(),
             streams: self.verify_sample.div_ceil(shards as usize),
             time: SAMPLE_TIME / shards.div_ceil(CONCURRENT_TRIALS),
-        });
-        let trial = trial.encode()?;
-        let ask = |shard| {
-            self.router
-                .call_leader(shard, SERVICE, trial.clone(), SAMPLE_TIME + REQUEST_TIMEOUT)
         };
-        let answers = stream::iter(0..shards)
-            .map(ask)
-            .buffered(CONCURRENT_TRIALS as usize);
+        let call = |reply| Request::Try(Argument(trial, reply));
+        let limit = Limit::Each(SAMPLE_TIME + REQUEST_TIMEOUT);
+        let calls = self.router.ask_all(call, limit);
+        let answers = stream::iter(calls).buffered(CONCURRENT_TRIALS as usize);
         let mut all = Findings::default();
-        for answer in answers.try_collect::<Vec<_>>().await? {
-            let found: Findings = serde_json::from_slice(&answer).map_err(internal)?;
+        for found in answers.try_collect::<Vec<_>>().await? {
             all.sampled += found.sampled;
             all.reasons.extend(found.reasons);
             all.warnings.extend(found.warnings);
@@ -291,20 +287,17 @@ impl Modules {
     /// Waits for every shard's marker, and for the connected members. Returns a warning for each member that
     /// has not confirmed.
     async fn spread(&self, revision: u64) -> Result<Vec<String>, Failure> {
-        let (router, request) = (&self.router, Request::Adopt(revision).encode()?);
+        let adopt = |reply| Request::Adopt(Argument(revision, reply));
         let within = INSTALL_TIMEOUT + Duration::from_secs(1);
-        let markers = (0..router.shards())
-            .map(|shard| router.call_leader(shard, SERVICE, request.clone(), within));
+        let markers = self.router.ask_all(adopt, Limit::Each(within));
         let mut members = self.peers.peers();
         members.retain(|peer| self.peers.is_connected(*peer));
-        members.push(router.node_id());
+        members.push(self.router.node_id());
         let calls = members
             .iter()
-            .map(|node| router.call_member(*node, 0, SERVICE, request.clone(), within));
+            .map(|node| self.router.ask_member(*node, 0, adopt, within));
         let (markers, calls) = join(join_all(markers), join_all(calls)).await;
-        markers
-            .into_iter()
-            .try_for_each(|marked| marked.map(drop))?;
+        markers.into_iter().collect::<Result<(), _>>()?;
         let unconfirmed = calls.into_iter().filter_map(Result::err);
         Ok(unconfirmed
             .map(|failure| {

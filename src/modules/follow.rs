@@ -20,6 +20,7 @@ use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_base::util::{Backoff, blocking};
 use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::{ServiceCall as _, internal};
 use phalanx_journal::Journal;
 use phalanx_net::rpc::peers::Peers;
 use tokio::sync::watch;
@@ -29,8 +30,8 @@ use super::directory::{Directory, Stored};
 use super::error::LoadError;
 use super::index::{Index, Texts};
 use super::loader::{EngineOptions, Installed, Loader};
-use super::log::{self, REQUEST_TIMEOUT, internal};
-use super::service::SERVICE;
+use super::log::{self, REQUEST_TIMEOUT};
+use super::service::Request;
 use super::{Modules, ViewRunner};
 
 const REVISION: &str = "phalanx_modules_revision";
@@ -107,7 +108,7 @@ impl Modules {
                 .min(settings.transport.max_message_bytes / 2),
         });
         let service: Weak<Self> = Arc::downgrade(&modules);
-        modules.router.serve_leader_calls(SERVICE, service);
+        modules.router.serve_leader_calls(Request::SERVICE, service);
         Ok(modules)
     }
 

@@ -6,19 +6,16 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use phalanx_actors::format::modules::{self, Content};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::internal;
 
 use super::error::LoadError;
 use super::index::{Texts, sha256};
 
 /// The time for one request, an election included.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-
-pub(super) fn internal(error: impl ToString) -> Failure {
-    Failure::new(FailureKind::Internal, error.to_string())
-}
 
 /// The stream's sequence number and content; 0 and an empty one if it has none.
 async fn read(

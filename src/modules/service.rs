@@ -1,22 +1,19 @@
 //! What a deployment asks of the shards' leaders and of the members, as JSON.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::format::modules::marker_stream;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Answer, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_cluster::routing::LeaderService;
+use phalanx_cluster::routing::calls::{Json, Reply, Replying, ServiceCall, internal};
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
-use super::log::{self, internal};
-use super::sample::Trial;
-
-pub(super) const SERVICE: &str = "modules";
+use super::log;
+use super::sample::{Findings, Trial};
 
 /// How long a node may take to install a revision, with a restart of its views.
 pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(7);
@@ -25,15 +22,19 @@ pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(7);
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
     /// Try a candidate on the shard's streams.
-    Try(Trial),
-    /// Install this revision. A leader then marks its shard.
-    Adopt(u64),
+    Try(Argument<Trial, Reply<Findings, Json>>),
+    /// Install this revision. A leader then marks its shard. The reply is empty, not JSON.
+    Adopt(Argument<u64, Reply<()>>),
 }
 
-impl Request {
-    pub(super) fn encode(&self) -> Result<Bytes, Failure> {
-        Ok(serde_json::to_vec(self).map_err(internal)?.into())
-    }
+/// The only argument of a call, with its reply. A variant of two fields would be an array in JSON.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Argument<T, R>(pub(super) T, #[serde(skip)] pub(super) R);
+
+impl ServiceCall for Request {
+    const SERVICE: &str = "modules";
+    type Codec = Json;
 }
 
 impl Modules {
@@ -62,33 +63,27 @@ impl Modules {
 }
 
 impl LeaderService for Modules {
-    fn call(
-        self: Arc<Self>,
-        term: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+    fn call(&self, term: Leadership, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
-            match serde_json::from_slice(&request).map_err(internal)? {
-                Request::Adopt(revision) => self.mark(&term, revision).await.map(|()| Bytes::new()),
-                Request::Try(trial) => {
-                    let found = self.try_on_shard(&term, trial).await?;
-                    Ok(serde_json::to_vec(&found).map_err(internal)?.into())
+            match Request::decode(&request)? {
+                Request::Adopt(Argument(revision, reply)) => {
+                    self.mark(&term, revision).await?;
+                    reply.with(())
+                }
+                Request::Try(Argument(trial, reply)) => {
+                    reply.with(self.try_on_shard(&term, trial).await?)
                 }
             }
         })
     }
 
-    fn call_member(
-        self: Arc<Self>,
-        _: ShardId,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+    fn call_member(&self, _: ShardId, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
-            match serde_json::from_slice(&request).map_err(internal)? {
-                Request::Adopt(revision) => self
-                    .reach(revision, INSTALL_TIMEOUT)
-                    .await
-                    .map(|_| Bytes::new()),
+            match Request::decode(&request)? {
+                Request::Adopt(Argument(revision, reply)) => {
+                    self.reach(revision, INSTALL_TIMEOUT).await?;
+                    reply.with(())
+                }
                 Request::Try(_) => Err(internal("only a leader tries a module")),
             }
         })
@@ -101,7 +96,6 @@ mod tests {
 
     use super::*;
     use crate::compatibility::ReasonCode;
-    use crate::sample::Findings;
 
     #[track_caller]
     fn pinned<T: Serialize + DeserializeOwned>(json: &str) {
@@ -112,6 +106,10 @@ mod tests {
     #[test]
     fn calls_and_replies_keep_their_bytes() {
         pinned::<Request>(r#"{"adopt":1}"#);
+        let Ok(Request::Adopt(Argument(1, reply))) = Request::decode(br#"{"adopt":1}"#) else {
+            panic!("another call");
+        };
+        assert_eq!(reply.with(()).unwrap(), "");
         pinned::<Request>(
             r#"{"try":{"module":"m","base":1,"index":"h","texts":{"h":"t"},"streams":2,"time":{"secs":3,"nanos":4}}}"#,
         );

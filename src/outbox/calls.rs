@@ -1,77 +1,101 @@
 //! The calls to a shard's leader, in JSON. Each is safe to repeat.
-//!
-//! A response is `Result<T, Refusal>`, with the `T` that the request names.
 
 use std::collections::BTreeMap;
 
 use phalanx_actors::names::ShardId;
+use phalanx_cluster::routing::calls::{self, Json, ServiceCall};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::model::{Assignment, Definition, Start};
+use super::error::Refusal;
+use super::model::{Assignment, Definition, Parked, Start};
 
-/// The name under which leaders serve these calls.
-pub(super) const SERVICE: &str = "outbox";
+pub(super) type Reply<T> = calls::Reply<Result<T, Refusal>, Json>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     /// The registry shard's definitions by name, or only one of them.
     Definitions {
         name: Option<String>,
+        #[serde(skip)]
+        reply: Reply<BTreeMap<String, Definition>>,
     },
     /// Changes a definition in the registry shard; returns whether this created it.
     Change {
         name: String,
         change: Change,
+        #[serde(skip)]
+        reply: Reply<bool>,
     },
     /// Copies the definitions of a revision to a shard.
     Assign {
         revision: u64,
         assignments: BTreeMap<String, Assignment>,
+        #[serde(skip)]
+        reply: Reply<()>,
     },
     /// The position of the last event that a client may have been told of.
-    Head,
+    Head(#[serde(skip)] Reply<u64>),
     /// Each subscription's [`ShardStatus`] by name.
-    Status,
+    Status(#[serde(skip)] Reply<BTreeMap<String, ShardStatus>>),
     /// Waits for something to pull; returns since when it has waited, if there is something.
     Ready {
         name: String,
         wait_ms: u64,
+        #[serde(skip)]
+        reply: Reply<Option<i64>>,
     },
     /// Leases a [`Batch`], if there is one. A batch whose response is lost comes again.
     Lease {
         name: String,
         limit: usize,
         lease_ms: u64,
+        #[serde(skip)]
+        reply: Reply<Option<Batch>>,
     },
     Acknowledge {
         name: String,
         ack: Ack,
+        #[serde(skip)]
+        reply: Reply<()>,
     },
     /// Starts a lease's time again; returns its length in milliseconds.
     Extend {
         name: String,
         lease: u64,
+        #[serde(skip)]
+        reply: Reply<u64>,
     },
     /// Gives back a batch that no consumer got.
     Release {
         name: String,
         lease: u64,
+        #[serde(skip)]
+        reply: Reply<()>,
     },
     /// The dead letters.
     Letters {
         name: String,
+        #[serde(skip)]
+        reply: Reply<Vec<Parked>>,
     },
     /// Starts the retry of a dead letter, and returns it.
     Retry {
         name: String,
         id: String,
         skips: bool,
+        #[serde(skip)]
+        reply: Reply<Parked>,
     },
     /// Stores every checkpoint that has moved. A leader of release 0.2.0 fails to decode this.
-    Save,
+    Save(#[serde(skip)] Reply<()>),
     /// Removes what the shard's subscriptions hold about erased aggregates. Protocol 8.
-    PreparePurge,
+    PreparePurge(#[serde(skip)] Reply<()>),
+}
+
+impl ServiceCall for Request {
+    const SERVICE: &str = "outbox";
+    type Codec = Json;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -145,7 +169,6 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     use super::*;
-    use crate::{Parked, Refusal};
 
     #[track_caller]
     fn pinned<T: Serialize + DeserializeOwned>(json: &str) {
@@ -177,6 +200,7 @@ mod tests {
 
     #[test]
     fn replies_keep_their_bytes() {
+        assert_eq!(Reply::default().with(Ok(())).unwrap(), r#"{"Ok":null}"#);
         pinned::<Batch>(r#"{"lease":1,"events":[{"id":"e"}]}"#);
         pinned::<Vec<BreakerState>>(r#"["closed","half_open","open"]"#);
         pinned::<ShardStatus>(

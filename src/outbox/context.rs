@@ -6,12 +6,13 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, Journal};
-use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::{Asking, Limit, ServiceCall as _, internal};
 use serde::de::DeserializeOwned;
 
-use super::calls::{Change, Request, SERVICE};
+use super::calls::{Change, Reply, Request};
 use super::erasures::Erasures;
 use super::error::{OutboxError, Refusal};
 use super::model::REGISTRY_SHARD;
@@ -42,46 +43,48 @@ impl Context {
         deployed.map_or(&self.own_publications, |revision| &revision.publications)
     }
 
-    pub(super) async fn call<T: DeserializeOwned>(
+    pub(super) fn call<T: DeserializeOwned>(
         &self,
         shard: ShardId,
-        request: &Request,
+        request: impl FnOnce(Reply<T>) -> Request,
         within: Duration,
-    ) -> Result<T, OutboxError> {
-        call(&self.router, shard, request, within).await
+    ) -> impl Future<Output = Result<T, OutboxError>> {
+        granted(self.router.ask(shard, request, within))
+    }
+
+    pub(super) fn call_all<T: DeserializeOwned>(
+        &self,
+        request: impl FnOnce(Reply<T>) -> Request,
+        within: Duration,
+    ) -> Vec<impl Future<Output = Result<T, OutboxError>>> {
+        let calls = self.router.ask_all(request, Limit::Each(within));
+        calls.into_iter().map(granted).collect()
     }
 
     /// Changes a definition. Returns whether this created it.
     pub(super) async fn change(&self, name: &str, change: Change) -> Result<bool, OutboxError> {
         let name = name.to_owned();
-        let request = Request::Change { name, change };
-        self.call(REGISTRY_SHARD, &request, CALL_TIMEOUT).await
+        let request = |reply| Request::Change {
+            name,
+            change,
+            reply,
+        };
+        self.call(REGISTRY_SHARD, request, CALL_TIMEOUT).await
     }
 }
 
-async fn call<T: DeserializeOwned>(
-    router: &Router,
-    shard: ShardId,
-    request: &Request,
-    within: Duration,
-) -> Result<T, OutboxError> {
-    let request = serde_json::to_vec(request).map_err(OutboxError::internal)?;
-    let response = Box::pin(router.call_leader(shard, SERVICE, request.into(), within)).await?;
-    let response: Result<T, Refusal> =
-        serde_json::from_slice(&response).map_err(OutboxError::internal)?;
-    Ok(response?)
+/// Turns a refusal into an error.
+async fn granted<T>(call: Asking<Result<T, Refusal>>) -> Result<T, OutboxError> {
+    Ok(call.await??)
 }
 
 /// The shard's leader calls this before it writes a purge record. After `Ok`, no later record of the outbox
 /// quotes a message of an aggregate that is erased by now.
 pub async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
     // An outbox that starts later does the same when it loads the shard.
-    if !router.serves_leader_calls(SERVICE) {
+    if !router.serves_leader_calls(Request::SERVICE) {
         return Ok(());
     }
-    let prepared = call::<()>(router, shard, &Request::PreparePurge, CALL_TIMEOUT).await;
-    prepared.map_err(|error| match error {
-        OutboxError::Failed(failure) => failure,
-        OutboxError::Refused(refusal) => Failure::new(FailureKind::Internal, refusal.to_string()),
-    })
+    let prepared = router.ask(shard, Request::PreparePurge, CALL_TIMEOUT);
+    prepared.await?.map_err(internal)
 }

@@ -41,10 +41,11 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_cluster::routing::calls::{Replying, ServiceCall as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use self::calls::{SERVICE, ShardStatus};
+use self::calls::{Request, ShardStatus};
 pub use self::context::{Context, prepare_purge};
 pub use self::erasures::Erasures;
 pub use self::error::{OutboxError, Refusal};
@@ -88,7 +89,7 @@ impl Outbox {
             measured: Mutex::default(),
         });
         let service: Weak<Self> = Arc::downgrade(&outbox);
-        context.router.serve_leader_calls(SERVICE, service);
+        context.router.serve_leader_calls(Request::SERVICE, service);
         let follow = |shard| {
             let outbox = Arc::clone(&outbox);
             Tasks::current().spawn("outbox", async move {
@@ -152,14 +153,9 @@ impl Outbox {
 }
 
 impl LeaderService for Outbox {
-    fn call(
-        self: Arc<Self>,
-        leadership: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
-            let request = serde_json::from_slice(&request)
-                .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+            let request = Request::decode(&request)?;
             let key = (leadership.shard(), leadership.term());
             let mut all = self.led.subscribe();
             let loaded = all.wait_for(|all| all.contains_key(&key));

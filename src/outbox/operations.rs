@@ -1,6 +1,5 @@
 //! The operations of the API. They run on any node, and call the leaders that are concerned.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +9,12 @@ use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::calls::{Ack, Batch, Change, Request, ShardStatus};
+use super::calls::{Ack, Change, Request, ShardStatus};
 use super::context::{CALL_TIMEOUT, Context};
 use super::error::{OutboxError, Refusal};
 use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
@@ -106,9 +104,9 @@ impl Drop for Pulled {
         };
         let AckToken(shard, lease) = self.token;
         runtime.spawn(async move {
-            let release = Request::Release { name, lease };
+            let release = |reply| Request::Release { name, lease, reply };
             // If this fails, the lease expires.
-            drop(context.call::<()>(shard, &release, SHARD_TIMEOUT).await);
+            drop(context.call(shard, release, SHARD_TIMEOUT).await);
         });
     }
 }
@@ -193,14 +191,14 @@ impl Operations {
     /// Puts the progress of sinks into the log, so that a restore to this moment repeats nothing. A shard
     /// that fails to do so costs only duplicates.
     pub async fn store_checkpoints(&self) {
-        join_all(self.call_all::<()>(&Request::Save, SHARD_TIMEOUT)).await;
+        join_all(self.context.call_all(Request::Save, SHARD_TIMEOUT)).await;
     }
 
     /// By shard.
     async fn starts(&self, at: &StartAt) -> Result<Vec<Start>, OutboxError> {
         let mut after: Vec<u64> = match at {
             StartAt::Beginning => vec![0; self.shards() as usize],
-            _ => try_join_all(self.call_all(&Request::Head, CALL_TIMEOUT)).await?,
+            _ => try_join_all(self.context.call_all(Request::Head, CALL_TIMEOUT)).await?,
         };
         if let StartAt::After(positions) = at {
             for &Position { shard, number } in positions {
@@ -214,15 +212,6 @@ impl Operations {
         Ok(after.into_iter().map(|after| Start { id, after }).collect())
     }
 
-    fn call_all<'a, T: DeserializeOwned + 'a>(
-        &'a self,
-        request: &'a Request,
-        within: Duration,
-    ) -> Vec<impl Future<Output = Result<T, OutboxError>> + 'a> {
-        let call = |shard| self.context.call(shard, request, within);
-        (0..self.shards()).map(call).collect()
-    }
-
     pub async fn get(&self, name: &str) -> Result<Subscription, OutboxError> {
         let found = self.list(Some(name)).await?.pop();
         Ok(found.ok_or(Refusal::UnknownSubscription)?)
@@ -231,14 +220,12 @@ impl Operations {
     /// All subscriptions, or only the one of this name.
     pub async fn list(&self, only: Option<&str>) -> Result<Vec<Subscription>, OutboxError> {
         let name = only.map(str::to_owned);
-        let request = Request::Definitions { name };
-        let definitions: BTreeMap<String, Definition> =
-            (self.context.call(REGISTRY_SHARD, &request, CALL_TIMEOUT)).await?;
+        let request = |reply| Request::Definitions { name, reply };
+        let definitions = (self.context.call(REGISTRY_SHARD, request, CALL_TIMEOUT)).await?;
         if definitions.is_empty() {
             return Ok(Vec::new());
         }
-        let shards: Vec<Result<BTreeMap<String, ShardStatus>, _>> =
-            join_all(self.call_all(&Request::Status, SHARD_TIMEOUT)).await;
+        let shards = join_all(self.context.call_all(Request::Status, SHARD_TIMEOUT)).await;
         let describe = |(name, definition): (String, Definition)| {
             let (mut status, mut unavailable_shards) = (ShardStatus::default(), Vec::new());
             for (shard, answer) in (0..).zip(&shards) {
@@ -262,8 +249,8 @@ impl Operations {
 
     pub async fn dead_letters(&self, name: &str) -> Result<Vec<Parked>, OutboxError> {
         let name = name.to_owned();
-        let request = Request::Letters { name };
-        let shards: Vec<Vec<Parked>> = try_join_all(self.call_all(&request, CALL_TIMEOUT)).await?;
+        let request = |reply| Request::Letters { name, reply };
+        let shards = try_join_all(self.context.call_all(request, CALL_TIMEOUT)).await?;
         Ok(shards.concat())
     }
 
@@ -273,8 +260,13 @@ impl Operations {
         let shard: Option<ShardId> = shard.filter(|shard| *shard < self.shards());
         let shard = shard.ok_or(Refusal::UnknownLetter)?;
         let (name, id) = (name.to_owned(), id.to_owned());
-        let request = Request::Retry { name, id, skips };
-        self.context.call(shard, &request, CALL_TIMEOUT).await
+        let request = |reply| Request::Retry {
+            name,
+            id,
+            skips,
+            reply,
+        };
+        self.context.call(shard, request, CALL_TIMEOUT).await
     }
 
     /// Retries or skips the dead letters that are parked now, and returns them. After a failure, some
@@ -327,14 +319,15 @@ impl Operations {
 
     async fn lease(&self, name: &str, shard: ShardId, pull: Pull) -> Option<Pulled> {
         let (context, name) = (Arc::clone(&self.context), name.to_owned());
-        let request = Request::Lease {
-            name: name.clone(),
-            limit: pull.limit,
-            lease_ms: u64::try_from(pull.lease.as_millis()).unwrap_or(u64::MAX),
-        };
         // In its own task, which gets the leader's answer also if the consumer leaves meanwhile.
         let leased = tokio::spawn(async move {
-            let leased = context.call::<Option<Batch>>(shard, &request, SHARD_TIMEOUT);
+            let request = |reply| Request::Lease {
+                name: name.clone(),
+                limit: pull.limit,
+                lease_ms: u64::try_from(pull.lease.as_millis()).unwrap_or(u64::MAX),
+                reply,
+            };
+            let leased = context.call(shard, request, SHARD_TIMEOUT);
             let batch = leased.await.ok()??;
             Some(Pulled {
                 events: batch.events,
@@ -348,8 +341,12 @@ impl Operations {
     /// The shards that have something to pull, the one that has waited longest first. Fails only if all fail.
     async fn ready_shards(&self, name: &str) -> Result<Vec<ShardId>, OutboxError> {
         let name = name.to_owned();
-        let request = Request::Ready { name, wait_ms: 0 };
-        let answers = join_all(self.call_all::<Option<i64>>(&request, SHARD_TIMEOUT)).await;
+        let request = |reply| Request::Ready {
+            name,
+            wait_ms: 0,
+            reply,
+        };
+        let answers = join_all(self.context.call_all(request, SHARD_TIMEOUT)).await;
         let (mut ready, mut errors) = (Vec::new(), Vec::new());
         for (shard, answer) in (0..).zip(answers) {
             match answer {
@@ -371,13 +368,14 @@ impl Operations {
         if wait.is_zero() {
             return None;
         }
-        let request = Request::Ready {
+        let request = |reply| Request::Ready {
             name: name.to_owned(),
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+            reply,
         };
         let mut answers = FuturesUnordered::new();
-        for (shard, call) in (0..).zip(self.call_all(&request, wait + SHARD_TIMEOUT)) {
-            answers.push(async move { matches!(call.await, Ok(Some::<i64>(_))).then_some(shard) });
+        for (shard, call) in (0..).zip(self.context.call_all(request, wait + SHARD_TIMEOUT)) {
+            answers.push(async move { matches!(call.await, Ok(Some(_))).then_some(shard) });
         }
         let first = async {
             loop {
@@ -402,8 +400,8 @@ impl Operations {
             return Err(Refusal::StaleToken.into());
         }
         let name = name.to_owned();
-        let request = Request::Extend { name, lease };
-        match self.context.call(shard, &request, CALL_TIMEOUT).await {
+        let request = |reply| Request::Extend { name, lease, reply };
+        match self.context.call(shard, request, CALL_TIMEOUT).await {
             // A leader of an earlier release cannot read the call.
             Err(OutboxError::Failed(failure))
                 if failure.kind == FailureKind::Internal
@@ -433,7 +431,7 @@ impl Operations {
             refused,
         };
         let name = name.to_owned();
-        let request = Request::Acknowledge { name, ack };
-        self.context.call(shard, &request, CALL_TIMEOUT).await
+        let request = |reply| Request::Acknowledge { name, ack, reply };
+        self.context.call(shard, request, CALL_TIMEOUT).await
     }
 }

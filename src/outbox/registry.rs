@@ -110,11 +110,12 @@ impl Registry {
                 }
                 Err(_) => return,
             };
-            let request = Request::Assign {
+            let request = |reply| Request::Assign {
                 revision,
                 assignments,
+                reply,
             };
-            if let Err(error) = context.call::<()>(shard, &request, CALL_TIMEOUT).await {
+            if let Err(error) = context.call(shard, request, CALL_TIMEOUT).await {
                 phalanx_base::debug!(shard, %error, "failed to copy subscriptions to a shard");
                 tokio::time::sleep(backoff.next_jittered()).await;
                 continue;

@@ -17,7 +17,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::calls::{Change, Lag, Request, ShardStatus};
+use super::calls::{Change, Lag, Reply, Request, ShardStatus};
 use super::context::Context;
 use super::delivery::breaker::Breaker;
 use super::delivery::task::{self, Control, Progress, Responder, WorkerDeps};
@@ -236,56 +236,80 @@ impl LedShard {
 
     pub(super) async fn answer(&self, request: Request) -> Result<Bytes, Failure> {
         match request {
-            Request::Definitions { name } => {
-                respond(self.registry().map(|it| it.definitions(name.as_deref())))
-            }
-            Request::Change { name, change } => {
+            Request::Definitions { name, reply } => respond(
+                reply,
+                self.registry().map(|it| it.definitions(name.as_deref())),
+            ),
+            Request::Change {
+                name,
+                change,
+                reply,
+            } => {
                 let changed = ask(&self.writes, |to| Write::Change(name, change, to)).await;
                 if let (Ok(_), Some(registry)) = (&changed, &self.registry) {
                     registry.wait_copied().await;
                 }
-                respond(changed)
+                respond(reply, changed)
             }
             Request::Assign {
                 revision,
                 assignments,
-            } => respond(ask(&self.writes, |to| Write::Assign(revision, assignments, to)).await),
-            Request::Save => {
+                reply,
+            } => respond(
+                reply,
+                ask(&self.writes, |to| Write::Assign(revision, assignments, to)).await,
+            ),
+            Request::Save(reply) => {
                 self.ask_workers(Control::Save).await;
-                respond(Ok(()))
+                respond(reply, Ok(()))
             }
-            Request::PreparePurge => respond(self.prepare_purge().await),
-            Request::Head => respond(Ok(self.head())),
-            Request::Status => {
+            Request::PreparePurge(reply) => respond(reply, self.prepare_purge().await),
+            Request::Head(reply) => respond(reply, Ok(self.head())),
+            Request::Status(reply) => {
                 self.wait_for_readers().await;
-                respond(Ok(self.statuses()))
+                respond(reply, Ok(self.statuses()))
             }
-            Request::Ready { name, wait_ms } => {
-                respond(self.ready(&name, Duration::from_millis(wait_ms)).await)
-            }
+            Request::Ready {
+                name,
+                wait_ms,
+                reply,
+            } => respond(
+                reply,
+                self.ready(&name, Duration::from_millis(wait_ms)).await,
+            ),
             Request::Lease {
                 name,
                 limit,
                 lease_ms,
+                reply,
             } => {
                 let lease = |to| Control::Lease(limit, Duration::from_millis(lease_ms), to);
-                respond(self.control(&name, lease).await)
+                self.control(&name, reply, lease).await
             }
-            Request::Acknowledge { name, ack } => respond(
-                self.control(&name, |to| Control::Acknowledge(ack, to))
-                    .await,
-            ),
-            Request::Extend { name, lease } => {
-                respond(self.control(&name, |to| Control::Extend(lease, to)).await)
+            Request::Acknowledge { name, ack, reply } => {
+                self.control(&name, reply, |to| Control::Acknowledge(ack, to))
+                    .await
             }
-            Request::Release { name, lease } => {
-                respond(self.control(&name, |to| Control::Release(lease, to)).await)
+            Request::Extend { name, lease, reply } => {
+                self.control(&name, reply, |to| Control::Extend(lease, to))
+                    .await
             }
-            Request::Letters { name } => respond(self.control(&name, Control::ListLetters).await),
-            Request::Retry { name, id, skips } => respond(
-                self.control(&name, |to| Control::Retry(id, skips, to))
-                    .await,
-            ),
+            Request::Release { name, lease, reply } => {
+                self.control(&name, reply, |to| Control::Release(lease, to))
+                    .await
+            }
+            Request::Letters { name, reply } => {
+                self.control(&name, reply, Control::ListLetters).await
+            }
+            Request::Retry {
+                name,
+                id,
+                skips,
+                reply,
+            } => {
+                self.control(&name, reply, |to| Control::Retry(id, skips, to))
+                    .await
+            }
         }
     }
 
@@ -308,13 +332,16 @@ impl LedShard {
         worker.ok_or(Refusal::UnknownSubscription)
     }
 
-    async fn control<T>(
+    async fn control<T: Serialize>(
         &self,
         name: &str,
+        reply: Reply<T>,
         control: impl FnOnce(Responder<T>) -> Control,
-    ) -> Result<T, OutboxError> {
-        let worker = self.worker(name)?;
-        ask(&worker.controls, control).await
+    ) -> Result<Bytes, Failure> {
+        match self.worker(name) {
+            Ok(worker) => respond(reply, ask(&worker.controls, control).await),
+            Err(refusal) => reply.with(Err(refusal)),
+        }
     }
 
     async fn ready(&self, name: &str, wait: Duration) -> Result<Option<i64>, OutboxError> {
@@ -394,11 +421,13 @@ async fn ask<M, T>(
     response.unwrap_or_else(|_| Err(OutboxError::not_ready(stopped)))
 }
 
-fn respond<T: Serialize>(result: Result<T, OutboxError>) -> Result<Bytes, Failure> {
-    let response = match result {
-        Ok(value) => Ok(value),
-        Err(OutboxError::Refused(refusal)) => Err(refusal),
-        Err(OutboxError::Failed(failure)) => return Err(failure),
-    };
-    Ok(encode(&response).unwrap_or_default().into())
+fn respond<T: Serialize>(
+    reply: Reply<T>,
+    result: Result<T, OutboxError>,
+) -> Result<Bytes, Failure> {
+    match result {
+        Ok(value) => reply.with(Ok(value)),
+        Err(OutboxError::Refused(refusal)) => reply.with(Err(refusal)),
+        Err(OutboxError::Failed(failure)) => Err(failure),
+    }
 }

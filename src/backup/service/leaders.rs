@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::request::Failure;
 use phalanx_cluster::routing::Router;
-use serde::de::DeserializeOwned;
+use phalanx_cluster::routing::calls::{Json, Reply, ServiceCall};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::status::ShardStatus;
 
-pub(super) const SERVICE: &str = "backup";
 /// Leaders that are asked at once.
 pub(super) const CONCURRENT_CALLS: usize = 32;
 /// For a question that no request waits for.
@@ -27,11 +26,18 @@ pub(super) enum Call {
         url: String,
         #[serde(flatten)]
         question: Question,
+        #[serde(skip)]
+        reply: Reply<Report, Json>,
     },
     /// Answered with the [`hash`] of the shard's first record, if it has one.
-    FirstRecord,
+    FirstRecord(#[serde(skip)] Reply<Option<u64>, Json>),
     /// The same with the record's original checksum, which a purge does not change. Format 3.
-    FirstChecksum,
+    FirstChecksum(#[serde(skip)] Reply<Option<u32>, Json>),
+}
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "backup";
+    type Codec = Json;
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -74,37 +80,29 @@ impl Leaders {
         question: Question,
         within: Duration,
     ) -> Result<Report, Failure> {
-        let url = self.url.clone();
-        self.ask(shard, &Call::Status { url, question }, within)
-            .await
+        let call = |reply| Call::Status {
+            url: self.url.clone(),
+            question,
+            reply,
+        };
+        self.router.ask(shard, call, within).await
     }
 
     pub(super) async fn first_record(&self, shard: ShardId) -> Result<Option<u64>, Failure> {
-        self.ask(shard, &Call::FirstRecord, CALL_TIMEOUT).await
+        self.router
+            .ask(shard, Call::FirstRecord, CALL_TIMEOUT)
+            .await
     }
 
     pub(super) async fn first_checksum(&self, shard: ShardId) -> Result<Option<u32>, Failure> {
-        self.ask(shard, &Call::FirstChecksum, CALL_TIMEOUT).await
-    }
-
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        shard: ShardId,
-        call: &Call,
-        within: Duration,
-    ) -> Result<T, Failure> {
-        let call = serde_json::to_vec(call).map_err(internal)?.into();
-        let answer = Box::pin(self.router.call_leader(shard, SERVICE, call, within)).await?;
-        serde_json::from_slice(&answer).map_err(internal)
+        self.router
+            .ask(shard, Call::FirstChecksum, CALL_TIMEOUT)
+            .await
     }
 }
 
 pub(super) fn hash(record: &Record) -> u64 {
     xxh3_64(&record.bytes)
-}
-
-pub(super) fn internal(error: impl ToString) -> Failure {
-    Failure::new(FailureKind::Internal, error.to_string())
 }
 
 #[cfg(test)]

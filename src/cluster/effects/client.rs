@@ -6,44 +6,44 @@ mod tests;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use phalanx_actors::format::codec;
 use phalanx_actors::format::effects::{EffectId, PendingEffect};
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_journal::EffectCounts;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::outcome::Step;
-use super::schedule::listing::Search;
+use super::calls::status::NodeCalls;
+use super::outcome::{Course, Report, Step};
+use super::schedule::listing::{Found, Search};
+use super::steps::Stored;
 use crate::routing::Router;
-
-pub(super) const SERVICE: &str = "effects";
+use crate::routing::calls::{Bincode, Limit, Reply, ServiceCall};
 
 /// A call to a shard's leader. Calls and answers travel in bincode: only append variants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
-    /// From a key on, at most so many. Answered by a [`Page`].
-    List(Listing, Vec<u8>, usize),
-    /// For at most so long. Answered by a `Course`.
-    Follow(Step, Duration),
-    /// Answered by [`Resolved`].
-    Resolve(EffectId, Resolution),
-    Pause(bool),
+    /// From a key on, at most so many.
+    List(Listing, Vec<u8>, usize, Reply<Page>),
+    /// For at most so long.
+    Follow(Step, Duration, Reply<Course>),
+    Resolve(EffectId, Resolution, Reply<Resolved>),
+    Pause(bool, Reply<()>),
     // A leader of release 0.2.0 fails to decode the calls below.
-    /// As `Follow`, but answered by a `Report`, which names the record's events if that is asked for.
-    Inspect(Step, Duration, bool),
-    /// Answered by a `Result` of the effect's [`Outcome`], or of why nothing was done.
-    Reject(EffectId),
-    /// Answered by a `Found`.
-    Scheduled(Search),
-    /// Answered by the number of effects, as `u64`.
-    ResolveAll(Resolution),
-    /// Answered at once by a `Stored`.
-    Steps(Step),
-    /// Answered by `NodeCalls`.
-    Calls,
+    /// As `Follow`, and names the record's events if that is asked for.
+    Inspect(Step, Duration, bool, Reply<Report>),
+    /// The error says why nothing was done.
+    Reject(EffectId, Reply<Result<Outcome, Resolved>>),
+    Scheduled(Search, Reply<Found>),
+    /// Answered by the number of effects.
+    ResolveAll(Resolution, Reply<u64>),
+    Steps(Step, Reply<Stored>),
+    Calls(Reply<NodeCalls>),
+}
+
+impl ServiceCall for Call {
+    const SERVICE: &str = "effects";
+    type Codec = Bincode;
 }
 
 /// Which effects to list.
@@ -120,8 +120,9 @@ impl EffectsClient<'_> {
         let mut listed = Listed::default();
         for shard in shards {
             let from = std::mem::take(&mut cursor.key);
-            let call = Call::List(listing.clone(), from, limit - listed.effects.len());
-            let page: Page = self.call(shard, &call, self.within).await?;
+            let left = limit - listed.effects.len();
+            let call = |reply| Call::List(listing.clone(), from, left, reply);
+            let page = self.router.ask(shard, call, self.within).await?;
             listed.effects.extend(page.effects);
             if let Some(key) = page.next {
                 listed.next = Some(Cursor { shard, key });
@@ -133,9 +134,8 @@ impl EffectsClient<'_> {
 
     /// The sums over all shards; `paused` if any shard is.
     pub async fn counts(&self) -> Result<EffectCounts, Failure> {
-        let pages: Vec<Page> = self
-            .call_all(&Call::List(Listing::Parked, Vec::new(), 0))
-            .await?;
+        let call = |reply| Call::List(Listing::Parked, Vec::new(), 0, reply);
+        let pages = try_join_all(self.router.ask_all(call, Limit::Each(self.within))).await?;
         let mut total = EffectCounts::default();
         for Page { counts, .. } in pages {
             total.ready += counts.ready;
@@ -149,16 +149,16 @@ impl EffectsClient<'_> {
     pub async fn resolve(&self, id: EffectId, resolution: Resolution) -> Result<Resolved, Failure> {
         self.router.check_id(&id.source)?;
         let shard = id.source.shard(self.router.shards());
-        (self.call(shard, &Call::Resolve(id, resolution), self.within)).await
+        let call = |reply| Call::Resolve(id, resolution, reply);
+        self.router.ask(shard, call, self.within).await
     }
 
     /// Retries or discards every parked effect, and returns their number. After a failure, some may have been.
     pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
         self.router.require_format_3().await?;
-        let call = Call::ResolveAll(resolution);
-        let shards = 0..self.router.shards();
+        let call = |reply| Call::ResolveAll(resolution, reply);
         // One shard's failure must not stop the others halfway.
-        let counts = join_all(shards.map(|shard| self.call::<u64>(shard, &call, self.within)));
+        let counts = join_all(self.router.ask_all(call, Limit::Each(self.within)));
         counts.await.into_iter().sum()
     }
 
@@ -167,33 +167,16 @@ impl EffectsClient<'_> {
     pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
         self.router.require_format_3().await?;
         let shard = id.source.shard(self.router.shards());
-        self.call(shard, &Call::Reject(id), self.within).await
+        let call = |reply| Call::Reject(id, reply);
+        self.router.ask(shard, call, self.within).await
     }
 
     /// Pauses or resumes every shard. After a failure, some may have changed.
     pub async fn set_paused(&self, paused: bool) -> Result<(), Failure> {
-        self.call_all::<()>(&Call::Pause(paused)).await.map(drop)
+        let call = |reply| Call::Pause(paused, reply);
+        let calls = self.router.ask_all(call, Limit::Each(self.within));
+        try_join_all(calls).await.map(drop)
     }
-
-    async fn call_all<T: DeserializeOwned>(&self, call: &Call) -> Result<Vec<T>, Failure> {
-        let shards = 0..self.router.shards();
-        try_join_all(shards.map(|shard| self.call(shard, call, self.within))).await
-    }
-
-    pub(super) async fn call<T: DeserializeOwned>(
-        &self,
-        shard: ShardId,
-        call: &Call,
-        within: Duration,
-    ) -> Result<T, Failure> {
-        let request = codec::to_bytes(call).map_err(internal)?.into();
-        let answer = self.router.call_leader(shard, SERVICE, request, within);
-        codec::from_bytes(&answer.await?).map_err(internal)
-    }
-}
-
-pub fn internal(error: impl ToString) -> Failure {
-    Failure::new(FailureKind::Internal, error.to_string())
 }
 
 pub fn unreadable(error: impl ToString) -> Failure {

@@ -18,8 +18,9 @@ use phalanx_base::timeline::record_at;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::client::{Call, EffectsClient, internal, unreadable};
+use super::client::{Call, EffectsClient, unreadable};
 use super::service::Effects;
+use crate::routing::calls::internal;
 
 /// Records that one waiting request follows at the same time.
 const CONCURRENT_STEPS: usize = 16;
@@ -269,14 +270,14 @@ async fn ask(
     let shard = stream.shard(client.router.shards());
     let names_events = matches!(step, Step::Key(..)) && stream == addressed;
     let left = deadline.saturating_duration_since(Instant::now());
-    let inspect = Call::Inspect(step.clone(), left, names_events);
-    match client.call(shard, &inspect, left + ANSWER_TIME).await {
+    let inspect = |reply| Call::Inspect(step.clone(), left, names_events, reply);
+    match client.router.ask(shard, inspect, left + ANSWER_TIME).await {
         Err(failure) if failure.kind == FailureKind::Internal => {}
         report => return report.map(Ok),
     }
     let left = deadline.saturating_duration_since(Instant::now());
-    let follow = Call::Follow(step.clone(), left);
-    (client.call(shard, &follow, left + ANSWER_TIME).await).map(Err)
+    let follow = |reply| Call::Follow(step.clone(), left, reply);
+    (client.router.ask(shard, follow, left + ANSWER_TIME).await).map(Err)
 }
 
 /// Waits, on a record's leader, until the commands that it sent are settled.

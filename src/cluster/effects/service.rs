@@ -7,11 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join;
 use jiff::Timestamp;
-use phalanx_actors::format::codec;
 use phalanx_actors::format::effects::{PendingEffect, Update};
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::replay::ports::{BoxFuture, Clock, JournalError};
+use phalanx_actors::replay::ports::{Clock, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
@@ -21,7 +20,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::calls::Calls;
-use super::client::{Call, Listing, Page, SERVICE, internal, unreadable};
+use super::client::{Call, Listing, Page, unreadable};
 use super::delivery::Deliverer;
 use super::dispatcher::Dispatcher;
 use super::metrics::{EffectMetrics, ShardGauges};
@@ -29,6 +28,7 @@ use super::outcome::{self, Course};
 use super::schedule::listing;
 use super::{parked, resume};
 use crate::manager::ClusterManager;
+use crate::routing::calls::{Replying, ServiceCall as _, internal};
 use crate::routing::{LeaderService, Router};
 
 /// A leader whose clock is further ahead of most members goes by theirs for its timers.
@@ -84,7 +84,7 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
         turns: shards.clone().map(|_| Turn::default()).collect(),
         updates: shards.clone().map(|_| watch::Sender::new(())).collect(),
     });
-    router.serve_leader_calls(SERVICE, Arc::<Effects>::downgrade(&effects));
+    router.serve_leader_calls(Call::SERVICE, Arc::<Effects>::downgrade(&effects));
     let spawn = |shard| {
         let (router, effects) = (router.clone(), Arc::clone(&effects));
         Tasks::current().spawn("effects", async move {
@@ -162,54 +162,53 @@ impl Effects {
         Ok(guard)
     }
 
-    async fn answer(&self, leadership: &Leadership, call: Call) -> Result<Vec<u8>, Failure> {
-        let encoded = match call {
-            Call::List(listing, from, limit) => {
+    async fn answer(&self, leadership: &Leadership, call: Call) -> Result<Bytes, Failure> {
+        match call {
+            Call::List(listing, from, limit, reply) => {
                 leadership.barrier().await?;
                 let page = self.list(leadership.shard(), &listing, &from, limit).await;
-                codec::to_bytes(&page.map_err(unreadable)?)
+                reply.with(page.map_err(unreadable)?)
             }
-            Call::Follow(step, wait) => {
+            Call::Follow(step, wait, reply) => {
                 let report = outcome::inspect(self, leadership, &step, wait, false).await?;
-                codec::to_bytes(&Course::from(report))
+                reply.with(Course::from(report))
             }
-            Call::Inspect(step, wait, names_events) => {
+            Call::Inspect(step, wait, names_events, reply) => {
                 let report = outcome::inspect(self, leadership, &step, wait, names_events);
-                codec::to_bytes(&report.await?)
+                reply.with(report.await?)
             }
-            Call::Resolve(id, resolution) => {
+            Call::Resolve(id, resolution, reply) => {
                 let resolved = parked::resolve(self, leadership, &id, resolution);
-                codec::to_bytes(&Box::pin(resolved).await?)
+                reply.with(Box::pin(resolved).await?)
             }
-            Call::ResolveAll(resolution) => {
+            Call::ResolveAll(resolution, reply) => {
                 let count = parked::resolve_all(self, leadership, resolution);
-                codec::to_bytes(&Box::pin(count).await?)
+                reply.with(Box::pin(count).await?)
             }
-            Call::Reject(id) => {
-                codec::to_bytes(&Box::pin(parked::reject(self, leadership, &id)).await?)
+            Call::Reject(id, reply) => {
+                reply.with(Box::pin(parked::reject(self, leadership, &id)).await?)
             }
-            Call::Scheduled(search) => {
+            Call::Scheduled(search, reply) => {
                 leadership.barrier().await?;
-                codec::to_bytes(&listing::find(&self.journal, leadership.shard(), &search).await?)
+                reply.with(listing::find(&self.journal, leadership.shard(), &search).await?)
             }
-            Call::Steps(step) => {
-                codec::to_bytes(&Box::pin(super::steps::read(self, leadership, &step)).await?)
+            Call::Steps(step, reply) => {
+                reply.with(Box::pin(super::steps::read(self, leadership, &step)).await?)
             }
-            Call::Calls => {
+            Call::Calls(reply) => {
                 let node = self.deliverer.router.node_id();
-                codec::to_bytes(&(node, self.deliverer.calls.status()))
+                reply.with((node, self.deliverer.calls.status()))
             }
-            Call::Pause(paused) => {
+            Call::Pause(paused, reply) => {
                 let _stopped = self.interrupt(leadership).await?;
                 let counts = self.journal.fetch_effect_counts(leadership.shard()).await;
                 if counts.map_err(unreadable)?.paused != paused {
                     let updates = vec![Update::Pause(paused)];
                     leadership.update_effects(updates, Vec::new()).await?;
                 }
-                codec::to_bytes(&())
+                reply.with(())
             }
-        };
-        encoded.map_err(internal)
+        }
     }
 
     async fn list(
@@ -268,14 +267,7 @@ impl Effects {
 }
 
 impl LeaderService for Effects {
-    fn call(
-        self: Arc<Self>,
-        leadership: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        Box::pin(async move {
-            let call = codec::from_bytes(&request).map_err(internal)?;
-            self.answer(&leadership, call).await.map(Bytes::from)
-        })
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_> {
+        Box::pin(async move { self.answer(&leadership, Call::decode(&request)?).await })
     }
 }

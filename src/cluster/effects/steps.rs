@@ -11,9 +11,10 @@ use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Call, EffectsClient, internal, unreadable};
+use super::client::{Call, EffectsClient, unreadable};
 use super::outcome::{Step, record_of};
 use super::service::Effects;
+use crate::routing::calls::internal;
 
 /// Steps of one saga that are followed.
 const MAX_STEPS: usize = 200;
@@ -230,8 +231,8 @@ async fn look_up(
 async fn ask(client: EffectsClient<'_>, step: Step) -> Result<Stored, Failure> {
     let (Step::Event(stream, _) | Step::Key(stream, _)) = &step;
     let shard = stream.shard(client.router.shards());
-    let call = Call::Steps(step);
-    Box::pin(client.call::<Stored>(shard, &call, client.within)).await
+    let call = |reply| Call::Steps(step, reply);
+    client.router.ask(shard, call, client.within).await
 }
 
 /// Reads a record of a shard that this node leads.

@@ -1,6 +1,6 @@
 //! Runs background work on a shard's leader, and reaches that work from any node.
 //!
-//! Requests and responses are opaque here. A call may run more than once, so it must be safe to repeat.
+//! Requests and responses are opaque here; [`calls`](super::calls) gives them types.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -20,6 +20,7 @@ use phalanx_net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
 use tokio::time::Instant;
 
+use super::calls::{Replying, internal};
 use super::forwarding::superseded;
 use super::{Cluster, Router};
 use crate::protocol::leader_calls::{self, LeaderCall};
@@ -36,19 +37,11 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 pub trait LeaderService: Debug + Send + Sync + 'static {
     /// Answers one call. It is dropped if the term ends, and [`FailureKind::NoLeader`] makes the caller
     /// try again.
-    fn call(
-        self: Arc<Self>,
-        leadership: Leadership,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>>;
+    fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_>;
 
     /// Answers a call about a shard to this member, whether or not it leads the shard.
-    fn call_member(
-        self: Arc<Self>,
-        _shard: ShardId,
-        _request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Failure>> {
-        let failure = Failure::new(FailureKind::Internal, "only a leader answers this service");
+    fn call_member(&self, _shard: ShardId, _request: Bytes) -> Replying<'_> {
+        let failure = internal("only a leader answers this service");
         Box::pin(std::future::ready(Err(failure)))
     }
 
@@ -102,22 +95,13 @@ impl Router {
         drop(tokio::time::timeout(PREPARE_TIMEOUT, join_all(preparations)).await);
     }
 
-    /// Calls a service on the shard's leader.
-    ///
-    /// # Errors
-    /// The service's own failure, or [`FailureKind::NoLeader`] when no leader answered in time.
-    pub async fn call_leader(
+    /// Tries until a leader answers, or the time is up.
+    pub(super) async fn call_leader(
         &self,
-        shard: ShardId,
-        service: &str,
-        request: Bytes,
+        call: LeaderCall,
         within: Duration,
     ) -> Result<Bytes, Failure> {
-        let call = LeaderCall {
-            shard,
-            service: service.to_owned(),
-            request,
-        };
+        let shard = call.shard;
         let deadline = Instant::now() + within;
         let leader_wait = self
             .0
@@ -156,23 +140,12 @@ impl Router {
         }
     }
 
-    /// Calls a service on one member, once. See [`LeaderService::call_member`].
-    ///
-    /// # Errors
-    /// The service's own failure, or [`FailureKind::NotReady`] when the member did not answer in time.
-    pub async fn call_member(
+    pub(super) async fn call_member(
         &self,
         node: NodeId,
-        shard: ShardId,
-        service: &str,
-        request: Bytes,
+        call: LeaderCall,
         within: Duration,
     ) -> Result<Bytes, Failure> {
-        let call = LeaderCall {
-            shard,
-            service: service.to_owned(),
-            request,
-        };
         let unanswered =
             || Failure::new(FailureKind::NotReady, format!("node {node} did not answer"));
         if node == self.node_id() {
@@ -183,8 +156,7 @@ impl Router {
             |it: &&Cluster| it.reaches(node) && it.peers.protocol(node) >= PROTOCOL_WITH_FORMAT_3;
         let cluster = self.0.cluster.as_ref().filter(can_answer);
         let peers = &cluster.ok_or_else(unanswered)?.peers;
-        let message = leader_calls::member_call(&call)
-            .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
+        let message = leader_calls::member_call(&call).map_err(internal)?;
         let answer = peers.call(node, Lane::Bulk, CallKind::Query, message, within);
         leader_calls::read_answer(&answer.await.map_err(|_| unanswered())?)
     }
@@ -194,13 +166,12 @@ impl Router {
         let answer = match leader_calls::read_call(message) {
             Ok(call) if leader_calls::is_member_call(message) => self.call_this_member(&call).await,
             Ok(call) => self.call_here(&call).await,
-            Err(error) => Err(Failure::new(FailureKind::Internal, error.to_string())),
+            Err(error) => Err(internal(error)),
         };
         let limit = self.0.cluster.as_ref().map(|c| c.limits.answer_bytes);
         let answer = answer.and_then(|bytes| match limit {
             // It would end the connection, and every other call on it.
-            Some(limit) if bytes.len() > limit => Err(Failure::new(
-                FailureKind::Internal,
+            Some(limit) if bytes.len() > limit => Err(internal(
                 "the response is larger than transport.max_message_bytes allows between nodes",
             )),
             _ => Ok(bytes),
@@ -258,8 +229,7 @@ impl Cluster {
         if self.peers.protocol(leader.node) < PROTOCOL_WITH_FORMAT_2 {
             return Err(Failure::format_gate());
         }
-        let internal = |error: String| Failure::new(FailureKind::Internal, error);
-        let message = leader_calls::call(call).map_err(|error| internal(error.to_string()))?;
+        let message = leader_calls::call(call).map_err(internal)?;
         let left = deadline.saturating_duration_since(Instant::now());
         // Calls may wait for long, and must not take the slots of forwarded commands.
         let sent = (self.peers).call(leader.node, Lane::Bulk, CallKind::Query, message, left);

@@ -8,6 +8,7 @@ use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::effects::client::{Call, EffectsClient};
+use crate::routing::calls::Limit;
 
 /// How long a shard without a leader delays the answer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,10 +44,8 @@ pub struct ClusterCalls {
 }
 
 pub async fn of_cluster(client: EffectsClient<'_>) -> ClusterCalls {
-    let (call, within) = (Call::Calls, client.within.min(LEADER_TIMEOUT));
-    let shards = 0..client.router.shards();
-    let answers = join_all(shards.map(|shard| client.call::<NodeCalls>(shard, &call, within)));
-    let answers = answers.await;
+    let limit = Limit::Each(client.within.min(LEADER_TIMEOUT));
+    let answers = join_all(client.router.ask_all(Call::Calls, limit)).await;
     let complete = answers.iter().all(Result::is_ok);
     let nodes: BTreeMap<NodeId, Vec<CallStatus>> = answers.into_iter().flatten().collect();
     let mut calls: BTreeMap<String, CallStatus> = BTreeMap::new();

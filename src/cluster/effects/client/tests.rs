@@ -5,10 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::effects::calls::status::{Breaker, NodeCalls};
-use crate::effects::outcome::{Course, Report};
-use crate::effects::schedule::listing::Found;
-use crate::effects::steps::Stored;
+use crate::effects::calls::status::Breaker;
 
 #[track_caller]
 fn pinned<T: Serialize + DeserializeOwned>(message: Value, bytes: &[u8]) {
@@ -22,22 +19,31 @@ fn calls_keep_their_bytes() {
     let id = json!({"source": "a\0b", "sequence": 4, "number": 5});
     let filter = json!({"aggregate_type": "a", "aggregate_id": "b", "principal": "p"});
     let search = json!({"filter": filter, "from": [6], "limit": 7});
-    pinned::<Call>(json!({"List": ["Parked", [6], 7]}), b"\0\x01\x01\x06\x07");
-    pinned::<Call>(json!({"Follow": [step, wait]}), b"\x01\0\x03a\0b\x03\x02\0");
-    pinned::<Call>(json!({"Resolve": [id, "Retry"]}), b"\x02\x03a\0b\x04\x05\0");
-    pinned::<Call>(json!({"Pause": true}), b"\x03\x01");
     pinned::<Call>(
-        json!({"Inspect": [step, wait, true]}),
+        json!({"List": ["Parked", [6], 7, ()]}),
+        b"\0\x01\x01\x06\x07",
+    );
+    pinned::<Call>(
+        json!({"Follow": [step, wait, ()]}),
+        b"\x01\0\x03a\0b\x03\x02\0",
+    );
+    pinned::<Call>(
+        json!({"Resolve": [id, "Retry", ()]}),
+        b"\x02\x03a\0b\x04\x05\0",
+    );
+    pinned::<Call>(json!({"Pause": [true, ()]}), b"\x03\x01");
+    pinned::<Call>(
+        json!({"Inspect": [step, wait, true, ()]}),
         b"\x04\0\x03a\0b\x03\x02\0\x01",
     );
-    pinned::<Call>(json!({"Reject": id}), b"\x05\x03a\0b\x04\x05");
+    pinned::<Call>(json!({"Reject": [id, ()]}), b"\x05\x03a\0b\x04\x05");
     pinned::<Call>(
-        json!({"Scheduled": search}),
+        json!({"Scheduled": [search, ()]}),
         b"\x06\x01\x01a\x01\x01b\x01\x01p\x01\x06\x07",
     );
-    pinned::<Call>(json!({"ResolveAll": "Discard"}), b"\x07\x01");
-    pinned::<Call>(json!({"Steps": step}), b"\x08\0\x03a\0b\x03");
-    pinned::<Call>(json!("Calls"), b"\x09");
+    pinned::<Call>(json!({"ResolveAll": ["Discard", ()]}), b"\x07\x01");
+    pinned::<Call>(json!({"Steps": [step, ()]}), b"\x08\0\x03a\0b\x03");
+    pinned::<Call>(json!({"Calls": ()}), b"\x09");
     pinned::<[Listing; 2]>(json!(["Pending", {"Of": "a\0b"}]), b"\0\x02\x03a\0b");
     pinned::<Step>(json!({"Key": ["a\0b", "k"]}), b"\x01\x03a\0b\x01k");
 }

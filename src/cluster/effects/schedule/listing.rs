@@ -74,16 +74,17 @@ pub async fn list(
     limit: usize,
 ) -> Result<(Vec<Scheduled>, Option<Cursor>), Failure> {
     client.router.require_format_3().await?;
-    let ask = |shard| async move {
+    let ask = |shard| {
         let mut from = cursor.key.clone();
         // Equal places are in the order of their shards.
         from.extend((shard < cursor.shard).then_some(0));
-        let search = Call::Scheduled(Search {
+        let search = Search {
             filter: filter.clone(),
             from,
             limit: limit + 1,
-        });
-        client.call::<Found>(shard, &search, client.within).await
+        };
+        let call = |reply| Call::Scheduled(search, reply);
+        client.router.ask(shard, call, client.within)
     };
     let answers = try_join_all((0..client.router.shards()).map(ask)).await?;
     // `None` stands for the end of a leader's search, beyond which something may be missing.

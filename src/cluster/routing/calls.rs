@@ -1,0 +1,176 @@
+//! Typed calls to the services of leaders and members.
+//!
+//! Each call holds a [`Reply`], through which the service encodes its result and the caller decodes it, so the two
+//! cannot disagree on its type. A call may run more than once, so it must be safe to repeat.
+
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_actors::format::codec;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_net::NodeId;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Router;
+use crate::protocol::leader_calls::LeaderCall;
+
+/// The wire format of a call or a reply.
+pub trait Codec {
+    fn encode(message: &impl Serialize) -> Result<Bytes, Failure>;
+    fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Failure>;
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Bincode;
+
+impl Codec for Bincode {
+    fn encode(message: &impl Serialize) -> Result<Bytes, Failure> {
+        Ok(codec::to_bytes(message).map_err(internal)?.into())
+    }
+
+    fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Failure> {
+        codec::from_bytes(message).map_err(internal)
+    }
+}
+
+#[derive(Debug)]
+pub struct Json;
+
+impl Codec for Json {
+    fn encode(message: &impl Serialize) -> Result<Bytes, Failure> {
+        Ok(serde_json::to_vec(message).map_err(internal)?.into())
+    }
+
+    fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, Failure> {
+        serde_json::from_slice(message).map_err(internal)
+    }
+}
+
+/// The calls that a [`LeaderService`](super::LeaderService) answers.
+pub trait ServiceCall: Serialize + DeserializeOwned {
+    /// The service's name on the wire.
+    const SERVICE: &'static str;
+    type Codec: Codec;
+
+    fn decode(request: &[u8]) -> Result<Self, Failure> {
+        Self::Codec::decode(request)
+    }
+}
+
+/// Declares that a call is answered by a `T`. It takes no bytes in bincode; in JSON, mark it `#[serde(skip)]`.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply<T, C = Bincode>(PhantomData<(T, C)>);
+
+impl<T, C> Default for Reply<T, C> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<T: Serialize, C: Codec> Reply<T, C> {
+    pub fn with(self, value: T) -> Result<Bytes, Failure> {
+        C::encode(&value)
+    }
+}
+
+/// The future of an encoded reply.
+pub type Replying<'a> = BoxFuture<'a, Result<Bytes, Failure>>;
+
+/// The future of a decoded reply. The call is sent when this is first polled.
+#[must_use]
+pub struct Asking<T>(Replying<'static>, fn(&[u8]) -> Result<T, Failure>);
+
+impl<T> Future for Asking<T> {
+    type Output = Result<T, Failure>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(cx).map(|reply| (self.1)(&reply?))
+    }
+}
+
+/// The time for the calls of [`Router::ask_all`], which may begin one after the other.
+#[derive(Debug, Clone, Copy)]
+pub enum Limit {
+    Each(Duration),
+    Until(Instant),
+}
+
+impl Router {
+    /// Calls the shard's leader. Fails with [`FailureKind::NoLeader`] if none answers in time.
+    pub fn ask<S: ServiceCall, T: DeserializeOwned, C: Codec>(
+        &self,
+        shard: ShardId,
+        call: impl FnOnce(Reply<T, C>) -> S,
+        within: Duration,
+    ) -> Asking<T> {
+        let request = S::Codec::encode(&call(Reply::default()));
+        let reply = self.call(None, shard, S::SERVICE, request, Limit::Each(within));
+        Asking(reply, C::decode)
+    }
+
+    /// The same call to every leader, by shard. The caller decides how many run at once, and what a failure means.
+    pub fn ask_all<S: ServiceCall, T: DeserializeOwned, C: Codec>(
+        &self,
+        call: impl FnOnce(Reply<T, C>) -> S,
+        limit: Limit,
+    ) -> Vec<Asking<T>> {
+        let request = S::Codec::encode(&call(Reply::default()));
+        let mut calls = Vec::new();
+        for shard in 0..self.shards() {
+            let reply = self.call(None, shard, S::SERVICE, request.clone(), limit);
+            calls.push(Asking(reply, C::decode));
+        }
+        calls
+    }
+
+    /// Calls one member about a shard, once. Fails with [`FailureKind::NotReady`] if it does not answer in time.
+    pub fn ask_member<S: ServiceCall, T: DeserializeOwned, C: Codec>(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        call: impl FnOnce(Reply<T, C>) -> S,
+        within: Duration,
+    ) -> Asking<T> {
+        let request = S::Codec::encode(&call(Reply::default()));
+        let reply = self.call(Some(node), shard, S::SERVICE, request, Limit::Each(within));
+        Asking(reply, C::decode)
+    }
+
+    /// Not generic, so that routing and retries are compiled once.
+    fn call(
+        &self,
+        member: Option<NodeId>,
+        shard: ShardId,
+        service: &str,
+        request: Result<Bytes, Failure>,
+        limit: Limit,
+    ) -> Replying<'static> {
+        let (router, service) = (self.clone(), service.to_owned());
+        Box::pin(async move {
+            let call = LeaderCall {
+                shard,
+                service,
+                request: request?,
+            };
+            let within = match limit {
+                Limit::Each(within) => within,
+                Limit::Until(deadline) => deadline.saturating_duration_since(Instant::now()),
+            };
+            match member {
+                Some(node) => router.call_member(node, call, within).await,
+                None => router.call_leader(call, within).await,
+            }
+        })
+    }
+}
+
+pub fn internal(error: impl ToString) -> Failure {
+    Failure::new(FailureKind::Internal, error.to_string())
+}
