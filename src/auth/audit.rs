@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, Precondition};
+use phalanx_actors::request::{Answer, Failure};
 use phalanx_actors::{Aggregate, Context};
-use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::internal;
+use phalanx_cluster::routing::{Router, command_request};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 /// Part of the stored format.
 const SEGMENT_ENTRIES: u64 = 10_000;
@@ -44,7 +43,7 @@ pub struct Audit;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct AuditState {}
 
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub enum AuditCommand {
     RecordAction { entry: Entry },
 }
@@ -101,18 +100,9 @@ impl AuditWriter {
         key: &str,
         within: Duration,
     ) -> Result<(), Failure> {
-        let request = CommandRequest {
-            command: "RecordAction".to_owned(),
-            body: json!({ "entry": entry }).to_string().into(),
-            idempotency_key: Some(key.to_owned()),
-            key_is_new: false,
-            request_id: None,
-            precondition: Precondition::Any,
-            representation: false,
-            dry_run: false,
-            traceparent: None,
-            origin: None,
-        };
+        let entry = entry.clone();
+        let mut request = command_request(&AuditCommand::RecordAction { entry })?;
+        request.idempotency_key = Some(key.to_owned());
         // One segment early, where an earlier attempt with this key may have been stored.
         let mut segment = self.segment.load(Ordering::Relaxed).saturating_sub(1);
         loop {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use phalanx_actors::format::finite;
-use phalanx_actors::request::{CommandRequest, Origin, Precondition};
+use phalanx_actors::request::{CommandRequest, Origin};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use phalanx_auth::is_fit_for_principal;
@@ -19,16 +19,8 @@ pub(super) struct Draft {
 impl Draft {
     pub(super) fn new(name: &str, body: Bytes) -> Self {
         let request = CommandRequest {
-            command: name.to_owned(),
-            body,
-            idempotency_key: None,
-            key_is_new: false,
-            request_id: None,
-            precondition: Precondition::Any,
             representation: true,
-            dry_run: false,
-            traceparent: None,
-            origin: None,
+            ..CommandRequest::new(name, body)
         };
         Self {
             request,

@@ -51,6 +51,7 @@ use phalanx_net::rpc::peers::Peers;
 use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
 use self::writes::Write;
+pub use self::writes::command_request;
 use super::protocol::{
     OperationRef, OperationResult, PAGE_BYTES, Reply, RequestError, history_weight,
 };

@@ -23,7 +23,7 @@ mod listing;
 mod metrics;
 pub mod protocol;
 mod purger;
-pub mod request;
+mod request;
 mod schedules;
 mod service;
 

@@ -7,7 +7,7 @@ use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
-use phalanx_actors::request::{Answer, CommandRequest, Failure, Precondition};
+use phalanx_actors::request::{Answer, Failure, Precondition};
 use phalanx_actors::runtime::leadership::BookkeepingRejection;
 use phalanx_actors::{Aggregate, Context};
 use phalanx_cluster::effects::client::unreadable;
@@ -15,7 +15,6 @@ use phalanx_cluster::routing::calls::internal;
 use phalanx_journal::ErasedStream;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::service::{COMMAND_TIMEOUT, Service};
 
@@ -135,33 +134,12 @@ pub(super) async fn send(
     shard: ShardId,
     command: RequestCommand,
 ) -> Result<(), Failure> {
-    let name = match command {
-        RequestCommand::Start { .. } => "Start",
-        RequestCommand::End { .. } => "End",
-    };
-    let body = json!(command).get(name).map(ToString::to_string);
-    let request = command_request(name, body.unwrap_or_default());
     let stream = stream_of(service, shard)?;
-    match Box::pin(service.router.command(&stream, &request, COMMAND_TIMEOUT)).await {
+    let answer = (service.router).send(&stream, &command, Precondition::Any, COMMAND_TIMEOUT);
+    match answer.await? {
         Answer::Accepted(_) => Ok(()),
         Answer::Failed(failure) => Err(failure),
         _ => Err(internal("the request for a purge was refused")),
-    }
-}
-
-/// A command of the node itself, without a key or a condition.
-pub fn command_request(name: &str, body: String) -> CommandRequest {
-    CommandRequest {
-        command: name.to_owned(),
-        body: body.into(),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
     }
 }
 

@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
-use phalanx_actors::request::{Answer, Failure};
+use phalanx_actors::request::{Answer, CommandRequest, Failure};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_base::util::failpoints::crash_point;
@@ -229,7 +229,7 @@ async fn erase_each(service: &Service, schedules: &[StreamName]) -> Result<(), F
 }
 
 async fn erase(service: &Service, schedule: &StreamName) -> Result<(), Failure> {
-    let command = CommandEnvelope::erase(request::command_request("", String::new()));
+    let command = CommandEnvelope::erase(CommandRequest::new("", ""));
     match Box::pin(service.router.submit(schedule, &command, COMMAND_TIMEOUT)).await? {
         Answer::Accepted(_) => Ok(()),
         _ => Err(internal(format!("{schedule} has refused its erasure"))),

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use phalanx_actors::format::modules::{self, Content};
+use phalanx_actors::format::modules::{self, Content, ModuleLogCommand};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Answer, Failure, Precondition};
 use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::internal;
 
@@ -48,28 +47,18 @@ pub(super) async fn read_text(router: &Router, hash: &str) -> Result<Arc<str>, L
 }
 
 /// The command that fills a stream, or raises its revision.
-pub(super) fn store(revision: u64, text: &str, precondition: Precondition) -> CommandEnvelope {
-    let body = serde_json::json!({ "revision": revision, "text": text });
-    CommandEnvelope::new(CommandRequest {
-        command: "Store".to_owned(),
-        body: body.to_string().into(),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
-    })
+pub(super) fn store(revision: u64, text: &str) -> ModuleLogCommand {
+    let text = text.to_owned();
+    ModuleLogCommand::Store { revision, text }
 }
 
 /// Stores those of the texts that are not stored yet.
 pub(super) async fn write_texts(router: &Router, texts: &Texts) -> Result<(), Failure> {
     let write = async |(hash, text): (&String, &Arc<str>)| {
         let stream = modules::text_stream(hash).map_err(internal)?;
-        let command = store(0, text, Precondition::Any);
-        Box::pin(router.submit(&stream, &command, REQUEST_TIMEOUT)).await?;
+        router
+            .send(&stream, &store(0, text), Precondition::Any, REQUEST_TIMEOUT)
+            .await?;
         Ok::<_, Failure>(())
     };
     let mut writes = Vec::new();
@@ -86,8 +75,8 @@ pub(super) async fn write_head(
     revision: u64,
     index: &str,
 ) -> Result<bool, Failure> {
-    let command = store(revision, index, Precondition::AtSequence(sequence));
-    let answer =
-        Box::pin(router.submit(&modules::head_stream(), &command, REQUEST_TIMEOUT)).await?;
-    Ok(matches!(answer, Answer::Accepted(_)))
+    let (stream, command) = (modules::head_stream(), store(revision, index));
+    let unchanged = Precondition::AtSequence(sequence);
+    let answer = router.send(&stream, &command, unchanged, REQUEST_TIMEOUT);
+    Ok(matches!(answer.await?, Answer::Accepted(_)))
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::format::modules::marker_stream;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::request::{Answer, Failure, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, Failure, FailureKind};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::leadership::Leadership;
-use phalanx_cluster::routing::LeaderService;
 use phalanx_cluster::routing::calls::{Json, Reply, Replying, ServiceCall, internal};
+use phalanx_cluster::routing::{LeaderService, command_request};
 use serde::{Deserialize, Serialize};
 
 use super::Modules;
@@ -42,11 +43,8 @@ impl Modules {
     async fn mark(&self, term: &Leadership, revision: u64) -> Result<(), Failure> {
         let installed = self.reach(revision, INSTALL_TIMEOUT).await?;
         let stream = marker_stream(term.shard(), self.router.shards()).map_err(internal)?;
-        let command = log::store(
-            installed.index.revision,
-            &installed.sha256,
-            Precondition::Any,
-        );
+        let command = log::store(installed.index.revision, &installed.sha256);
+        let command = CommandEnvelope::new(command_request(&command)?);
         match self.model.submit(Some(term.term()), stream, command).await {
             Answer::Accepted(_) => Ok(()),
             // It is safe to repeat, which this kind makes the caller do.

@@ -11,8 +11,9 @@ use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold;
 use phalanx_actors::replay::ports::{self, Journal, JournalError};
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::{Aggregate, CommandModel, Context};
+use phalanx_cluster::routing::command_request;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -234,19 +235,11 @@ impl Store {
         stored.extend(changes.clone());
         let generation = self.generation + u64::from(replaces);
         let stream = stream_of(generation, self.shard, self.model.shards());
-        let body = serde_json::json!({"replaces": replaces, "changes": stored});
-        let request = CommandRequest {
-            command: "Write".to_owned(),
-            body: body.to_string().into(),
-            idempotency_key: None,
-            key_is_new: true,
-            request_id: None,
-            precondition: Precondition::Any,
-            representation: false,
-            dry_run: false,
-            traceparent: None,
-            origin: None,
-        };
+        let mut request = command_request(&LogCommand::Write {
+            replaces,
+            changes: stored,
+        })?;
+        request.key_is_new = true;
         let answer = self.model.command_in(Some(self.term), stream, request);
         match Box::pin(answer).await {
             Answer::Accepted(_) => {}

@@ -48,6 +48,25 @@ pub struct CommandRequest {
     pub origin: Option<Box<Origin>>,
 }
 
+impl CommandRequest {
+    /// A command with no key, precondition or origin, whose reply leaves out the events' data.
+    #[must_use]
+    pub fn new(command: impl Into<String>, body: impl Into<Bytes>) -> Self {
+        Self {
+            command: command.into(),
+            body: body.into(),
+            idempotency_key: None,
+            key_is_new: false,
+            request_id: None,
+            precondition: Precondition::Any,
+            representation: false,
+            dry_run: false,
+            traceparent: None,
+            origin: None,
+        }
+    }
+}
+
 /// The origin of a command. It is stored with the events, and is not part of the fingerprint that identifies
 /// a retry.
 #[derive(Debug, Clone, PartialEq, Eq)]

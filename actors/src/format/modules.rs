@@ -172,7 +172,7 @@ impl Content {
 }
 
 /// The command of [`ModuleLog`].
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub enum ModuleLogCommand {
     /// Fills an empty stream, or raises its revision. Otherwise it does nothing.

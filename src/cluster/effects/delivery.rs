@@ -447,16 +447,10 @@ fn request(
     let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let occurred_at = occurred_at_us.and_then(|us| Timestamp::from_microsecond(us).ok());
     CommandRequest {
-        command: command.name,
-        body: command.body.into(),
         idempotency_key: Some(key),
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
         traceparent: some(traceparent).map(Box::from),
         origin: Origin::said(some(&effect.principal), occurred_at),
+        ..CommandRequest::new(command.name, command.body)
     }
 }
 

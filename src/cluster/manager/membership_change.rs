@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_net::NodeId;
 use phalanx_net::rpc::transport::PeerState;
 use phalanx_net::status::{MemberChange, MembershipStatus};
@@ -20,7 +19,7 @@ use super::bootstrap::Bootstrap;
 use super::local_node::LocalNode;
 use crate::membership::cache::MembershipSnapshot;
 use crate::membership::members::{Members, MembersCommand, MembersRejection, MembersState};
-use crate::routing::Router;
+use crate::routing::{Router, command_request};
 
 /// How long the leader of the members may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -170,23 +169,8 @@ impl MembersClient {
             let failure = Failure::new(FailureKind::Internal, reason);
             ChangeError::Failed(failure)
         };
-        let value = json!(command);
-        let variant = value.as_object().and_then(|all| all.iter().next());
-        let (Some((name, body)), Some(stream)) = (variant, Members::stream()) else {
-            return Err(broken("a command without a name".to_owned()));
-        };
-        let request = CommandRequest {
-            command: name.clone(),
-            body: Bytes::from(body.to_string()),
-            idempotency_key: None,
-            key_is_new: false,
-            request_id: None,
-            precondition: Precondition::Any,
-            representation: false,
-            dry_run: false,
-            traceparent: None,
-            origin: None,
-        };
+        let stream = Members::stream().ok_or_else(|| broken("no stream of members".to_owned()))?;
+        let request = command_request(command).map_err(ChangeError::Failed)?;
         let answer = Box::pin(router.command(&stream, &request, COMMAND_TIMEOUT));
         match in_time(answer, FailureKind::OutcomeUnknown).await {
             Answer::Accepted(_) => Ok(()),

@@ -333,16 +333,8 @@ proptest! {
 #[test]
 fn a_body_is_not_copied() {
     let request = CommandRequest {
-        command: "Deposit".to_owned(),
-        body: Bytes::from_static(b"{\"amount_cents\":5}"),
-        idempotency_key: None,
         key_is_new: true,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
+        ..CommandRequest::new("Deposit", Bytes::from_static(b"{\"amount_cents\":5}"))
     };
     let heading = RequestHeader {
         stream: stream(),

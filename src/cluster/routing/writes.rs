@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_base::telemetry::trace::SpanKind;
+use serde::Serialize;
 
+use super::calls::internal;
 use super::forwarding::{ForwardingAttempts, Span};
 use super::{Router, expect_answer, failed, mixed_up, spans, versions};
 use crate::protocol::{OperationRef, OperationResult, Reply, RequestError};
@@ -54,7 +56,28 @@ impl Write {
     }
 }
 
+/// The request for a command of a hidden aggregate. Its variant must have named fields.
+pub fn command_request(command: &impl Serialize) -> Result<CommandRequest, Failure> {
+    let tagged = serde_json::to_value(command).map_err(internal)?;
+    let variant = tagged.as_object().and_then(|all| all.iter().next());
+    let (name, fields) = variant.ok_or_else(|| internal("a command without a name"))?;
+    Ok(CommandRequest::new(name, fields.to_string()))
+}
+
 impl Router {
+    /// Submits a command of a hidden aggregate.
+    pub async fn send(
+        &self,
+        stream: &StreamName,
+        command: &impl Serialize,
+        precondition: Precondition,
+        within: Duration,
+    ) -> Result<Answer, RequestError> {
+        let mut command = CommandEnvelope::new(command_request(command)?);
+        command.request.precondition = precondition;
+        Box::pin(self.submit(stream, &command, within)).await
+    }
+
     /// Decides a command wherever its shard is led, within this time. Dropping the future does not
     /// undo the command.
     pub async fn submit(

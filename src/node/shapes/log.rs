@@ -11,8 +11,7 @@ use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::fold;
-use phalanx_actors::request::{Answer, CommandRequest, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Answer, Precondition};
 use phalanx_actors::{Aggregate, Context};
 use phalanx_cluster::protocol::RequestError;
 use phalanx_cluster::routing::Router;
@@ -30,7 +29,7 @@ pub(crate) struct ShapeState {
     catalog: String,
 }
 
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) enum ShapeCommand {
     Record { catalog: String },
 }
@@ -118,20 +117,11 @@ pub(super) async fn write(
     sequence: u64,
     catalog: &Catalog,
 ) -> Result<(), LogError> {
-    let body = serde_json::json!({ "catalog": serde_json::to_string(catalog)? });
-    let command = CommandEnvelope::new(CommandRequest {
-        command: "Record".to_owned(),
-        body: body.to_string().into(),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::AtSequence(sequence),
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
-    });
-    match Box::pin(router.submit(&stream(), &command, REQUEST_TIMEOUT)).await? {
+    let catalog = serde_json::to_string(catalog)?;
+    let (stream, command) = (stream(), ShapeCommand::Record { catalog });
+    let unchanged = Precondition::AtSequence(sequence);
+    let answer = router.send(&stream, &command, unchanged, REQUEST_TIMEOUT);
+    match answer.await? {
         Answer::Accepted(_) => Ok(()),
         _ => Err(LogError::Outdated),
     }

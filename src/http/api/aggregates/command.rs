@@ -165,16 +165,13 @@ impl Command {
         Self {
             stream,
             envelope: CommandEnvelope::new(CommandRequest {
-                command: name,
-                body,
                 idempotency_key: headers.idempotency_key,
-                key_is_new: false,
-                request_id: None,
                 precondition: headers.condition.first,
                 representation: headers.prefer == Some(Return::Representation),
                 dry_run,
                 traceparent: headers.trace.map(|trace| trace.as_str().into()),
                 origin: headers.origin,
+                ..CommandRequest::new(name, body)
             }),
             others: headers.condition.others,
         }

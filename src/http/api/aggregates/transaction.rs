@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, Version, request};
 use hyper::body::Body;
 use phalanx_actors::names::Position;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView, Precondition};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, EventView};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::{ListItem, list_items};
 use phalanx_auth::Need;
@@ -277,16 +277,12 @@ async fn run(
     } = options;
     let wait_until = wait.map(|wait| Instant::now() + wait.min(app.limits.answer_within()));
     let envelope = TransactionEnvelope::new(CommandRequest {
-        command: name.to_owned(),
-        body,
         idempotency_key: headers.idempotency_key,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
         representation: headers.prefer == Some(Return::Representation),
         dry_run,
         traceparent: headers.trace.map(|trace| trace.as_str().into()),
         origin: headers.origin,
+        ..CommandRequest::new(name, body)
     });
     let answer = route(app, &envelope).await;
     crash_point!("http::before_reply");

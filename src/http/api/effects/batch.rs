@@ -274,20 +274,19 @@ impl Run<'_> {
         let body = item.body.map_or("{}", RawValue::get);
         access::require_body(app, parts, &stream, &item.command, body.as_bytes())?;
         let envelope = CommandEnvelope::new(CommandRequest {
-            command: item.command.to_string(),
-            body: Bytes::copy_from_slice(body.as_bytes()),
             idempotency_key: own.idempotency_key,
-            key_is_new: false,
-            request_id: None,
             precondition: own.condition.first,
             representation: self.headers.prefer == Some(Return::Representation),
-            dry_run: false,
             traceparent: self
                 .headers
                 .trace
                 .as_ref()
                 .map(|trace| trace.as_str().into()),
             origin: own.origin,
+            ..CommandRequest::new(
+                item.command.to_string(),
+                Bytes::copy_from_slice(body.as_bytes()),
+            )
         });
         Ok(Command {
             stream,

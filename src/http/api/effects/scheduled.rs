@@ -14,7 +14,7 @@ use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin, Precondition};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin};
 use phalanx_auth::Need;
 use phalanx_base::util::duration;
 use phalanx_cluster::effects::client::{Cursor, Listing};
@@ -313,16 +313,10 @@ async fn send(
     let name = variant::variant_name(command).unwrap_or_default();
     let fields = variant::variant_fields(command, name).map_err(internal)?;
     let request = CommandRequest {
-        command: name.to_owned(),
-        body: fields.get().to_owned().into(),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
         representation: true,
-        dry_run: false,
         traceparent: sender.traceparent,
         origin: Origin::said(sender.principal, None),
+        ..CommandRequest::new(name, fields.get().to_owned())
     };
     let limit = app.limits.request_timeout();
     let sent = app

@@ -11,7 +11,7 @@ use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, Origin, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Origin};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition};
 use schemars::JsonSchema;
@@ -210,19 +210,13 @@ impl<'a> Run<'a> {
         let occurred_at = extension("occurredat").and_then(|text| rfc3339(text));
         let occurred_at = occurred_at.or(event.attributes.time);
         CommandRequest {
-            command: command.name.clone(),
-            body: command.body.clone().into(),
             idempotency_key: key,
-            key_is_new: false,
-            request_id: None,
-            precondition: Precondition::Any,
-            representation: false,
-            dry_run: false,
             traceparent: trace.map(|trace| trace.as_str().into()),
             origin: Origin::said(
                 self.principal.clone(),
                 occurred_at.and_then(headers::storable_time),
             ),
+            ..CommandRequest::new(command.name.clone(), command.body.clone())
         }
     }
 
