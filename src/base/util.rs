@@ -4,6 +4,7 @@ pub mod aligned_interval;
 mod backoff;
 pub mod blocking;
 pub mod cgroup;
+pub mod circuit;
 pub mod duration;
 pub mod failpoints;
 pub mod file_watch;

@@ -11,15 +11,13 @@ mod tests;
 use std::time::Duration;
 
 use phalanx_base::util::Backoff;
+use phalanx_base::util::circuit::Circuit;
 use tokio::time::Instant;
 
 use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);
-/// Failures of the sink in a row that open the breaker.
-const FAILURES_TO_OPEN: u32 = 5;
-const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// The pace of first attempts while the breaker is open. They are the best probes, because all that
 /// has failed so far may be at fault itself.
 const FIRST_ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
@@ -150,13 +148,11 @@ pub(super) struct Policy {
     failing: u32,
     /// [`Counts::failed`] when the latest request that passed was sent.
     passed_after: u64,
-    failures_in_a_row: u32,
+    /// Counts the failures of the sink in a row.
+    circuit: Circuit,
     /// [`Counts::failed`] with the first of them.
     failing_since: u64,
-    /// `Some` while the breaker is open.
-    next_probe: Option<Instant>,
     next_first_attempt: Option<Instant>,
-    probes: u32,
     /// From `Retry-After`. The success of a request that was already in flight does not lift it.
     held_until: Option<Instant>,
     last_error: Option<String>,
@@ -170,11 +166,9 @@ impl Policy {
             epoch: 0,
             failing: 0,
             passed_after: 0,
-            failures_in_a_row: 0,
+            circuit: Circuit::default(),
             failing_since: 0,
-            next_probe: None,
             next_first_attempt: None,
-            probes: 0,
             held_until: None,
             last_error: None,
         }
@@ -186,7 +180,7 @@ impl Policy {
 
     /// Whether the breaker is open. Pull consumers pace themselves, so there it only stops parking.
     pub(super) fn is_open(&self) -> bool {
-        self.next_probe.is_some()
+        self.circuit.next_probe().is_some()
     }
 
     /// Lets one request to a sink pass, or tells when to ask again. `jitter` is from 0.5 to 1.
@@ -197,7 +191,7 @@ impl Policy {
         jitter: f64,
     ) -> Result<Permit, Instant> {
         let turn = match is_retry {
-            true => self.next_probe,
+            true => self.circuit.next_probe(),
             false => self.next_first_attempt,
         };
         if let Some(until) = turn.max(self.held_until).filter(|until| *until > now) {
@@ -205,16 +199,11 @@ impl Policy {
         }
         let (counts, is_probe) = (self.counts, self.is_open());
         if is_probe && is_retry {
-            self.schedule_probe(now, jitter);
+            self.circuit.schedule_probe(now, jitter);
         } else if is_probe {
             self.next_first_attempt = Some(now + FIRST_ATTEMPT_INTERVAL);
         }
         Ok(Permit { counts, is_probe })
-    }
-
-    fn schedule_probe(&mut self, now: Instant, jitter: f64) {
-        self.probes = self.probes.saturating_add(1);
-        self.next_probe = Some(now + PROBE_BACKOFF.after(self.probes).mul_f64(jitter));
     }
 
     /// A message was accepted after these attempts. `sent` are the counts when the last one began.
@@ -250,8 +239,8 @@ impl Policy {
     }
 
     fn close(&mut self, now: Instant) {
-        (self.failures_in_a_row, self.probes) = (0, 0);
-        (self.next_probe, self.next_first_attempt) = (None, None);
+        self.circuit = Circuit::default();
+        self.next_first_attempt = None;
         if self.held_until.is_none_or(|until| until <= now) {
             self.last_error = None;
         }
@@ -348,13 +337,10 @@ impl Policy {
 
     fn blame_sink(&mut self, reason: &str, now: Instant, jitter: f64) {
         self.last_error = Some(reason.to_owned());
-        if self.failures_in_a_row == 0 {
+        if !self.circuit.has_failed() {
             self.failing_since = self.counts.failed;
         }
-        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
-        if self.failures_in_a_row >= FAILURES_TO_OPEN && !self.is_open() {
-            self.schedule_probe(now, jitter);
-        }
+        self.circuit.fail(now, jitter);
     }
 
     /// The time until a message that is parked provisionally is retried.
@@ -367,7 +353,7 @@ impl Policy {
 
     /// The breaker's state, and the last failure since the sink last worked.
     pub(super) fn status(&self, now: Instant) -> (BreakerState, Option<String>) {
-        let is_waiting = self.next_probe.max(self.held_until) > Some(now);
+        let is_waiting = self.circuit.next_probe().max(self.held_until) > Some(now);
         let shown = match (is_waiting, self.is_open()) {
             _ if self.is_pulled => BreakerState::Closed,
             (true, _) => BreakerState::Open,

@@ -14,7 +14,7 @@ use phalanx_actors::effects::Attempt;
 use phalanx_actors::effects::calls::Returned;
 use phalanx_actors::runtime::types::CallHandler;
 use phalanx_base::settings::CallSettings;
-use phalanx_base::util::Backoff;
+use phalanx_base::util::circuit::Circuit;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -28,9 +28,7 @@ const BREAKER_OPEN: &str = "phalanx_call_breaker_open";
 const IN_FLIGHT: &str = "phalanx_calls_in_flight";
 const WAITING: &str = "phalanx_calls_waiting";
 
-/// Failures in a row that open the breaker.
-const FAILURES_TO_OPEN: u32 = 5;
-const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+const NO_JITTER: f64 = 1.0;
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_ERROR_CHARS: usize = 300;
 
@@ -46,24 +44,6 @@ impl Lane {
         match attempt.number() {
             1 => Self::First,
             _ => Self::Retry,
-        }
-    }
-}
-
-#[derive(Debug, Default)]
-struct Circuit {
-    failures: u32,
-    /// While it is open: the time of the next probe, and the pauses after it.
-    open: Option<(Instant, Backoff)>,
-}
-
-impl Circuit {
-    fn fail(&mut self) {
-        self.failures = self.failures.saturating_add(1);
-        if self.failures >= FAILURES_TO_OPEN && self.open.is_none() {
-            let mut backoff = PROBE_BACKOFF;
-            let probe_at = Instant::now() + backoff.next();
-            self.open = Some((probe_at, backoff));
         }
     }
 }
@@ -85,7 +65,7 @@ impl State {
 
     /// Every failure counts for the retries, so theirs opens first.
     fn is_open(&self) -> bool {
-        self.circuits[Lane::Retry as usize].open.is_some()
+        self.circuits[Lane::Retry as usize].next_probe().is_some()
     }
 
     fn close(&mut self) {
@@ -169,14 +149,14 @@ impl Provider {
         let _next = self.lanes[lane as usize].lock().await;
         let mut changes = self.state.subscribe();
         loop {
-            let (in_flight, open) = {
+            let (in_flight, next_probe) = {
                 let state = changes.borrow_and_update();
-                (state.in_flight, state.circuits[lane as usize].open)
+                (state.in_flight, state.circuits[lane as usize].next_probe())
             };
-            match open {
+            match next_probe {
                 // It cannot fail: `self` holds the sender.
                 _ if in_flight >= self.settings.max_in_flight => drop(changes.changed().await),
-                Some((probe_at, _)) if probe_at > Instant::now() => {
+                Some(probe_at) if probe_at > Instant::now() => {
                     let _due_or_changed =
                         tokio::time::timeout_at(probe_at, changes.changed()).await;
                 }
@@ -195,9 +175,7 @@ impl Provider {
                 return;
             }
             state.in_flight += 1;
-            if let Some((probe_at, backoff)) = &mut state.circuits[lane as usize].open {
-                *probe_at = Instant::now() + backoff.next();
-            }
+            state.circuits[lane as usize].schedule_probe(Instant::now(), NO_JITTER);
         });
         is_free
     }
@@ -220,9 +198,9 @@ impl Provider {
         self.update(|state| {
             let was_open = state.is_open();
             state.last_error = Some(error);
-            state.circuits[Lane::Retry as usize].fail();
+            state.circuits[Lane::Retry as usize].fail(Instant::now(), NO_JITTER);
             if matches!(lane, Lane::First) {
-                state.circuits[Lane::First as usize].fail();
+                state.circuits[Lane::First as usize].fail(Instant::now(), NO_JITTER);
             }
             if state.is_open() && !was_open {
                 phalanx_base::warn!(call = %self.name, "a call keeps failing; its breaker is open");
@@ -302,6 +280,8 @@ impl Drop for Slot {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_base::util::circuit::FAILURES_TO_OPEN;
+
     use super::*;
 
     fn provider(max_in_flight: usize) -> Arc<Provider> {

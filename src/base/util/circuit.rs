@@ -1,0 +1,45 @@
+//! The core of a circuit breaker: when it opens, and when it is probed. Its user decides which failures count.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Backoff;
+
+/// Failures in a row that open a circuit.
+pub const FAILURES_TO_OPEN: u32 = 5;
+const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
+
+/// The default is closed. It reads no clock, and `jitter` scales the pause before the next probe.
+#[derive(Debug, Default)]
+pub struct Circuit {
+    failures: u32,
+    probes: u32,
+    next_probe: Option<Instant>,
+}
+
+impl Circuit {
+    pub fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// `Some` while it is open.
+    pub fn next_probe(&self) -> Option<Instant> {
+        self.next_probe
+    }
+
+    pub fn fail(&mut self, now: Instant, jitter: f64) {
+        self.failures = self.failures.saturating_add(1);
+        if self.next_probe.is_none() {
+            self.schedule_probe(now, jitter);
+        }
+    }
+
+    /// Begins the next, longer pause. Does nothing while the circuit is closed.
+    pub fn schedule_probe(&mut self, now: Instant, jitter: f64) {
+        if self.failures >= FAILURES_TO_OPEN {
+            self.probes = self.probes.saturating_add(1);
+            self.next_probe = Some(now + PROBE_BACKOFF.after(self.probes).mul_f64(jitter));
+        }
+    }
+}
