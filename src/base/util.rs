@@ -1,4 +1,4 @@
-//! Small shared utilities that contain no policy.
+//! Small shared utilities.
 
 pub mod aligned_interval;
 mod backoff;
@@ -15,5 +15,6 @@ pub mod mounts;
 pub mod ownership;
 pub mod rate_limit;
 pub mod secret;
+pub mod verifier;
 
 pub use self::backoff::Backoff;

@@ -21,7 +21,6 @@ use tokio_rustls::rustls::{self, ClientConfig};
 
 use self::connector::Connector;
 pub use self::connector::Proxy;
-use self::trust::Trust;
 
 /// How long an unused connection stays in the pool.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,8 +75,8 @@ where
 /// The TLS configuration of [`build`], without ALPN, for clients of other protocols.
 pub fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, HttpClientError> {
     let trust = match ca_file {
-        Some(file) => Arc::new(Trust::of_file(file)?),
-        None => Trust::of_system(),
+        Some(file) => Arc::new(trust::of_file(file)?),
+        None => trust::of_system(),
     };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     Ok(ClientConfig::builder_with_provider(provider)

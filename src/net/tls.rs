@@ -9,9 +9,9 @@ mod credentials;
 mod diagnostics;
 mod files;
 mod https;
+mod names;
 mod reload;
 mod socket;
-mod verifier;
 
 use std::fmt;
 use std::io;

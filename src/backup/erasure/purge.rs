@@ -7,12 +7,12 @@
 //! Invariant: the marker never runs ahead of the objects. An older marker costs only another scan.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::format::erasure;
 use phalanx_base::util::blocking;
 use phalanx_base::util::failpoints::crash_point;
+use phalanx_base::util::rate_limit::pace;
 use serde::{Deserialize, Serialize};
 
 use super::notes::{Purges, purge_note, write_notes};
@@ -175,8 +175,7 @@ impl Purger {
             self.folder.replace(object, redacted).await?;
             crash_point!("backup::purge_replaced");
         }
-        let micros = object.size.saturating_mul(1_000_000) / self.bytes_per_second.max(1);
-        tokio::time::sleep(Duration::from_micros(micros)).await;
+        tokio::time::sleep(pace(object.size, self.bytes_per_second)).await;
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! A lock-free token bucket.
+//! A lock-free token bucket, and the pace of background work.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -59,6 +59,14 @@ impl Bucket {
 /// The time in which one token is refilled.
 fn token_ns(rate: u32) -> u64 {
     (SECOND_NS / u64::from(rate.max(1))).max(1)
+}
+
+/// The time that so many bytes take at this rate. A rate of 0 is unlimited.
+pub fn pace(bytes: u64, bytes_per_second: u64) -> Duration {
+    match bytes_per_second {
+        0 => Duration::ZERO,
+        rate => Duration::from_secs_f64(bytes as f64 / rate as f64),
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::util::verifier::Verifier;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -19,7 +20,7 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 
 use super::diagnostics;
 use super::files::{CA, CERTIFICATE, Contents, KEY, TlsError, TlsFiles};
-use super::verifier::{AnyMember, names};
+use super::names::names;
 
 /// What is spoken inside.
 const HTTP2: &[u8] = b"h2";
@@ -40,7 +41,7 @@ pub(crate) struct Credentials {
     pub(super) not_after: u64,
     chain: Vec<CertificateDer<'static>>,
     clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<AnyMember>,
+    servers: Arc<Verifier>,
 }
 
 impl Credentials {
@@ -62,10 +63,7 @@ impl Credentials {
                 .clear_root_hint_subjects()
                 .build()
                 .map_err(|error| files.unusable(CA, Error::General(error.to_string())))?;
-        let servers = Arc::new(AnyMember {
-            roots,
-            provider: Arc::clone(&provider),
-        });
+        let servers = Arc::new(Verifier::member((*roots).clone()));
         let of_certificate = |error| files.unusable(CERTIFICATE, error);
         let (not_before, not_after) = dates(&chain, clients.as_ref()).map_err(of_certificate)?;
         Ok(Self {
@@ -92,7 +90,7 @@ impl Credentials {
         let now = UnixTime::now();
         self.clients
             .verify_client_cert(own, intermediates, now)
-            .and_then(|_| self.servers.verify(own, intermediates, now))
+            .and_then(|_| self.servers.verify_chain(own, intermediates, now))
             .map_err(|error| unfit(diagnostics::certificate(&error)))?;
         let carried = names(own);
         if carried.iter().any(|carried| carried == name) {
@@ -114,7 +112,7 @@ impl fmt::Debug for Credentials {
 fn client(
     provider: &Arc<CryptoProvider>,
     pair: &Arc<SingleCertAndKey>,
-    servers: &Arc<AnyMember>,
+    servers: &Arc<Verifier>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?

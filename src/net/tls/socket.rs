@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use super::verifier::names;
+use super::names::names;
 use super::{Proof, TLS_ALERT, diagnostics};
 
 /// A plaintext or TLS connection that records why the peer rejected it.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use phalanx_base::util::log_throttle::LogThrottle;
+use phalanx_base::util::rate_limit::pace;
 use phalanx_erasure::NodeGauges;
 use phalanx_journal::{Journal, PurgeStep};
 use tokio::time::{Instant, sleep};
@@ -42,7 +43,7 @@ pub(crate) async fn run(journal: Journal, gauges: NodeGauges, bytes_per_second: 
             Ok(PurgeStep::Progress { bytes }) => {
                 has_worked = true;
                 backoff = MIN_BACKOFF;
-                sleep(pause(bytes, bytes_per_second).saturating_sub(began.elapsed())).await;
+                sleep(pace(bytes, bytes_per_second).saturating_sub(began.elapsed())).await;
                 continue;
             }
             Ok(PurgeStep::Writing) => {
@@ -68,13 +69,5 @@ pub(crate) async fn run(journal: Journal, gauges: NodeGauges, bytes_per_second: 
         }
         sleep(backoff).await;
         backoff = MAX_BACKOFF.min(backoff * 2);
-    }
-}
-
-/// The time that a step of so many bytes must take.
-fn pause(bytes: u64, bytes_per_second: u64) -> Duration {
-    match bytes_per_second {
-        0 => Duration::ZERO,
-        rate => Duration::from_secs_f64(bytes as f64 / rate as f64),
     }
 }

@@ -14,6 +14,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::JournalError;
 use phalanx_base::settings::Settings;
 use phalanx_base::util::files::remove_if_present;
+use phalanx_base::util::rate_limit::pace;
 use phalanx_journal::{DerivedCursor, Journal};
 use tokio::time::{Instant, sleep};
 
@@ -161,10 +162,7 @@ impl Scrubber {
             return Ok(false);
         };
         counter!(BYTES).increment(u64::try_from(bytes).unwrap_or(u64::MAX));
-        sleep(Duration::from_secs_f64(
-            bytes as f64 / self.bytes_per_second as f64,
-        ))
-        .await;
+        sleep(pace(bytes as u64, self.bytes_per_second)).await;
         Ok(true)
     }
 }

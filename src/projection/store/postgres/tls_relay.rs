@@ -5,14 +5,13 @@
 //! each connection on to the server over TLS. Invariant: nothing is sent before the server is verified, and
 //! no other process is served.
 
-mod verifier;
-
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::util::verifier::Verifier;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,7 +24,6 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
-use self::verifier::RootFileVerifier;
 use super::session::CONNECT_TIMEOUT;
 
 /// The message `SSLRequest` of PostgreSQL's protocol.
@@ -175,8 +173,7 @@ impl Upstream {
     async fn config(&self) -> io::Result<ClientConfig> {
         let provider = Arc::new(default_provider());
         let roots = self.roots.certificates("sslrootcert").await?;
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = RootFileVerifier::new(roots, self.checks_name, algorithms);
+        let verifier = Verifier::postgres(roots, self.checks_name);
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
