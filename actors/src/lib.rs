@@ -94,14 +94,13 @@ pub use {jiff, schemars};
 /// `#[derive(JsonSchema)]` works wherever this prelude is imported. `serde` and `thiserror` must be
 /// direct dependencies, because their derives name the crate itself.
 ///
-/// `Timestamp` has no JSON Schema of its own:
+/// In a JSON Schema, `Timestamp` is a string of the format `date-time`:
 ///
 /// ```
 /// use phalanx_actors::prelude::*;
 ///
 /// #[derive(Serialize, Deserialize, JsonSchema)]
 /// struct Booking {
-///     #[schemars(with = "String", extend("format" = "date-time"))]
 ///     starts_at: Timestamp,
 /// }
 /// ```

@@ -58,7 +58,6 @@ pub(super) struct Head {
 pub struct Point {
     pub name: String,
     pub(crate) timeline: u64,
-    #[schemars(with = "String", extend("format" = "date-time"))]
     pub time: Timestamp,
     /// The last position of each shard.
     pub(crate) positions: Vec<u64>,

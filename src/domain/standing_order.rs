@@ -115,7 +115,6 @@ pub enum StandingOrderEvent {
         /// The payment's number, from 1.
         number: i64,
         /// The payment's due time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         due: Timestamp,
     },
     /// The standing order was stopped.

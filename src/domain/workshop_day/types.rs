@@ -36,20 +36,16 @@ pub struct Job {
     /// The vehicle, such as its licence plate.
     pub vehicle: String,
     /// Planned start time.
-    #[schemars(with = "String", extend("format" = "date-time"))]
     pub start: Timestamp,
     /// Planned end time.
-    #[schemars(with = "String", extend("format" = "date-time"))]
     pub end: Timestamp,
     /// Description of the work.
     pub description: String,
     /// The job's status.
     pub status: JobStatus,
     /// Actual start time, once the job is finished.
-    #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     pub actual_start: Option<Timestamp>,
     /// Actual end time, once the job is finished.
-    #[schemars(with = "Option<String>", extend("format" = "date-time"))]
     pub actual_end: Option<Timestamp>,
     /// The mechanic's notes, once the job is finished.
     pub notes: Option<String>,
@@ -90,10 +86,8 @@ pub enum WorkshopDayCommand {
         /// The vehicle, such as its licence plate.
         vehicle: String,
         /// Planned start time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         start: Timestamp,
         /// Planned end time, after the start.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         end: Timestamp,
         /// Description of the work.
         description: String,
@@ -103,10 +97,8 @@ pub enum WorkshopDayCommand {
         /// The job's id.
         job_id: String,
         /// Actual start time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         actual_start: Timestamp,
         /// Actual end time, after the start.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         actual_end: Timestamp,
         /// The mechanic's notes.
         notes: String,
@@ -128,10 +120,8 @@ pub enum WorkshopDayEvent {
         /// The vehicle.
         vehicle: String,
         /// Planned start time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         start: Timestamp,
         /// Planned end time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         end: Timestamp,
         /// Description of the work.
         description: String,
@@ -141,10 +131,8 @@ pub enum WorkshopDayEvent {
         /// The job's id.
         job_id: String,
         /// Actual start time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         actual_start: Timestamp,
         /// Actual end time.
-        #[schemars(with = "String", extend("format" = "date-time"))]
         actual_end: Timestamp,
         /// The mechanic's notes.
         notes: String,
