@@ -5,27 +5,33 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metrics_exporter_prometheus::PrometheusHandle;
 use phalanx_actors::CommandModel;
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_actors::replay::ports::{Clock, SystemClock};
+use phalanx_actors::replay::ports::{Clock, Feed, SystemClock};
+use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_auth::Catalog;
 use phalanx_auth::usage::Pools;
 use phalanx_backup::{Backup, Store};
-use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::public_url::PublicUrl;
 use phalanx_base::settings::values::roles::Role;
+use phalanx_base::settings::{ExtraSettings, Settings};
 use phalanx_base::telemetry::metrics;
+use phalanx_base::timeline::Timeline;
 use phalanx_erasure::ErasureDeps;
 use phalanx_http::{Callers, HttpApp, HttpLimits, Inboxes};
 use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
-use phalanx_modules::{Modules, ModulesDeps, ViewRunner};
+use phalanx_modules::{EngineOptions, Modules, ModulesDeps, ViewRunner};
 use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::otlp;
+use phalanx_net::rpc::peers::Peers;
 use phalanx_outbox::Sinks;
 use phalanx_projection::ProjectionDeps;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 use super::NodeBuilder;
 use super::application::RunningApplication;
@@ -34,8 +40,8 @@ use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
 use crate::node::care::{ballast, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
-use crate::node::members::founding;
 use crate::node::members::other_clusters::{self, Outsiders};
+use crate::node::members::{Members, founding};
 use crate::node::read_side::runner::{ReadSide, ReadSideDeps};
 use crate::node::shapes::ShapeCheck;
 use crate::node::{Node, NodeError, NodeFailure, members, open_files, outbox, read_side};
@@ -79,144 +85,40 @@ impl NodeBuilder {
         let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, Arc::clone(&clock)).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
-        let member_cache = Arc::new(members::member_cache(&settings, &journal)?);
-        let is_alone = members::is_alone(&settings, &member_cache);
-        let shapes = ShapeCheck::begin(&settings, types.shapes(), &journal, is_alone)?;
-        let timeline = members::timeline(&settings, &journal)?;
-        let members = members::connect(&settings, &journal, &member_cache, &timeline)?;
-        let outsiders = Outsiders::ask(&settings, &journal, &member_cache, members.transport());
-        let outsiders = outsiders.await?;
-        read_side::check_copy(&settings, &journal).await?;
-        let guard = founding::guard(&settings, &journal, &member_cache, backup_store.as_ref());
-        let guard = guard.map_err(NodeError::Journal)?;
-        let deps = CoreDeps {
-            types,
-            journal: journal.clone(),
-            clock: Arc::clone(&clock),
-            peers: members.peers(),
-            roster: member_cache,
-            key_seed: rand::random(),
-        };
-        let peers = Arc::clone(&deps.peers);
-        let mut core = Core::start_guarded(&settings, &extra, deps, guard).await?;
+        let store = backup_store.as_ref();
+        let joining = Launch::join(&settings, &extra, types, journal, clock, store);
+        let (members, outsiders, mut launch) = joining.await?;
         if let Some(tracer) = tracer {
             sinks.trace_with(&tracer);
-            core.router.trace_with(tracer);
+            launch.core.router.trace_with(tracer);
         }
-        let deps = ModulesDeps {
-            router: core.router.clone(),
-            model: core.model.clone(),
-            journal: journal.clone(),
-            peers: Arc::clone(&peers),
-            engines,
-            projections: projections.clone(),
-            publications: publications.clone(),
-        };
-        let modules = Modules::open(&settings, &extra.modules, deps).await?;
-        let feed = read_side::feed(&core, &journal);
-        let read_side = ReadSide::new(ReadSideDeps {
-            settings: settings.clone(),
-            journal: journal.clone(),
-            timeline: timeline.clone(),
-            router: core.router.clone(),
-            cluster_feed: core.feed.clone(),
-            projections: ProjectionDeps {
-                feed: Arc::clone(&feed),
-                journal: Arc::new(journal.clone()),
-                streams: read_side::streams(&core),
-                clock: Arc::clone(&clock),
-            },
-        });
-        let started = read_side
-            .start(current_views(&core.model, &projections))
-            .await;
-        started.map_err(NodeError::from)?;
-        let outbox = outbox::start(&settings, &mut core, &journal, publications, sinks);
-        let services = core.services();
-        let mut background = core.background;
-        let (router, local) = (core.router.clone(), journal.unhidden_feed());
-        let format = journal.shared_format_version();
-        let (backup, shippers) = Backup::start(
-            &settings,
-            backup_store,
-            router,
-            local,
-            timeline,
-            format,
-            extra.erasure.bytes_per_second,
-        );
-        background.extend(shippers);
-        background.extend(modules.start(Arc::clone(&read_side) as Arc<dyn ViewRunner>));
-        let deps = ErasureDeps {
-            router: core.router.clone(),
-            manager: Arc::clone(&core.steward),
-            journal: journal.clone(),
-            clock,
-            backup: Some(Arc::clone(&backup)),
-            unused_views: Some(read_side::unused_files(&settings)),
-            views: read_side.handle().clone(),
-        };
-        background.extend(phalanx_erasure::start(&extra.erasure, deps));
-        background.extend(members.listen(services));
-        let (refused, refusals) = mpsc::unbounded_channel();
-        if core.router.has_peers() {
-            let (refused, model) = (refused.clone(), core.model.clone());
-            background.push(tasks.spawn("other-clusters", async move {
-                let other = outsiders.watch().await;
-                tracing::error!(%other, "this node serves no aggregate");
-                model.stop_admitting();
-                let _unheard = refused.send(other.into());
-            }));
-        }
-        let check =
-            Arc::clone(&shapes).run(core.router.clone(), journal.clone(), Arc::clone(&peers));
-        background.push(tasks.spawn("event-shapes", async move {
-            if let Err(failure) = check.await {
-                tracing::error!(%failure, "this node serves no aggregate");
-                let _unheard = refused.send(failure.into());
-            }
-        }));
-        background.push(tasks.spawn("metrics", metrics::upkeep(prometheus.clone())));
-        background.push(tasks.spawn("scrub", Scrubber::new(&settings, journal.clone()).run()));
-        if core.router.has_peers() {
-            background.push(tasks.spawn("reclaim", reclaim::run(journal.clone())));
-        }
-        background.push(tasks.spawn(
-            "ballast",
-            ballast::keep(
-                settings.node.data_dir.clone(),
-                settings.journal.reserve_free_bytes,
-            ),
-        ));
-        let streams = settings.node.has(Role::Query) || settings.node.has(Role::Gateway);
-        let (stop_http, stopping) = watch::channel(false);
-        let mut app = HttpApp::new(core.router.clone(), Arc::clone(&core.steward), prometheus);
-        let describes_views = read_side::describes_views(&settings);
-        app.definitions = projections
-            .iter()
-            .filter(|_| describes_views)
-            .cloned()
-            .collect();
-        app.queries = Some(core.queries.clone());
-        app.feed = streams.then_some(feed);
-        tell(&mut app, &settings);
-        let model = core.model.clone();
+        let modules = launch.open_modules(engines, &projections, &publications);
+        let modules = modules.await?;
+        let journal = &launch.journal;
+        let feed = read_side::feed(&launch.core, journal);
+        let read_side = launch.start_views(&feed, &projections).await?;
+        let outbox = outbox::start(&settings, &mut launch.core, journal, publications, sinks);
+        let services = launch.core.services();
+        let backup = launch.start_backup(backup_store);
+        launch.keep(modules.start(Arc::clone(&read_side) as Arc<dyn ViewRunner>));
+        launch.start_erasure(&backup, &read_side);
+        launch.keep(members.listen(services));
+        let refusals = launch.start_checks(outsiders);
+        launch.start_upkeep(prometheus.clone());
+
+        let mut app = launch.http_app(prometheus, feed, &projections);
+        let model = launch.core.model.clone();
         let catalog = move || {
             let views = current_views(&model, &projections);
             Catalog::new(model.types(), views, &declared_inboxes, routes.clone())
         };
-        background.extend(access.start(&mut app.callers, catalog));
+        launch.keep(access.start(&mut app.callers, catalog));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
-        let scheme = if settings.http.tls.is_on() {
-            "https"
-        } else {
-            "http"
-        };
         let mut app = phalanx_http::App::new(app, limits).with_backup(Arc::clone(&backup));
         app.outbox = Some(Arc::clone(&outbox));
         app.views = read_side.handle().clone();
-        app.describes_views = describes_views;
+        app.describes_views = read_side::describes_views(&settings);
         app.modules = Some(modules);
         app.inboxes = inboxes;
         app.pools = Pools::new(&settings);
@@ -230,35 +132,32 @@ impl NodeBuilder {
             Err(failure) => (RunningApplication::default(), Some(failure)),
         };
         let mounts = application.mounts.clone();
+        let (stop_http, stopping) = watch::channel(false);
         let serving = phalanx_http::serve_app(listener, app, mounts, stopped(stopping));
         let http = tasks.spawn("http", serving);
-        tracing::info!(
-            node = settings.node.id,
-            shards = settings.cluster.shards,
-            data_dir = %settings.node.data_dir.display(),
-            "listening on {scheme}://{http_address}, its documentation is at {scheme}://{http_address}/docs"
-        );
+        announce(&settings, http_address);
+
         let node = Node {
-            model: core.model,
-            router: core.router,
+            model: launch.core.model,
+            router: launch.core.router,
             client,
             application,
-            manager: core.steward,
-            peers,
+            manager: launch.core.steward,
+            peers: launch.peers,
             http_address,
             stop_http,
             http,
-            background,
+            background: launch.core.background,
             tasks,
-            shards: core.shards,
-            groups: core.groups,
+            shards: launch.core.shards,
+            groups: launch.core.groups,
             read_side,
             outbox,
             backup,
-            journal,
+            journal: launch.journal,
             grace: Duration::from_millis(settings.node.shutdown_grace_ms),
             linger: Duration::from_millis(settings.http.shutdown_linger_ms),
-            _shapes: shapes,
+            _shapes: launch.shapes,
             refusals,
         };
         let Some(failure) = failure else {
@@ -270,6 +169,199 @@ impl NodeBuilder {
     }
 }
 
+/// A node whose core runs, while the other parts are started on it.
+struct Launch<'a> {
+    settings: &'a Settings,
+    extra: &'a ExtraSettings,
+    core: Core,
+    peers: Arc<dyn Peers>,
+    timeline: Timeline,
+    shapes: Arc<ShapeCheck>,
+    journal: Journal,
+    clock: Arc<dyn Clock>,
+}
+
+impl<'a> Launch<'a> {
+    /// Connects to the other members, checks that the data belongs with theirs, and starts the core.
+    async fn join(
+        settings: &'a Settings,
+        extra: &'a ExtraSettings,
+        types: TypeRegistry,
+        journal: Journal,
+        clock: Arc<dyn Clock>,
+        backup_store: Option<&Store>,
+    ) -> Result<(Members, Outsiders, Self), NodeFailure> {
+        let member_cache = Arc::new(members::member_cache(settings, &journal)?);
+        let is_alone = members::is_alone(settings, &member_cache);
+        let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, is_alone)?;
+        let timeline = members::timeline(settings, &journal)?;
+        let members = members::connect(settings, &journal, &member_cache, &timeline)?;
+        let outsiders = Outsiders::ask(settings, &journal, &member_cache, members.transport());
+        let outsiders = outsiders.await?;
+        read_side::check_copy(settings, &journal).await?;
+        let guard = founding::guard(settings, &journal, &member_cache, backup_store);
+        let guard = guard.map_err(NodeError::Journal)?;
+        let deps = CoreDeps {
+            types,
+            journal: journal.clone(),
+            clock: Arc::clone(&clock),
+            peers: members.peers(),
+            roster: member_cache,
+            key_seed: rand::random(),
+        };
+        let peers = Arc::clone(&deps.peers);
+        let core = Core::start_guarded(settings, extra, deps, guard).await?;
+        let launch = Self {
+            settings,
+            extra,
+            core,
+            peers,
+            timeline,
+            shapes,
+            journal,
+            clock,
+        };
+        Ok((members, outsiders, launch))
+    }
+
+    /// The node aborts these tasks when it stops.
+    fn keep(&mut self, tasks: impl IntoIterator<Item = JoinHandle<()>>) {
+        self.core.background.extend(tasks);
+    }
+
+    fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.keep([Tasks::current().spawn(name, task)]);
+    }
+
+    async fn open_modules(
+        &self,
+        engines: EngineOptions,
+        projections: &ProjectionRegistry,
+        publications: &PublicationRegistry,
+    ) -> Result<Arc<Modules>, NodeFailure> {
+        let deps = ModulesDeps {
+            router: self.core.router.clone(),
+            model: self.core.model.clone(),
+            journal: self.journal.clone(),
+            peers: Arc::clone(&self.peers),
+            engines,
+            projections: projections.clone(),
+            publications: publications.clone(),
+        };
+        Ok(Modules::open(self.settings, &self.extra.modules, deps).await?)
+    }
+
+    async fn start_views(
+        &self,
+        feed: &Arc<dyn Feed>,
+        own: &ProjectionRegistry,
+    ) -> Result<Arc<ReadSide>, NodeError> {
+        let read_side = ReadSide::new(ReadSideDeps {
+            settings: self.settings.clone(),
+            journal: self.journal.clone(),
+            timeline: self.timeline.clone(),
+            router: self.core.router.clone(),
+            cluster_feed: self.core.feed.clone(),
+            projections: ProjectionDeps {
+                feed: Arc::clone(feed),
+                journal: Arc::new(self.journal.clone()),
+                streams: read_side::streams(&self.core),
+                clock: Arc::clone(&self.clock),
+            },
+        });
+        let views = current_views(&self.core.model, own);
+        read_side.start(views).await?;
+        Ok(read_side)
+    }
+
+    fn start_backup(&mut self, store: Option<Store>) -> Arc<Backup> {
+        let (backup, shippers) = Backup::start(
+            self.settings,
+            store,
+            self.core.router.clone(),
+            self.journal.unhidden_feed(),
+            self.timeline.clone(),
+            self.journal.shared_format_version(),
+            self.extra.erasure.bytes_per_second,
+        );
+        self.keep(shippers);
+        backup
+    }
+
+    fn start_erasure(&mut self, backup: &Arc<Backup>, read_side: &ReadSide) {
+        let deps = ErasureDeps {
+            router: self.core.router.clone(),
+            manager: Arc::clone(&self.core.steward),
+            journal: self.journal.clone(),
+            clock: Arc::clone(&self.clock),
+            backup: Some(Arc::clone(backup)),
+            unused_views: Some(read_side::unused_files(self.settings)),
+            views: read_side.handle().clone(),
+        };
+        self.keep(phalanx_erasure::start(&self.extra.erasure, deps));
+    }
+
+    /// Starts the checks that may still refuse this node. The receiver gets their refusals.
+    fn start_checks(&mut self, outsiders: Outsiders) -> mpsc::UnboundedReceiver<NodeFailure> {
+        let (refused, refusals) = mpsc::unbounded_channel();
+        if self.core.router.has_peers() {
+            let (refused, model) = (refused.clone(), self.core.model.clone());
+            self.spawn("other-clusters", async move {
+                let other = outsiders.watch().await;
+                tracing::error!(%other, "this node serves no aggregate");
+                model.stop_admitting();
+                let _unheard = refused.send(other.into());
+            });
+        }
+        let check = Arc::clone(&self.shapes).run(
+            self.core.router.clone(),
+            self.journal.clone(),
+            Arc::clone(&self.peers),
+        );
+        self.spawn("event-shapes", async move {
+            if let Err(failure) = check.await {
+                tracing::error!(%failure, "this node serves no aggregate");
+                let _unheard = refused.send(failure.into());
+            }
+        });
+        refusals
+    }
+
+    fn start_upkeep(&mut self, prometheus: PrometheusHandle) {
+        let (settings, journal) = (self.settings, self.journal.clone());
+        self.spawn("metrics", metrics::upkeep(prometheus));
+        self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
+        if self.core.router.has_peers() {
+            self.spawn("reclaim", reclaim::run(journal));
+        }
+        let data_dir = settings.node.data_dir.clone();
+        let ballast = ballast::keep(data_dir, settings.journal.reserve_free_bytes);
+        self.spawn("ballast", ballast);
+    }
+
+    fn http_app(
+        &self,
+        prometheus: PrometheusHandle,
+        feed: Arc<dyn Feed>,
+        projections: &ProjectionRegistry,
+    ) -> HttpApp {
+        let (settings, core) = (self.settings, &self.core);
+        let mut app = HttpApp::new(core.router.clone(), Arc::clone(&core.steward), prometheus);
+        if read_side::describes_views(settings) {
+            app.definitions = projections.iter().cloned().collect();
+        }
+        let streams = settings.node.has(Role::Query) || settings.node.has(Role::Gateway);
+        app.queries = Some(core.queries.clone());
+        app.feed = streams.then_some(feed);
+        app.roles = settings.node.roles.iter().copied().collect();
+        app.callers = Callers::from(&settings.http);
+        // Loaded settings have a usable one, or none.
+        app.public_url = PublicUrl::parse(&settings.http.public_url).unwrap_or_default();
+        app.max_wait = Duration::from_millis(settings.projections.max_wait_ms);
+        app
+    }
+}
+
 /// The program's views, with those of the active modules.
 fn current_views<'a>(
     model: &'a CommandModel,
@@ -278,13 +370,18 @@ fn current_views<'a>(
     (model.revisions().current()).map_or(own, |revision| &revision.projections)
 }
 
-/// What the interface needs to know of the settings.
-fn tell(app: &mut HttpApp, settings: &Settings) {
-    app.roles = settings.node.roles.iter().copied().collect();
-    app.callers = Callers::from(&settings.http);
-    // Loaded settings have a usable one, or none.
-    app.public_url = PublicUrl::parse(&settings.http.public_url).unwrap_or_default();
-    app.max_wait = Duration::from_millis(settings.projections.max_wait_ms);
+fn announce(settings: &Settings, http_address: SocketAddr) {
+    let scheme = if settings.http.tls.is_on() {
+        "https"
+    } else {
+        "http"
+    };
+    tracing::info!(
+        node = settings.node.id,
+        shards = settings.cluster.shards,
+        data_dir = %settings.node.data_dir.display(),
+        "listening on {scheme}://{http_address}, its documentation is at {scheme}://{http_address}/docs"
+    );
 }
 
 /// Where clients connect.
