@@ -11,7 +11,7 @@ use harness::authority::Files;
 use harness::backup::{Ran, file_url};
 use harness::cluster::{Cluster, SOON};
 use harness::node::{NodeSetup, binary};
-use harness::{conda, fault, is_root, skipped, temp_dir, wait};
+use harness::{conda, fault, is_root, repository, skipped, temp_dir, wait};
 use serde_json::json;
 
 use crate::docs::history_page::has_curl_with_json;
@@ -20,7 +20,7 @@ use crate::third_party::generated_clients::tools::{self, run, try_run};
 
 /// A command that runs in the root of the repository.
 fn command(program: impl AsRef<Path>) -> Command {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = repository();
     let mut command = Command::new(root.join(program));
     command.current_dir(root);
     command

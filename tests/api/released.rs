@@ -12,7 +12,7 @@ use harness::backup::{self, Ran};
 use harness::client::{self, expect_success};
 use harness::http::{Request, Response};
 use harness::node::{Node, NodeSetup, binary};
-use harness::{temp_dir, wait};
+use harness::{repository, temp_dir, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -84,7 +84,7 @@ fn setup(directory: &Path) -> NodeSetup {
 }
 
 fn fixture(format: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/format-{format}"))
+    repository().join(format!("tests/fixtures/format-{format}"))
 }
 
 fn reply(response: &Response) -> Value {

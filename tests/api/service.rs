@@ -8,13 +8,12 @@ mod systemd;
 
 use std::fs;
 use std::net::UdpSocket;
-use std::path::Path;
 use std::process::Command;
 
 use harness::backup::Ran;
 use harness::cluster::SOON;
 use harness::node::{Node, binary};
-use harness::wait;
+use harness::{repository, wait};
 
 /// Waits until the node has logged these words; it must not end meanwhile.
 #[track_caller]
@@ -31,7 +30,7 @@ fn wait_log(node: &mut Node, words: &str) {
 
 /// A value of the shipped unit.
 fn unit_values(key: &str) -> Vec<String> {
-    let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/systemd/phalanx.service");
+    let unit = repository().join("config/systemd/phalanx.service");
     let unit = fs::read_to_string(unit).unwrap();
     let values = unit.lines().filter_map(|line| line.split_once('='));
     let values = values.filter(|(name, _)| *name == key);

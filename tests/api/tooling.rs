@@ -9,11 +9,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use harness::repository;
+
 use crate::third_party::generated_clients::tools::run;
 
 /// A file of the repository.
 fn source(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+    repository().join(path)
 }
 
 fn write(path: &Path, text: &str) {

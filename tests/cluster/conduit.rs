@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request, Response};
 use harness::node::NodeSetup;
-use harness::wait;
+use harness::{repository, wait};
 use serde_json::{Value, json};
 
 const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
@@ -159,7 +159,7 @@ fn article(title: &str, tags: &[&str]) -> Value {
 
 #[test]
 fn the_example_has_under_800_lines_of_code() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/conduit/src");
+    let directory = repository().join("examples/conduit/src");
     let mut lines = 0;
     for file in directory.read_dir().expect("the example is there") {
         let source = std::fs::read_to_string(file.expect("an entry").path()).expect("text");

@@ -10,6 +10,7 @@ use std::path::Path;
 use harness::client::expect_success;
 use harness::cluster::Cluster;
 use harness::http::{Client, Request};
+use harness::repository;
 use serde_json::{Value, json};
 
 const SHARDS: usize = 3;
@@ -18,7 +19,7 @@ const IDS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 /// `path` starts at the root of the repository.
 fn source(path: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    let path = repository().join(path);
     std::fs::read_to_string(path).expect("the module is there")
 }
 

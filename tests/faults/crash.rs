@@ -17,7 +17,7 @@ use std::time::Duration;
 use harness::audit::{Checked, audit};
 use harness::node::{Node, NodeSetup, was_killed};
 use harness::workload::{Workload, open_accounts};
-use harness::{measured, number_from_env, seeded, skipped, temp_dir, wait};
+use harness::{measured, number_from_env, repository, seeded, skipped, temp_dir, wait};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -180,7 +180,7 @@ fn dies_at(setup: &NodeSetup, failpoint: &str, rng: &mut StdRng) -> bool {
 fn every_crash_point_of_the_sources_is_visited_here() {
     let _alone = crate::exclusive();
     let mut found = Vec::new();
-    let mut waiting = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    let mut waiting = vec![repository().join("src")];
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(directory).expect("the sources can be read") {
             let path = entry.expect("the sources can be read").path();

@@ -17,8 +17,9 @@ mod slow_clients;
 mod write_error;
 
 use std::fs;
-use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use harness::repository;
 
 /// Keeps every other test of this binary waiting until the guard is dropped.
 fn exclusive() -> MutexGuard<'static, ()> {
@@ -29,7 +30,7 @@ fn exclusive() -> MutexGuard<'static, ()> {
 #[test]
 fn every_test_here_takes_the_lock_first() {
     let _alone = crate::exclusive();
-    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/faults")];
+    let mut paths = vec![repository().join("tests/faults")];
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             let entries = fs::read_dir(&path).expect("the directory can be listed");

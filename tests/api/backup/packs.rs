@@ -11,7 +11,7 @@ use harness::backup::{balance, point, restore, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::store::{Fault, TestStore};
-use harness::{client, wait};
+use harness::{client, repository, wait};
 
 use self::segments::{cut_up, objects};
 use super::{Site, files, phalanx};
@@ -167,7 +167,8 @@ fn a_truncated_or_missing_pack_fails_the_node_s_backup_verify_and_restore() {
 /// Every later release must read what this one wrote.
 #[test]
 fn a_backup_of_format_2_is_restored() {
-    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-2");
+    let fixture = repository().join("tests/fixtures/backup-2");
+    let url = fixture.to_str().unwrap();
     let site = Site::new();
     assert_eq!(restored_balance(site.plain("a"), url, &[]), 260);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use harness::backup::{balance, ended, point, restore, resume_effects, state, transfer};
 use harness::http::{Client, Request};
-use harness::{client, views, wait};
+use harness::{client, repository, views, wait};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -242,7 +242,8 @@ fn fewer_shards_get_their_records_in_time_order() {
 /// Every later release must read what this one wrote.
 #[test]
 fn a_backup_of_format_1_is_restored() {
-    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-1");
+    let fixture = repository().join("tests/fixtures/backup-1");
+    let url = fixture.to_str().unwrap();
     let site = Site::new();
     let setup = site.plain("a").set("CLUSTER__SHARDS", 2);
     restore(&setup, url, &["--point", "paid"]).ok();

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use harness::repository;
 use toml_edit::DocumentMut;
 
 fn new(directory: &Path, arguments: &[&str]) -> Output {
@@ -47,7 +48,7 @@ fn manifest(directory: &Path, options: &[&str]) -> DocumentMut {
 
 #[test]
 fn a_new_project_equals_the_example() {
-    let checkout = fs::canonicalize(env!("CARGO_MANIFEST_DIR")).unwrap();
+    let checkout = fs::canonicalize(repository()).unwrap();
     let directory = tempfile::tempdir().unwrap();
 
     let output = new(directory.path(), &["guest-list"]);
@@ -83,7 +84,7 @@ fn both_crates_come_from_the_chosen_source() {
 #[test]
 fn a_relative_path_is_made_absolute() {
     let directory = tempfile::tempdir().unwrap();
-    let checkout = fs::canonicalize(env!("CARGO_MANIFEST_DIR")).unwrap();
+    let checkout = fs::canonicalize(repository()).unwrap();
     std::os::unix::fs::symlink(&checkout, directory.path().join("link")).unwrap();
 
     let manifest = manifest(directory.path(), &["--path", "link"]);

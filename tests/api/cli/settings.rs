@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use harness::authority::{Authority, Wish};
+use harness::repository;
 use serde_json::Value;
 
 /// The program with no variable of this process.
@@ -50,7 +51,7 @@ impl File {
 }
 
 fn shipped() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("config/node.toml")
+    repository().join("config/node.toml")
 }
 
 #[test]

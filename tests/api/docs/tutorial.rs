@@ -2,12 +2,11 @@
 //!
 //! Only the last test compiles. In the fast tier, `tests/library/tutorial.rs` compiles the finished code.
 
-use std::path::Path;
 use std::process::Command;
 
 use harness::backup::Ran;
 use harness::node::binary;
-use harness::{ports, skipped};
+use harness::{ports, repository, skipped};
 
 use crate::deploy::has_programs;
 use crate::docs::history_page::has_curl_with_json;
@@ -18,7 +17,7 @@ fn check(test: &str, arguments: &[&str]) {
     let Some(python) = tools::python(test) else {
         return;
     };
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deploy/tutorial.py");
+    let script = repository().join("tests/deploy/tutorial.py");
     let mut command = Command::new(python.join("python"));
     command.arg("-B").arg(script).args(arguments);
     let ran = Ran::of(command);

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use harness::backup::Ran;
 use harness::http::Request;
 use harness::node::{NodeSetup, binary as program};
-use harness::{client, temp_dir, wait};
+use harness::{client, repository, temp_dir, wait};
 use jiff::Timestamp;
 use ring::{digest, hmac};
 use serde_json::Value;
@@ -197,9 +197,10 @@ fn the_cloudevents_sdk_and_standardwebhooks_send_both_forms() {
     let setup = NodeSetup::new(directory.path()).with_config(&section(0, directory.path()));
     let node = setup.start();
     client::store(&mut node.client(), &client::open("a"));
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/send_events.py");
+    let script = repository().join("tests/clients/send_events.py");
     let url = format!("http://{}{INBOX}", node.address);
-    tools::run(Command::new(bin.join("python")).args([script, &url, SECRET]));
+    let mut python = Command::new(bin.join("python"));
+    tools::run(python.arg(script).args([&url, SECRET]));
     assert_eq!(amounts(&mut node.client(), "a"), [1, 2]);
 }
 

@@ -20,13 +20,13 @@ mod views;
 mod warnings;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use harness::client::expect_success;
 use harness::http::{Request, Response};
 use harness::node::NodeSetup;
-use harness::wait;
+use harness::{repository, wait};
 use serde_json::{Value, json};
 
 use crate::cases::Fixture;
@@ -34,7 +34,7 @@ use crate::cases::Fixture;
 const SOON: Duration = Duration::from_secs(60);
 
 fn example_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("modules/examples/{name}.js"))
+    repository().join(format!("modules/examples/{name}.js"))
 }
 
 fn example(name: &str) -> String {
@@ -42,7 +42,7 @@ fn example(name: &str) -> String {
 }
 
 fn fixture(name: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/modules/js");
+    let folder = repository().join("tests/api/modules/js");
     fs::read_to_string(folder.join(format!("{name}.js"))).unwrap()
 }
 

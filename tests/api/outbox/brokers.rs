@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, stream};
 use harness::authority::{Authority, Files, Wish};
-use harness::{ports, skipped, temp_dir, wait};
+use harness::{ports, repository, skipped, temp_dir, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -17,7 +17,7 @@ use super::support::SOON;
 use crate::third_party::generated_clients::tools;
 
 const PASSWORD: &str = "correct-horse";
-const KAFKA_PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/kafka");
+const KAFKA_PROGRAMS: &str = "tests/clients/kafka";
 
 /// A server process that can be killed and started again on the same files.
 pub(super) struct Server {
@@ -265,7 +265,7 @@ impl Kafka {
     /// Runs a command of `Administer.java`.
     pub(super) fn administer(&self, command: &str) {
         let mut program = java(&self.class_path);
-        program.arg(format!("{KAFKA_PROGRAMS}/Administer.java"));
+        program.arg(repository().join(KAFKA_PROGRAMS).join("Administer.java"));
         program.arg(self.plaintext.to_string());
         tools::run(program.args(command.split(' ')));
     }
@@ -293,7 +293,7 @@ impl Kafka {
     /// Every record as Java's consumer reads it; see `ReadTopic.java`.
     pub(super) fn records(&self, topic: &str) -> Vec<Value> {
         let mut reader = java(&self.class_path);
-        reader.arg(format!("{KAFKA_PROGRAMS}/ReadTopic.java"));
+        reader.arg(repository().join(KAFKA_PROGRAMS).join("ReadTopic.java"));
         let output = reader.arg(self.plaintext.to_string()).arg(topic).output();
         let output = output.unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -307,7 +307,10 @@ fn class_path(test: &str) -> Option<String> {
     let jars = tools::installed(test, "mvn", "kafka/pom.xml", |home| {
         let mut maven = Command::new("mvn");
         let goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
-        fs::copy(format!("{KAFKA_PROGRAMS}/pom.xml"), home.join("pom.xml"))?;
+        fs::copy(
+            repository().join(KAFKA_PROGRAMS).join("pom.xml"),
+            home.join("pom.xml"),
+        )?;
         maven.args(["-q", "-B", goal, "-DoutputDirectory=jars"]);
         tools::try_run(maven.current_dir(home))
     })?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use harness::http::{Client, Request, Response};
 use harness::node::{Node, NodeSetup};
-use harness::{client, temp_dir, wait};
+use harness::{client, repository, temp_dir, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -187,10 +187,7 @@ pub(super) fn assert_libraries_read(test: &str, messages: &[Value], secrets: &[&
     let directory = temp_dir();
     let file = directory.path().join("messages.json");
     fs::write(&file, json!(messages).to_string()).unwrap();
-    let program = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/clients/read_messages.py"
-    );
+    let program = repository().join("tests/clients/read_messages.py");
     let mut python = Command::new(bin.join("python"));
     tools::run(python.arg(program).arg(file).args(secrets));
 }

@@ -2,19 +2,18 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::Path;
 
 use harness::backup::Ran;
 use harness::cluster::SOON;
 use harness::node::NodeSetup;
-use harness::temp_dir;
+use harness::{repository, temp_dir};
 use rustix::process::Signal;
 
 use super::{check_config, unit_values};
 
 /// The file that each release shipped, which sets every key to its default.
 fn files() -> [String; 2] {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let fixtures = repository().join("tests/fixtures");
     let read = |release| fs::read_to_string(fixtures.join(format!("settings-{release}.toml")));
     ["0.1.0", "0.2.0"].map(|release| read(release).unwrap())
 }

@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use harness::backup::Ran;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::node::{NodeSetup, binary};
-use harness::{client, temp_dir, wait};
+use harness::{client, repository, temp_dir, wait};
 use phalanx::cluster::membership::cache::MembershipCache;
 
 use super::unit_values;
@@ -95,7 +94,7 @@ fn the_unit_is_valid_and_waits_for_the_notification() {
         .map(|it| directory.path().join(it))
         .into();
     std::os::unix::fs::symlink(binary(), &program).unwrap();
-    let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/systemd/phalanx.service");
+    let shipped = repository().join("config/systemd/phalanx.service");
     let text = fs::read_to_string(shipped).unwrap();
     fs::write(
         &unit,

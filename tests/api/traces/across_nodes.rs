@@ -8,13 +8,13 @@ use std::process::{Child, Command};
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::otlp::{Posted, Recorder, Span};
-use harness::{backup, client, load, measured, ports, temp_dir, wait};
+use harness::{backup, client, load, measured, ports, repository, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{CALLER, COMMAND, SAMPLED, TRACE, traced};
 use crate::third_party::generated_clients::tools;
 
-const COLLECTOR_SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/collector");
+const COLLECTOR_SOURCE: &str = "tests/clients/collector";
 
 fn start_cluster(directory: &Path, endpoint: &str, webhook: &Recorder) -> Cluster {
     let secret = directory.join("secret");
@@ -128,7 +128,8 @@ fn the_opentelemetry_collector_receives_it() {
         let mut go = Command::new("go");
         // Unoptimised, which shortens the build.
         go.args(["build", "-gcflags=all=-N -l", "-ldflags=-s -w", "-o"]);
-        tools::try_run(go.arg(home.join("otelcol")).current_dir(COLLECTOR_SOURCE))
+        go.current_dir(repository().join(COLLECTOR_SOURCE));
+        tools::try_run(go.arg(home.join("otelcol")))
     }) else {
         return;
     };

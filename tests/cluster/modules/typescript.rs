@@ -15,7 +15,7 @@ use harness::client::expect_success;
 use harness::cluster::SOON;
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::{skipped, temp_dir, wait};
+use harness::{repository, skipped, temp_dir, wait};
 use serde_json::{Value, json};
 
 const WALLETS: usize = 8;
@@ -100,7 +100,7 @@ impl Machine {
 
 /// Installs the packages and writes the project `bank`.
 fn install(machine: &Machine) {
-    let mut pack = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/npm"));
+    let mut pack = Command::new(repository().join(".ci/npm"));
     pack.arg("--allow-shared-rocksdb")
         .arg(machine.home.join("packages"));
     pack.arg(harness::node::binary());

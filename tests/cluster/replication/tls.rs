@@ -17,7 +17,7 @@ use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::Node;
-use harness::{fault, skipped, temp_dir, wait};
+use harness::{fault, repository, skipped, temp_dir, wait};
 use phalanx::cluster::roster::{Contact, Contacts};
 use phalanx::cluster::tls::{Security, Tls, TlsFiles};
 use phalanx::cluster::transport::{PeerState, Transport, TransportIdentity, TransportOptions};
@@ -232,7 +232,7 @@ fn the_commands_of_the_manual_make_certificates_that_members_accept() {
     if !fault::is_there("openssl") {
         return skipped("the commands of the manual", "openssl is not installed");
     }
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations/cluster.md");
+    let manual = repository().join("docs/operations/cluster.md");
     let manual = fs::read_to_string(manual).expect("the manual is there");
     let mut blocks = manual.split("```sh\n").skip(1);
     let block = blocks.find(|block| block.contains("openssl req -x509"));

@@ -35,6 +35,7 @@ pub mod wait;
 pub mod workload;
 
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -84,15 +85,26 @@ pub fn seeded(test: &str) -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-/// An empty directory on the disk of the build, removed when the value is dropped.
-pub fn temp_dir() -> tempfile::TempDir {
+/// The root of the checkout that these tests were compiled from.
+pub fn repository() -> &'static Path {
+    let mut ancestors = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    ancestors.nth(2).expect("the harness is in tests/harness")
+}
+
+/// A directory on the disk of the build, whose content outlasts a run.
+fn cache_dir() -> PathBuf {
     // Cargo gives `CARGO_TARGET_TMPDIR` to test crates only. It is `tmp` beside `<profile>/deps/<test>`.
     let test = std::env::current_exe().expect("the test binary has a path");
     let build = test.ancestors().nth(3);
-    let parent = build.map_or_else(std::env::temp_dir, |build| build.join("tmp"));
-    std::fs::create_dir_all(&parent).expect("the build directory is writable");
+    let directory = build.map_or_else(std::env::temp_dir, |build| build.join("tmp"));
+    std::fs::create_dir_all(&directory).expect("the build directory is writable");
+    directory
+}
+
+/// An empty directory on the disk of the build, removed when the value is dropped.
+pub fn temp_dir() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("phalanx-")
-        .tempdir_in(parent)
+        .tempdir_in(cache_dir())
         .expect("a temporary directory can be made")
 }
