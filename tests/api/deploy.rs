@@ -11,12 +11,12 @@ use harness::authority::Files;
 use harness::backup::{Ran, file_url};
 use harness::cluster::{Cluster, SOON};
 use harness::node::{NodeSetup, binary};
+use harness::tools::{self, run, try_run};
 use harness::{conda, fault, is_root, repository, skipped, temp_dir, wait};
 use serde_json::json;
 
 use crate::docs::history_page::has_curl_with_json;
 use crate::docs::readme_tour;
-use crate::third_party::generated_clients::tools::{self, run, try_run};
 
 /// A command that runs in the root of the repository.
 fn command(program: impl AsRef<Path>) -> Command {

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::client;
-use harness::http::{Client, Request, Response};
+use harness::http::{Client, Request};
+use harness::inbox::{amounts, event, outcomes};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(120);
@@ -31,10 +31,6 @@ fn section(place: usize, directory: &Path) -> String {
     let file = directory.join("payments.key");
     fs::write(&file, format!("{SECRET}\n")).unwrap();
     blocks("toml")[place].replace("payments.key", file.to_str().unwrap()) + "\n"
-}
-
-fn event(id: &str, event_type: &str, data: Value) -> Value {
-    json!({"specversion": "1.0", "source": "/bank", "id": id, "type": event_type, "data": data})
 }
 
 fn payment(id: &str, account: &str, amount_cents: i64) -> Value {
@@ -63,34 +59,6 @@ fn binary(event: &Value) -> Request {
         }
     }
     request
-}
-
-/// For each command: `accepted`, `conflict` or the rejection, with ` again` for a repeat.
-#[track_caller]
-fn outcomes(reply: &Response) -> Vec<String> {
-    assert_eq!(reply.status, 200, "{}", reply.text());
-    let results = reply.json()["results"].as_array().unwrap().clone();
-    let commands = results
-        .iter()
-        .flat_map(|it| it["commands"].as_array().unwrap());
-    let outcome = |command: &Value| {
-        let word = command["rejection"]
-            .as_str()
-            .or(command["outcome"].as_str());
-        let again = if command["replayed"] == true {
-            " again"
-        } else {
-            ""
-        };
-        format!("{}{again}", word.unwrap())
-    };
-    commands.map(outcome).collect()
-}
-
-/// The amounts of an account's events after its opening.
-fn amounts(http: &mut Client, account: &str) -> Vec<i64> {
-    let history = client::history(http, account).unwrap();
-    history.iter().skip(1).map(|entry| entry.amount).collect()
 }
 
 /// A counter of the inbox `payments`: `events` or `commands`.

@@ -12,7 +12,6 @@
 
 mod auth;
 mod backup;
-mod cases;
 mod cli;
 mod commands;
 mod deploy;
@@ -39,3 +38,5 @@ mod tooling;
 mod traces;
 mod transactions;
 mod views;
+
+use harness::cases;

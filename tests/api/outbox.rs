@@ -14,7 +14,6 @@ mod nats;
 mod operating;
 mod publications;
 mod pull;
-mod receiver;
 mod restored;
 mod support;
 mod traces;

@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use harness::repository;
-
-use crate::third_party::generated_clients::tools::run;
+use harness::tools::run;
 
 /// A file of the repository.
 fn source(path: &str) -> PathBuf {

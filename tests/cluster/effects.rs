@@ -9,23 +9,13 @@ mod upgrade;
 
 use std::time::Duration;
 
+use harness::client::{command, get};
 use harness::cluster::Cluster;
-use harness::http::{Client, Request};
+use harness::http::Client;
 use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
-
-/// `command` may have a query.
-fn command(kind: &str, id: &str, command: &str, body: &Value) -> Request {
-    let target = format!("/v1/aggregates/{kind}/{id}/commands/{command}");
-    Request::post(&target, body.to_string())
-}
-
-fn get(http: &mut Client, target: &str) -> Value {
-    let request = Request::get(target).header("Phalanx-Justification", "operator");
-    http.send_until_answered(&request).json()
-}
 
 fn state(http: &mut Client, kind: &str, id: &str) -> Value {
     get(http, &format!("/v1/aggregates/{kind}/{id}"))["state"].take()

@@ -8,13 +8,12 @@ use std::process::Command;
 use harness::authority::{Authority, Wish};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
-use harness::{measured, number_from_env, skipped, temp_dir, wait};
+use harness::{measured, number_from_env, skipped, temp_dir, tools, wait};
 use serde_json::Value;
 
 use super::cli::{outcome, phalanx};
 use super::{SOON, Secured, token, write_policy};
 use crate::cases::{Fixture, assert_problem};
-use crate::third_party::generated_clients::tools;
 
 /// A node with a policy and a certificate, whose CA is `ca.crt` in its directory.
 struct Https {

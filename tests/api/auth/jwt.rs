@@ -9,13 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use harness::http::{Request, Response};
 use harness::sse::Stream;
-use harness::{temp_dir, wait};
+use harness::{temp_dir, tools, wait};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{SOON, Secured, bearing};
 use crate::cases::assert_problem;
-use crate::third_party::generated_clients::tools;
 
 #[derive(Default)]
 struct IssuerState {

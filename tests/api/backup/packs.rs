@@ -1,19 +1,17 @@
 //! Backups of many small segments: how a node merges them, and how a restore reads them.
 
-pub(super) mod segments;
-
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Once;
 use std::time::Duration;
 
+use harness::backup::segments::{cut_up, objects};
 use harness::backup::{balance, point, restore, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::store::{Fault, TestStore};
 use harness::{client, repository, wait};
 
-use self::segments::{cut_up, objects};
 use super::{Site, files, phalanx};
 
 const SOON: Duration = Duration::from_secs(90);

@@ -11,11 +11,10 @@ use std::process::Command;
 use harness::backup::Ran;
 use harness::http::{Client, Request, Response};
 use harness::node::binary;
-use harness::temp_dir;
+use harness::{temp_dir, tools};
 use serde_json::Value;
 
 use crate::cases::Fixture;
-use crate::third_party::generated_clients::tools;
 
 /// A module whose command `Greet` stores `greeting`, a JavaScript expression.
 fn greeter(greeting: &str) -> String {

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use harness::cluster::SOON;
 use harness::node::{NodeSetup, binary};
+use harness::tools::run;
 use harness::{skipped, temp_dir, wait};
 
 use crate::docs::history_page::has_curl_with_json;
-use crate::third_party::generated_clients::tools::run;
 use crate::tooling::npm::{has_sdk_tools, script};
 
 const PAGE: &str = include_str!("../../../docs/modules.md");

@@ -6,11 +6,10 @@ use std::process::Command;
 
 use harness::backup::Ran;
 use harness::node::binary;
-use harness::{ports, repository, skipped};
+use harness::{ports, repository, skipped, tools};
 
 use crate::deploy::has_programs;
 use crate::docs::history_page::has_curl_with_json;
-use crate::third_party::generated_clients::tools;
 
 /// Runs one check of the script, which has its own deadlines.
 fn check(test: &str, arguments: &[&str]) {

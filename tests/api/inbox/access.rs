@@ -8,14 +8,13 @@ use base64::engine::general_purpose::STANDARD;
 use harness::backup::Ran;
 use harness::http::Request;
 use harness::node::{NodeSetup, binary as program};
-use harness::{client, repository, temp_dir, wait};
+use harness::{client, repository, temp_dir, tools, wait};
 use jiff::Timestamp;
 use ring::{digest, hmac};
 use serde_json::Value;
 
 use super::{INBOX, SECRET, SOON, amounts, binary, outcomes, payment, section, structured};
 use crate::cases::assert_problem;
-use crate::third_party::generated_clients::tools;
 
 const OTHER_SECRET: &str = "whsec_YW5vdGhlciBzZWNyZXQgb2YgdGhlc2UgdGVzdHM=";
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use harness::cluster::Cluster;
 use harness::http::{Client, Connection, Request};
 use harness::node::Node;
+use harness::receiver::Receiver;
 use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::healing::{deposit_many, one_shard};
-use super::receiver::Receiver;
 use super::support::{
     SOON, amounts, assert_complete, is_caught_up, subscribe, wait_status, webhook,
 };

@@ -8,13 +8,12 @@ use std::process::{Child, Command};
 use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, stream};
 use harness::authority::{Authority, Files, Wish};
-use harness::{ports, repository, skipped, temp_dir, wait};
+use harness::{ports, repository, skipped, temp_dir, tools, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::support::SOON;
-use crate::third_party::generated_clients::tools;
 
 const PASSWORD: &str = "correct-horse";
 const KAFKA_PROGRAMS: &str = "tests/clients/kafka";

@@ -5,13 +5,13 @@ use std::fs;
 use std::path::Path;
 
 use harness::http::Request;
+use harness::receiver::Receiver;
 use harness::{client, wait};
 use phalanx::domain::publications::{ErasureEvent, Erasures, Payments};
 use phalanx::domain::{Account, AccountEvent, Customer, Order};
 use phalanx::prelude::*;
 use serde_json::{Value, json};
 
-use super::receiver::Receiver;
 use super::support::{SOON, Site, amounts, is_caught_up, put, subscribe};
 
 const DROPPED: &str = "phalanx_subscription_erased_total";

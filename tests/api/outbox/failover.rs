@@ -6,11 +6,11 @@ use std::path::Path;
 use harness::cluster::Cluster;
 use harness::http::Request;
 use harness::load::{self, Load};
+use harness::receiver::Receiver;
 use harness::{client, number_from_env, temp_dir};
 use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
-use super::receiver::Receiver;
 use super::support::{
     SECRETS, Site, amounts, assert_complete, assert_libraries_read, is_caught_up, subscribe,
     wait_status, webhook,

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use harness::node::NodeSetup;
+use harness::receiver::Receiver;
 use harness::{client, ports, temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::receiver::Receiver;
 use super::support::{SOON, Site, amounts, assert_complete, is_caught_up, subscribe, webhook};
 
 /// A node with one shard, so that all aggregates share a window.

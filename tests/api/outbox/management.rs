@@ -4,10 +4,10 @@ use std::fs;
 use std::process::{Command, Output};
 
 use harness::http::Request;
+use harness::receiver::Receiver;
 use harness::{client, node, ports, temp_dir};
 use serde_json::json;
 
-use super::receiver::Receiver;
 use super::support::{Site, amounts, is_caught_up, put, webhook};
 
 fn phalanx(arguments: &[&str]) -> (Option<i32>, String) {

@@ -8,13 +8,12 @@ use std::process::{Child, Command};
 use harness::backup::Ran;
 use harness::http::Request;
 use harness::node::{NodeSetup, binary};
-use harness::{ports, skipped, temp_dir, wait};
+use harness::{ports, skipped, temp_dir, tools, wait};
 use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
 use super::support::{SOON, Site, amounts, is_caught_up, subscribe, wait_status};
 use crate::docs::history_page::has_curl_with_json;
-use crate::third_party::generated_clients::tools;
 
 const PAGE: &str = include_str!("../../../docs/outbox.md");
 

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use harness::receiver::Receiver;
 use harness::{client, measured, node, number_from_env, ports, wait};
 
 use super::brokers::{Kafka, Nats};
-use super::receiver::Receiver;
 use super::support::{Site, is_caught_up, subscribe, wait_status};
 
 const DELIVERED: &str = "phalanx_subscription_delivered_total";

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_nats::ConnectOptions;
-use harness::{ports, temp_dir};
+use harness::{ports, temp_dir, tools};
 use serde_json::{Value, json};
 
 use super::brokers::Nats;
 use super::support::{Site, amounts, is_caught_up, subscribe, wait_error, wait_status};
-use crate::third_party::generated_clients::tools;
 
 fn sink(name: &str, server: SocketAddr, subject: &str) -> String {
     format!(

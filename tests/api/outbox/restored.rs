@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use harness::backup::{ended, file_url, point, restore, resume_effects, transfer};
 use harness::http::Request;
 use harness::node::NodeSetup;
+use harness::receiver::Receiver;
 use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::receiver::Receiver;
 use super::support::{SOON, Site, is_caught_up, subscribe, webhook};
 
 /// The backup of every node lies in its own directory.

@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use harness::http::{Client, Request, Response};
 use harness::node::{Node, NodeSetup};
-use harness::{client, repository, temp_dir, wait};
+use harness::{client, repository, temp_dir, tools, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::third_party::generated_clients::tools;
 
 pub(super) const SOON: Duration = Duration::from_secs(90);
 pub(super) const SECRETS: [&str; 2] = [

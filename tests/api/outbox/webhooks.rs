@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use harness::receiver::Receiver;
 use harness::{client, wait};
 use serde_json::{Value, json};
 
-use super::receiver::Receiver;
 use super::support::{
     SECRETS, SOON, Site, amounts, assert_complete, assert_libraries_read, is_caught_up, subscribe,
     webhook,

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use harness::tools::{run, try_run};
 use harness::{skipped, temp_dir};
 
 use super::{source, write_script};
-use crate::third_party::generated_clients::tools::{run, try_run};
 
 /// A script of `.ci`.
 pub(crate) fn script(name: &str) -> Command {

@@ -8,11 +8,10 @@ use std::process::{Child, Command};
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::otlp::{Posted, Recorder, Span};
-use harness::{backup, client, load, measured, ports, repository, temp_dir, wait};
+use harness::{backup, client, load, measured, ports, repository, temp_dir, tools, wait};
 use serde_json::{Value, json};
 
 use super::{CALLER, COMMAND, SAMPLED, TRACE, traced};
-use crate::third_party::generated_clients::tools;
 
 const COLLECTOR_SOURCE: &str = "tests/clients/collector";
 

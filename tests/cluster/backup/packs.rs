@@ -1,17 +1,13 @@
 //! Packs during a rolling upgrade.
 
 #[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#[path = "../../api/backup/packs/segments.rs"]
-mod segments;
-
 use std::time::Duration;
 
+use harness::backup::segments::{cut_up, objects};
 use harness::backup::{balance, file_url, point, restore};
 use harness::cluster::{Cluster, SOON};
 use harness::node::NodeSetup;
 use harness::{client, skipped, temp_dir, wait};
-
-use self::segments::{cut_up, objects};
 
 #[test]
 fn segments_are_merged_only_after_the_last_member_is_upgraded() {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use harness::authority::{Authority, Files, Wish, now};
 use harness::client;
+use harness::cluster::tls::{files_of, members, state, wait_connected};
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::Node;
@@ -27,43 +28,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 const EXPIRY: &str = "phalanx_tls_certificate_expiry_timestamp_seconds";
-
-fn files_of(directory: &Path, node: u64) -> Files {
-    Files::within(&directory.join(format!("tls-{node}")))
-}
-
-/// Three members of one CA that are not started yet.
-fn members(directory: &Path, ca: &Authority) -> Cluster {
-    let mut cluster = Cluster::new(directory);
-    for (node, setup) in (1..).zip(&mut cluster.setups) {
-        let wish = Wish::node(node);
-        let files = ca.issue(&directory.join(format!("tls-{node}")), &wish);
-        *setup = setup.clone().using(&files);
-    }
-    cluster
-}
-
-/// How a node sees another one.
-fn state(cluster: &Cluster, node: u64, other: u64) -> (String, String) {
-    // A node that has just been started does not listen yet.
-    let answer = wait::until("a node says how it sees the others", SOON, || {
-        let mut client = cluster.node(node).client();
-        client.try_send(&Request::get("/v1/cluster")).ok()
-    });
-    let view = answer.json();
-    let members = view["members"].as_array().expect("a list").iter();
-    let mut found = members.filter(|member| member["id"] == other);
-    let member = found.next().expect("every member is listed");
-    let text = |key: &str| member[key].as_str().unwrap_or_default().to_owned();
-    (text("state"), text("reason"))
-}
-
-fn wait_connected(cluster: &Cluster, node: u64, other: u64) {
-    let what = format!("node {node} is connected to node {other}");
-    wait::until(&what, SOON, || {
-        (state(cluster, node, other).0 == "connected").then_some(())
-    });
-}
 
 /// Waits until a node refuses another, or is refused, and both its log and its view say why.
 fn wait_refused(cluster: &Cluster, node: u64, other: u64, words: &str) {

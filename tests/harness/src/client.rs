@@ -181,3 +181,14 @@ pub fn deposits(entries: &[Entry]) -> HashMap<i64, Vec<u64>> {
     }
     found
 }
+
+/// A command for any type of aggregate. `name` may have a query.
+pub fn command(kind: &str, id: &str, name: &str, body: &Value) -> Request {
+    Request::command(kind, id, name, body.to_string())
+}
+
+/// Reads as an operator, and retries until there is an answer.
+pub fn get(http: &mut Client, target: &str) -> Value {
+    let request = Request::get(target).header("Phalanx-Justification", "operator");
+    http.send_until_answered(&request).json()
+}

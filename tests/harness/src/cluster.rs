@@ -1,6 +1,7 @@
 //! A cluster of three processes and the questions that the tests ask it.
 
 mod copies;
+pub mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -5,7 +5,11 @@
 //! It does not depend on the product's crates: everything goes over a real socket to the real binary.
 //! Invariant: no process, mount or loop device outlives the value that stands for it.
 
-#![expect(clippy::panic, reason = "a test fails by panicking")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
 #![expect(
     missing_docs,
     missing_debug_implementations,
@@ -15,6 +19,7 @@
 pub mod audit;
 pub mod authority;
 pub mod backup;
+pub mod cases;
 pub mod client;
 pub mod cluster;
 pub mod conda;
@@ -22,14 +27,17 @@ pub mod erasure;
 pub mod fault;
 pub mod golden;
 pub mod http;
+pub mod inbox;
 pub mod load;
 pub mod node;
 pub mod otlp;
 pub mod ports;
 pub mod postgres;
+pub mod receiver;
 pub mod s3;
 pub mod scratch_disk;
 pub mod sse;
+pub mod tools;
 pub mod views;
 pub mod wait;
 pub mod workload;

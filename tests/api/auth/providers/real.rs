@@ -3,12 +3,11 @@
 use std::process::Command;
 
 use harness::http::{Client, Request};
-use harness::{ports, temp_dir};
+use harness::{ports, temp_dir, tools};
 use serde_json::json;
 
 use super::{Server, bearing, caller, issuer, trusting};
 use crate::cases::assert_problem;
-use crate::third_party::generated_clients::tools;
 
 #[test]
 fn oidc_provider_issues_a_token_that_works() {

@@ -9,13 +9,13 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use harness::backup::restore;
+use harness::backup::segments::{cut_up, objects};
 use harness::node::{NodeSetup, binary};
 use harness::store::TestStore;
 use harness::{measured, number_from_env, wait};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::backup::packs::segments::{cut_up, objects};
 use crate::backup::{Site, files, phalanx};
 
 const SHARDS: u32 = 8;

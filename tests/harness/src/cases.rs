@@ -1,27 +1,28 @@
 //! Tables of requests and the answers they must get, and what holds for every problem.
 
-use harness::http::{Request, Response};
-use harness::node::{Node, NodeSetup};
-use harness::temp_dir;
 use serde_json::Value;
+
+use crate::http::{Request, Response};
+use crate::node::{Node, NodeSetup};
+use crate::temp_dir;
 
 /// A node with its directory, for tests that need nothing special.
 #[derive(Debug)]
-pub(crate) struct Fixture {
-    pub(crate) node: Node,
-    pub(crate) setup: NodeSetup,
+pub struct Fixture {
+    pub node: Node,
+    pub setup: NodeSetup,
     // Dropped last, after the process is gone.
     _directory: tempfile::TempDir,
 }
 
 impl Fixture {
     /// Starts a node with default limits.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self::with(|setup| setup)
     }
 
     /// Starts a node with other settings.
-    pub(crate) fn with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Self {
+    pub fn with(change: impl FnOnce(NodeSetup) -> NodeSetup) -> Self {
         let directory = temp_dir();
         let setup = change(NodeSetup::new(directory.path()));
         Self {
@@ -32,18 +33,18 @@ impl Fixture {
     }
 
     /// Sends one request over a connection of its own.
-    pub(crate) fn send(&self, request: &Request) -> Response {
+    pub fn send(&self, request: &Request) -> Response {
         self.node.send(request)
     }
 
     /// Kills the node and starts it again on the same data.
-    pub(crate) fn kill_and_restart(&mut self) {
+    pub fn kill_and_restart(&mut self) {
         self.node.kill();
         self.node = self.setup.start();
     }
 
     /// Stops the node in the orderly way and starts it again on the same data.
-    pub(crate) fn stop_and_restart(&mut self) {
+    pub fn stop_and_restart(&mut self) {
         self.node.stop();
         self.node = self.setup.start();
     }
@@ -51,22 +52,17 @@ impl Fixture {
 
 /// A request and the answer it must get.
 #[derive(Debug)]
-pub(crate) struct Case {
-    pub(crate) what: String,
-    pub(crate) request: Request,
-    pub(crate) status: u16,
+pub struct Case {
+    pub what: String,
+    pub request: Request,
+    pub status: u16,
     /// The code of the problem; empty for an answer that is no problem, `*` for a problem whose
     /// code the contract leaves open.
-    pub(crate) code: &'static str,
+    pub code: &'static str,
 }
 
 /// Builds a case.
-pub(crate) fn case(
-    what: impl Into<String>,
-    request: Request,
-    status: u16,
-    code: &'static str,
-) -> Case {
+pub fn case(what: impl Into<String>, request: Request, status: u16, code: &'static str) -> Case {
     Case {
         what: what.into(),
         request,
@@ -76,7 +72,7 @@ pub(crate) fn case(
 }
 
 /// Sends all requests in their order, and says which were answered otherwise.
-pub(crate) fn run(node: &Node, cases: &[Case]) {
+pub fn run(node: &Node, cases: &[Case]) {
     let failures: Vec<String> = cases
         .iter()
         .filter_map(|case| {
@@ -114,7 +110,7 @@ fn find_fault(response: &Response, status: u16, code: &str) -> Option<String> {
 }
 
 /// What is wrong with a problem; `None` when it is as RFC 9457 and the contract say.
-pub(crate) fn problem_fault(response: &Response, code: &str) -> Option<String> {
+pub fn problem_fault(response: &Response, code: &str) -> Option<String> {
     if response.header("Content-Type") != Some("application/problem+json") {
         return Some(format!(
             "content type {:?}",
@@ -158,7 +154,7 @@ pub(crate) fn problem_fault(response: &Response, code: &str) -> Option<String> {
 }
 
 /// Fails unless this is the problem of this status and code.
-pub(crate) fn assert_problem(response: &Response, status: u16, code: &str) {
+pub fn assert_problem(response: &Response, status: u16, code: &str) {
     let fault = find_fault(response, status, code);
     assert_eq!(fault, None, "{} {}", response.status, response.text());
 }

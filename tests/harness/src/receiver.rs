@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use harness::{ports, wait};
 use serde_json::{Value, json};
 
-use super::support::SOON;
+use crate::{ports, wait};
+
+const SOON: Duration = Duration::from_secs(90);
 
 /// One request.
 #[derive(Debug, Clone)]
-pub(super) struct Received {
-    pub(super) at: Instant,
-    pub(super) event: Value,
+pub struct Received {
+    pub at: Instant,
+    pub event: Value,
     /// Its `headers` and `body`.
-    pub(super) message: Value,
-    pub(super) is_accepted: bool,
+    pub message: Value,
+    pub is_accepted: bool,
 }
 
 /// From an event to a status, with any header lines and a body after it. An empty answer closes the connection.
@@ -38,27 +39,27 @@ impl State {
     }
 }
 
-pub(super) struct Receiver {
-    pub(super) address: SocketAddr,
+pub struct Receiver {
+    pub address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
 impl Receiver {
     /// It refuses connections until [`Self::listen`].
-    pub(super) fn absent() -> Self {
+    pub fn absent() -> Self {
         Self {
             address: ports::free_address(),
             state: State::new(),
         }
     }
 
-    pub(super) fn start() -> Self {
+    pub fn start() -> Self {
         let receiver = Self::absent();
         receiver.listen();
         receiver
     }
 
-    pub(super) fn listen(&self) {
+    pub fn listen(&self) {
         let listener = TcpListener::bind(self.address).unwrap();
         let state = Arc::downgrade(&self.state);
         std::thread::spawn(move || {
@@ -72,21 +73,21 @@ impl Receiver {
         });
     }
 
-    pub(super) fn answer(&self, policy: impl FnMut(&Value) -> &'static str + Send + 'static) {
+    pub fn answer(&self, policy: impl FnMut(&Value) -> &'static str + Send + 'static) {
         self.state.lock().unwrap().policy = Box::new(policy);
     }
 
-    pub(super) fn received(&self) -> Vec<Received> {
+    pub fn received(&self) -> Vec<Received> {
         self.state.lock().unwrap().received.clone()
     }
 
-    pub(super) fn accepted(&self) -> Vec<Value> {
+    pub fn accepted(&self) -> Vec<Value> {
         let accepted = self.received().into_iter().filter(|it| it.is_accepted);
         accepted.map(|it| it.event).collect()
     }
 
     /// Waits until at least so many events are accepted, and returns all that are.
-    pub(super) fn wait_accepted(&self, count: usize) -> Vec<Value> {
+    pub fn wait_accepted(&self, count: usize) -> Vec<Value> {
         wait::until(&format!("{count} accepted events"), SOON, || {
             let state = self.state.lock().unwrap();
             (state.received.iter().filter(|it| it.is_accepted).count() >= count).then_some(())

@@ -10,7 +10,7 @@ const OWNER_LEN: usize = 8 + 8 + 4;
 const ENVELOPE_LEN: usize = 13;
 
 /// The files of a shard's folder with this extension, sorted.
-pub(crate) fn objects(folder: &Path, extension: &str) -> Vec<PathBuf> {
+pub fn objects(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
     let mut paths: Vec<PathBuf> = paths
         .filter(|path| path.extension().is_some_and(|it| it == extension))
@@ -20,7 +20,7 @@ pub(crate) fn objects(folder: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Rewrites a shard's folder, which no node is using, with at most so many records in a segment.
-pub(crate) fn cut_up(folder: &Path, records_each: usize) {
+pub fn cut_up(folder: &Path, records_each: usize) {
     let (mut checksum, mut first) = (0_u64, 0);
     // A new segment lies within the old one that it comes from, so it takes no later one's name.
     for path in objects(folder, "segment") {

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use harness::{repository, skipped, temp_dir, wait};
+use crate::{cache_dir, repository, skipped, temp_dir, wait};
 
 const PROGRAMS: &str = "tests/clients";
 /// For one installation or one program, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The `bin` directory of a virtual environment with `requirements.txt`; `None` skips the test.
-pub(crate) fn python(test: &str) -> Option<PathBuf> {
+pub fn python(test: &str) -> Option<PathBuf> {
     let home = installed(test, "python3", "requirements.txt", |home| {
         let mut venv = Command::new("python3");
         try_run(venv.args(["-m", "venv", "venv"]).current_dir(home))?;
@@ -24,7 +24,7 @@ pub(crate) fn python(test: &str) -> Option<PathBuf> {
 }
 
 /// The `node_modules` of `package-lock.json`; `None` skips the test.
-pub(crate) fn node_modules(test: &str) -> Option<PathBuf> {
+pub fn node_modules(test: &str) -> Option<PathBuf> {
     let home = installed(test, "node", "package-lock.json", |home| {
         let mut npm = Command::new("npm");
         npm.args(["ci", "--ignore-scripts", "--no-audit", "--fetch-retries=1"]);
@@ -35,7 +35,7 @@ pub(crate) fn node_modules(test: &str) -> Option<PathBuf> {
 
 /// The directory in which `install` has succeeded for this version of the interpreter and the present
 /// content of the file `pins`.
-pub(crate) fn installed(
+pub fn installed(
     test: &str,
     interpreter: &str,
     pins: &str,
@@ -45,7 +45,7 @@ pub(crate) fn installed(
         skipped(test, &format!("no {interpreter}"));
         return None;
     };
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients");
+    let cache = cache_dir().join("clients");
     fs::create_dir_all(&cache).expect("the cache can be made");
     let name = pins.replace('/', "-");
     let lock = File::create(cache.join(format!("{name}.lock"))).expect("a lock file");
@@ -72,7 +72,7 @@ pub(crate) fn installed(
 }
 
 /// Copies the files of `tests/clients`.
-pub(crate) fn copy_programs(to: &Path) {
+pub fn copy_programs(to: &Path) {
     for entry in fs::read_dir(repository().join(PROGRAMS)).expect("tests/clients") {
         let entry = entry.expect("an entry");
         if entry.path().is_file() {
@@ -82,12 +82,12 @@ pub(crate) fn copy_programs(to: &Path) {
 }
 
 /// Runs a program that must succeed.
-pub(crate) fn run(command: &mut Command) {
+pub fn run(command: &mut Command) {
     try_run(command).unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// The error holds the command and all that it printed.
-pub(crate) fn try_run(command: &mut Command) -> std::io::Result<()> {
+pub fn try_run(command: &mut Command) -> std::io::Result<()> {
     let directory = temp_dir();
     let path = directory.path().join("output");
     let output = File::create(&path)?;

@@ -1,0 +1,45 @@
+//! A cluster whose members have certificates, and the state of their connections.
+
+use std::path::Path;
+
+use super::{Cluster, SOON};
+use crate::authority::{Authority, Files, Wish};
+use crate::http::Request;
+use crate::wait;
+
+pub fn files_of(directory: &Path, node: u64) -> Files {
+    Files::within(&directory.join(format!("tls-{node}")))
+}
+
+/// Three members of one CA that are not started yet.
+pub fn members(directory: &Path, ca: &Authority) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    for (node, setup) in (1..).zip(&mut cluster.setups) {
+        let wish = Wish::node(node);
+        let files = ca.issue(&directory.join(format!("tls-{node}")), &wish);
+        *setup = setup.clone().using(&files);
+    }
+    cluster
+}
+
+/// How a node sees another one.
+pub fn state(cluster: &Cluster, node: u64, other: u64) -> (String, String) {
+    // A node that has just been started does not listen yet.
+    let answer = wait::until("a node says how it sees the others", SOON, || {
+        let mut client = cluster.node(node).client();
+        client.try_send(&Request::get("/v1/cluster")).ok()
+    });
+    let view = answer.json();
+    let members = view["members"].as_array().expect("a list").iter();
+    let mut found = members.filter(|member| member["id"] == other);
+    let member = found.next().expect("every member is listed");
+    let text = |key: &str| member[key].as_str().unwrap_or_default().to_owned();
+    (text("state"), text("reason"))
+}
+
+pub fn wait_connected(cluster: &Cluster, node: u64, other: u64) {
+    let what = format!("node {node} is connected to node {other}");
+    wait::until(&what, SOON, || {
+        (state(cluster, node, other).0 == "connected").then_some(())
+    });
+}
