@@ -6,22 +6,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use harness::backup::store::TestStore;
 use harness::backup::{Ran, balance, ended, point, restore, resume_effects, state, transfer};
+use harness::client::id_in;
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::sse::Stream;
 use harness::{client, views};
 use jiff::{SignedDuration, Timestamp};
-use phalanx_actors::names::StreamName;
 use serde_json::{Value, json};
 
 use super::{Site, files, fund, phalanx, split};
-
-/// An id of this type that lies in a shard of a test node.
-fn id_in(shard: u32, kind: &str, name: &str) -> String {
-    let mut ids = (0..).map(|n| format!("{name}-{n}"));
-    let is_there = |id: &String| StreamName::new(kind, id).unwrap().shard(4) == shard;
-    ids.find(is_there).unwrap()
-}
 
 /// The JSON that a command printed before it ended with this code.
 #[track_caller]

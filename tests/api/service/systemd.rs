@@ -11,7 +11,6 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::node::{NodeSetup, binary};
 use harness::{client, repository, temp_dir, wait};
-use phalanx::cluster::membership::cache::MembershipCache;
 
 use super::unit_values;
 use crate::deploy::has_programs;
@@ -142,7 +141,12 @@ fn founders_start_one_by_one_and_a_member_is_started_only_when_it_is_ready() {
     }
     for setup in &cluster.setups {
         wait::until("the members are stored", SOON, || {
-            (MembershipCache::holders_known_in(&setup.data_dir) == 3).then_some(())
+            // Until then, the file holds only the founders' ids.
+            let stored = fs::read(setup.data_dir.join("members")).ok()?;
+            let stored = String::from_utf8_lossy(&stored);
+            let is_stored =
+                |member: &NodeSetup| stored.contains(&member.cluster_address.to_string());
+            cluster.setups.iter().all(is_stored).then_some(())
         });
     }
     for node in 1..=3 {

@@ -1,24 +1,16 @@
 //! Effects for a shard that has lost its only replica.
 
 use harness::client;
+use harness::client::id_in;
 use harness::cluster::Cluster;
 use harness::http::Client;
 use harness::{temp_dir, wait};
-use phalanx_actors::names::StreamName;
 use serde_json::json;
 
 use super::{SETTLED_WITHIN, command, state};
 
-const SHARDS: u32 = 4;
 /// Many times `effects.max_in_flight`.
 const STUCK: usize = 60;
-
-/// The `n`th id of a type in a shard.
-fn id_in(kind: &str, shard: u64, n: usize) -> String {
-    let shard = shard.try_into().expect("a shard number");
-    let name = StreamName::in_shard(kind, &n.to_string(), shard, SHARDS);
-    name.expect("a valid name").id().to_owned()
-}
 
 #[test]
 fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
@@ -34,7 +26,7 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
     let leaders = cluster.leaders(&accounts);
     let led_by = |node| *leaders.iter().find(|(_, it)| **it == node).unwrap().0;
     let (healthy, lost) = (led_by(1), led_by(3));
-    let (payer, payee) = (id_in("account", healthy, 0), id_in("account", led_by(2), 0));
+    let (payer, payee) = (id_in(healthy, "account", 0), id_in(led_by(2), "account", 0));
     for request in [
         client::open(&payer),
         client::open(&payee),
@@ -48,10 +40,10 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
     let transfer = |n: usize, from: &str, query: &str| {
         let body = json!({"from": from, "to": payee, "amount_cents": 1});
         let name = format!("StartTransfer{query}");
-        command("transfer", &id_in("transfer", healthy, n), &name, &body).key("k")
+        command("transfer", &id_in(healthy, "transfer", n), &name, &body).key("k")
     };
     for n in 0..STUCK {
-        cluster.store_at(1, &transfer(n, &id_in("account", lost, n), ""));
+        cluster.store_at(1, &transfer(n, &id_in(lost, "account", n), ""));
     }
     let reply = http
         .send_until_answered(&transfer(STUCK, &payer, "?wait=9s"))
@@ -71,7 +63,7 @@ fn a_lost_shard_stops_neither_the_sagas_nor_the_schedules_of_healthy_ones() {
     });
 
     cluster.start(3);
-    for id in (0..STUCK).map(|n| id_in("transfer", healthy, n)) {
+    for id in (0..STUCK).map(|n| id_in(healthy, "transfer", n)) {
         wait::until("a stuck transfer ends", SETTLED_WITHIN, || {
             (state(&mut http, "transfer", &id)["status"] == "failed").then_some(())
         });

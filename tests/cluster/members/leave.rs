@@ -7,7 +7,6 @@ use harness::http::{Client, Request};
 use harness::load::{Load, assert_unharmed, audit, summary};
 use harness::sse::Stream;
 use harness::{client, measured, temp_dir, wait};
-use phalanx::cluster::members::Members;
 use serde_json::json;
 
 use crate::members::{
@@ -172,8 +171,8 @@ fn a_member_that_missed_a_join_makes_a_majority_with_the_newcomer() {
     let (id, address) = newcomer(&mut cluster, directory.path());
     join(&cluster, 1, id, address);
     let all = shards(&cluster, 1).expect("the node answers");
-    let stream = Members::stream().expect("a valid name");
-    let voters = &all[stream.shard(all.len() as u32) as usize]["voters"];
+    let shard = client::shard_of("_members", "cluster", all.len() as u64);
+    let voters = &all[shard as usize]["voters"];
     let gone = voters[0].as_u64().expect("a number");
     assert_eq!(*voters, json!([gone, 3, id]), "or nothing is tried");
     cluster.kill(gone);

@@ -6,10 +6,12 @@ use std::net::SocketAddr;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::{client, temp_dir, wait};
-use phalanx::cluster::transport::Lane;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+
+/// The number of this lane on the wire.
+const COMMAND_LANE: u8 = 2;
 
 /// The lane that a connection is for, once enough of its beginning has been `seen`. It is the last byte of the first
 /// gRPC message, in the first frame of data (RFC 9113, 3.4 and 4.1).
@@ -38,7 +40,7 @@ async fn carry(
     while lane_of(&seen).is_none() {
         near.read_buf(&mut seen).await.ok().filter(|n| *n > 0)?;
     }
-    let is_of_commands = lane_of(&seen) == Some(Lane::Command as u8);
+    let is_of_commands = lane_of(&seen) == Some(COMMAND_LANE);
     let carried = async {
         let mut far = TcpStream::connect(to).await?;
         far.write_all(&seen).await?;

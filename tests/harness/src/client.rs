@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::http::{Client, Request, Response};
+use crate::node::SHARDS;
 use crate::wait;
 
 /// For an election, with room for a busy machine.
@@ -191,4 +192,16 @@ pub fn command(kind: &str, id: &str, name: &str, body: &Value) -> Request {
 pub fn get(http: &mut Client, target: &str) -> Value {
     let request = Request::get(target).header("Phalanx-Justification", "operator");
     http.send_until_answered(&request).json()
+}
+
+/// The shard of an aggregate whose id has no partition. The hash is part of the stored format.
+pub fn shard_of(kind: &str, id: &str, shards: u64) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(format!("{kind}\0{id}").as_bytes()) % shards
+}
+
+/// An id that begins with `name` and lies in this shard of a node with the default [`SHARDS`].
+pub fn id_in(shard: u64, kind: &str, name: impl std::fmt::Display) -> String {
+    let mut ids = (0..1000).map(|number| format!("{name}-{number}"));
+    ids.find(|id| shard_of(kind, id, SHARDS) == shard)
+        .expect("the shard exists")
 }

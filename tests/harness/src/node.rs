@@ -25,6 +25,8 @@ pub fn binary() -> &'static str {
     })
 }
 
+/// The number of shards, unless a test sets another.
+pub const SHARDS: u64 = 4;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// How to start a node. The same value starts it again on the same data and the same address.
@@ -58,7 +60,7 @@ impl NodeSetup {
             wrapper: Vec::new(),
             binary: binary().to_owned(),
         }
-        .set("CLUSTER__SHARDS", 4)
+        .set("CLUSTER__SHARDS", SHARDS)
     }
 
     /// A member of a cluster, with its data, configuration and log in a directory of its own below
