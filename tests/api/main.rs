@@ -21,7 +21,6 @@ mod effects;
 mod erasure;
 mod inbox;
 mod modules;
-#[cfg(all(feature = "kafka", feature = "nats"))]
 mod outbox;
 mod probe;
 mod protocol;
@@ -31,7 +30,6 @@ mod released;
 mod service;
 mod shapes;
 mod streams;
-#[cfg(feature = "failpoints")]
 mod supervision;
 mod third_party;
 mod tooling;

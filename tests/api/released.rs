@@ -12,7 +12,7 @@ use harness::backup::{self, Ran};
 use harness::client::{self, expect_success};
 use harness::http::{Request, Response};
 use harness::node::{Node, NodeSetup, binary};
-use harness::{repository, temp_dir, wait};
+use harness::{build, repository, temp_dir, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -249,7 +249,7 @@ fn record_a_fixture() {
     let backup = directory.path().join("backup");
     std::fs::create_dir(&backup).expect("a directory can be made");
     let setup = setup(directory.path())
-        .built_as(&variable("PHALANX_OLDER"))
+        .built_as(&build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER"))
         .set("BACKUP__URL", backup::file_url(&backup))
         .set("JOURNAL__RESERVE_FREE_BYTES", 0);
     unfinished::begin(&setup);

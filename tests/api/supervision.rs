@@ -6,7 +6,7 @@ use std::time::Duration;
 use harness::backup::{file_url, transfer};
 use harness::http::{Connection, Request};
 use harness::node::{Node, NodeSetup};
-use harness::{client, ports, wait};
+use harness::{build, client, ports, wait};
 
 const EXIT_PANICKED: i32 = 101;
 const SOON: Duration = Duration::from_secs(60);
@@ -36,6 +36,9 @@ fn assert_each_stops_the_node(tasks: &[&str], setup: impl Fn(&Path) -> NodeSetup
 
 #[test]
 fn the_tasks_of_a_single_node_stop_it() {
+    if build::lacks_failpoints("panics on a single node") {
+        return;
+    }
     let tasks = [
         "backup",
         "backup-gauges",
@@ -75,6 +78,9 @@ fn the_tasks_of_a_single_node_stop_it() {
 
 #[test]
 fn the_tasks_of_a_member_stop_it() {
+    if build::lacks_failpoints("panics on a member") {
+        return;
+    }
     let tasks = [
         "bootstrap",
         "disk-space",
@@ -97,6 +103,9 @@ fn the_tasks_of_a_member_stop_it() {
 
 #[test]
 fn the_tasks_that_requests_start_stop_the_node() {
+    if build::lacks_failpoints("panics in the tasks of requests") {
+        return;
+    }
     let subscribe =
         Request::new("PUT", "/v1/subscriptions/s").body(r#"{"publication":"payments"}"#);
     for (task, request) in [
@@ -119,6 +128,9 @@ fn the_tasks_that_requests_start_stop_the_node() {
 
 #[test]
 fn the_health_checks_fail_until_the_process_has_ended_and_a_restart_recovers() {
+    if build::lacks_failpoints("health checks after a panic") {
+        return;
+    }
     let directory = harness::temp_dir();
     // A stopping node answers one more request on each open connection.
     let setup = NodeSetup::new(directory.path());

@@ -26,7 +26,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::{NodeSetup, was_killed};
 use harness::workload::Workload;
-use harness::{measured, ports, seeded, temp_dir, wait};
+use harness::{build, measured, ports, seeded, temp_dir, wait};
 use rand::rngs::StdRng;
 use serde_json::Value;
 
@@ -314,11 +314,7 @@ fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
         "journal::discard_synced",
         "journal::discard_done",
     ];
-    if !cfg!(feature = "failpoints") {
-        harness::skipped(
-            "killed at each step of a repair",
-            "there are no crash points",
-        );
+    if build::lacks_failpoints("killed at each step of a repair") {
         return;
     }
     let directory = temp_dir();

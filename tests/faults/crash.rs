@@ -17,7 +17,7 @@ use std::time::Duration;
 use harness::audit::{Checked, audit};
 use harness::node::{Node, NodeSetup, was_killed};
 use harness::workload::{Workload, open_accounts};
-use harness::{measured, number_from_env, repository, seeded, skipped, temp_dir, wait};
+use harness::{build, measured, number_from_env, repository, seeded, temp_dir, wait};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -97,7 +97,7 @@ fn survive(
 #[test]
 fn killed_at_random_moments_nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     let _alone = crate::exclusive();
-    let rounds = if cfg!(feature = "failpoints") {
+    let rounds = if build::has_failpoints() {
         kills().div_ceil(2)
     } else {
         kills()
@@ -125,11 +125,7 @@ fn killed_at_random_moments_nothing_acknowledged_is_lost_and_nothing_happens_twi
 #[test]
 fn killed_at_each_step_of_the_write_path_nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     let _alone = crate::exclusive();
-    if cfg!(not(feature = "failpoints")) {
-        skipped(
-            "kills at failpoints",
-            "built without the feature `failpoints`",
-        );
+    if build::lacks_failpoints("kills at failpoints") {
         return;
     }
     let mut fired: BTreeMap<&str, u64> = FAILPOINTS.map(|name| (name, 0)).into();

@@ -12,7 +12,7 @@ use harness::backup::Ran;
 use harness::erasure::erase_and_start_purge;
 use harness::http::Request;
 use harness::node::{Node, NodeSetup, binary};
-use harness::{measured, number_from_env, temp_dir, wait};
+use harness::{build, measured, number_from_env, temp_dir, wait};
 use serde_json::Value;
 
 const ERASED: u64 = 1_000;
@@ -20,10 +20,6 @@ const ENDS_WITHIN: Duration = Duration::from_secs(1_800);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TURNS: usize = 5;
 const MIB: u64 = 1 << 20;
-
-fn optimised() -> String {
-    std::env::var("PHALANX_BINARY").unwrap_or_else(|_| binary().to_owned())
-}
 
 fn setup(directory: &Path, build: &str) -> NodeSetup {
     (NodeSetup::new(directory).built_as(build)).set("CLUSTER__SHARDS", 8)
@@ -37,7 +33,7 @@ fn aggregates() -> u64 {
 /// evenly over the log.
 fn filled(directory: &Path, count: u64) -> (Node, Vec<String>) {
     assert!(count >= ERASED, "PHALANX_AGGREGATES is too small");
-    let setup = setup(directory, &optimised());
+    let setup = setup(directory, binary());
     let mut import = setup.subcommand(&["import", "-"]);
     let import = import.stdin(Stdio::piped()).stdout(Stdio::null());
     let mut import = import.spawn().expect("the binary starts");
@@ -86,7 +82,7 @@ fn is_purged(node: &Node) -> bool {
 
 /// Commands a second, in one turn of a second. The first turn creates the aggregates.
 fn rate(node: &Node, is_first: bool) -> f64 {
-    let mut bench = Command::new(optimised());
+    let mut bench = Command::new(binary());
     bench.args(["bench", &format!("http://{}", node.address)]);
     bench.args("--duration 1s --warmup 0s --aggregates 1000 --json --quiet".split(' '));
     bench.args((!is_first).then_some("--skip-setup"));
@@ -155,12 +151,12 @@ fn the_rate_of_commands_during_a_purge() {
 #[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_BASELINE=<optimised node without erasure>"]
 fn the_rate_of_commands_without_an_erasure() {
     let _alone = crate::exclusive();
-    let Ok(baseline) = std::env::var("PHALANX_BASELINE") else {
+    let Some(baseline) = build::named_by("PHALANX_BASELINE") else {
         return harness::skipped("the rate without an erasure", "PHALANX_BASELINE is not set");
     };
     let directories = [temp_dir(), temp_dir()];
     let old = setup(directories[0].path(), &baseline).start();
-    let new = setup(directories[1].path(), &optimised()).start();
+    let new = setup(directories[1].path(), binary()).start();
     rate(&old, true);
     rate(&new, true);
     // In this order, a drift of the machine cancels out.

@@ -10,7 +10,7 @@ use harness::audit::audit;
 use harness::fault::run;
 use harness::node::NodeSetup;
 use harness::workload::{Workload, open_accounts};
-use harness::{measured, number_from_env, seeded, skipped, temp_dir};
+use harness::{build, measured, number_from_env, seeded, skipped, temp_dir};
 use rand::Rng as _;
 
 const TEST: &str = "sync errors";
@@ -27,8 +27,8 @@ fn tracing_works() -> Result<(), String> {
 #[test]
 fn a_failed_read_of_the_log_ends_the_node_with_a_message_and_loses_nothing_acknowledged() {
     let _alone = crate::exclusive();
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("read errors", "built without the feature `failpoints`");
+    if build::lacks_failpoints("read errors") {
+        return;
     }
     let directory = temp_dir();
     let mut rng = seeded("read errors");

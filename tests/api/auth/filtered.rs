@@ -8,7 +8,7 @@ use harness::cluster::Cluster;
 use harness::http::{Client, Request, Response};
 use harness::node::{Node, NodeSetup};
 use harness::sse::Stream;
-use harness::temp_dir;
+use harness::{build, temp_dir};
 use serde_json::{Value, json};
 
 use super::{block, by, ids, open_account, token};
@@ -310,7 +310,7 @@ fn a_view_shows_only_the_callers_rows_also_through_a_node_that_forwards() {
 #[test]
 #[ignore = "needs a build of release 0.2.0 in PHALANX_RELEASE_0_2"]
 fn members_of_release_0_2_0_serve_the_filters_that_they_know_and_no_others() {
-    let binary = std::env::var("PHALANX_RELEASE_0_2").expect("the path of release 0.2.0");
+    let binary = build::named_by("PHALANX_RELEASE_0_2").expect("the path of release 0.2.0");
     let directory = temp_dir();
     let cluster = cluster_with_accounts(directory.path(), |setup| setup.built_as(&binary));
     let http = &mut Client::new(cluster.address(3));

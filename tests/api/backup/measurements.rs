@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use harness::backup::{balance, restore};
-use harness::node::{NodeSetup, binary};
+use harness::node::NodeSetup;
 use harness::{client, measured, number_from_env, wait};
 use serde_json::Value;
 
@@ -16,8 +16,7 @@ use super::{Site, phalanx};
 const ACCOUNTS: u64 = 10_000;
 
 pub(super) fn under_test(setup: NodeSetup) -> NodeSetup {
-    let binary = std::env::var("PHALANX_BINARY").unwrap_or_else(|_| binary().to_owned());
-    setup.built_as(&binary).set("CLUSTER__SHARDS", 8)
+    setup.set("CLUSTER__SHARDS", 8)
 }
 
 #[test]

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use harness::http::Connection;
-use harness::{client, skipped, wait};
+use harness::{build, client, wait};
 use serde_json::{Value, json};
 
 use crate::cases::Fixture;
 
 #[test]
 fn a_panic_is_a_line_like_any_other() {
-    if cfg!(not(feature = "failpoints")) {
-        skipped("a panic", "built without the feature `failpoints`");
+    if build::lacks_failpoints("a panic") {
         return;
     }
     let panics = |setup: harness::node::NodeSetup| {

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use harness::repository;
+use harness::{build, repository};
 use toml_edit::DocumentMut;
 
 fn new(directory: &Path, arguments: &[&str]) -> Output {
@@ -148,7 +148,7 @@ fn a_typescript_project_depends_on_a_copy_of_the_sdk_beside_the_program() {
             .output()
             .unwrap()
     };
-    let sdk = format!("phalanx-sdk-{}.tgz", env!("CARGO_PKG_VERSION"));
+    let sdk = format!("phalanx-sdk-{}.tgz", build::version());
     let project = directory.path().join("my-shop");
 
     let refused = new("my-shop");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use harness::authority::{Authority, Wish};
-use harness::repository;
+use harness::{build, repository};
 use serde_json::Value;
 
 /// The program with no variable of this process.
@@ -409,7 +409,8 @@ fn version_and_help_go_to_standard_output() {
     let help = run(&["--help"]);
 
     assert_eq!(version.status.code(), Some(0));
-    let start = format!("phalanx {} (", env!("CARGO_PKG_VERSION"));
+    // The test of `phalanx_build_info` checks the number.
+    let start = format!("phalanx {} (", build::version());
     assert!(stdout(&version).starts_with(&start), "{}", stdout(&version));
     assert_eq!(help.status.code(), Some(0));
     for word in [
@@ -486,7 +487,7 @@ fn a_node_without_the_crash_points_that_are_set_does_not_start() {
         .env("FAILPOINTS", "journal::before_write=return")
         .output()
         .unwrap();
-    if cfg!(feature = "failpoints") {
+    if build::has_failpoints() {
         // It comes to its settings.
         assert_refused(&output, &["node.id"]);
     } else {

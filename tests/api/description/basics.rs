@@ -1,7 +1,7 @@
 //! Chapter "Description, health, operation": what a node says about itself.
 
-use harness::client;
 use harness::http::Request;
+use harness::{build, client};
 use serde_json::{Value, json};
 
 use crate::cases::{Fixture, case, run};
@@ -134,13 +134,9 @@ fn metrics_have_the_prefix_and_never_an_id() {
 fn metrics_name_the_build_and_follow_the_process() {
     let fixture = Fixture::new();
     let node = &fixture.node;
-    let build = format!(
-        "phalanx_build_info{{version=\"{}\",protocol=\"{}\"}} 1",
-        env!("CARGO_PKG_VERSION"),
-        phalanx::net::handshake::PROTOCOL_MAX
-    );
+    let info = format!("phalanx_build_info{{version=\"{}\",", build::version());
     let text = fixture.send(&Request::get("/metrics")).text();
-    assert!(text.lines().any(|line| line == build), "{text}");
+    assert!(text.lines().any(|line| line.starts_with(&info)), "{text}");
     let metric = |name| node.metric(name).expect(name);
     let share = metric("process_resident_memory_bytes") / node.resident_bytes() as f64;
     assert!((0.5..2.0).contains(&share), "{share}");

@@ -169,6 +169,12 @@ fn metrics_name_routes_and_statuses() {
             .starts_with("text/plain; version=0.0.4")
     );
     let metrics = reply.text();
+    let build = format!(
+        "phalanx_build_info{{version=\"{}\",protocol=\"{}\"}} 1",
+        env!("CARGO_PKG_VERSION"),
+        phalanx::net::handshake::PROTOCOL_MAX
+    );
+    assert!(metrics.lines().any(|line| line == build), "{metrics}");
     for series in [
         "phalanx_http_requests_total{route=\"/livez\",status=\"200\"}",
         "phalanx_http_request_duration_seconds_bucket{route=\"/livez\"",

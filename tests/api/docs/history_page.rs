@@ -2,8 +2,7 @@
 
 use std::process::Command;
 
-use harness::node::binary;
-use harness::skipped;
+use harness::{build, skipped};
 use serde_json::Value;
 
 use crate::cases::Fixture;
@@ -31,10 +30,6 @@ fn the_commands_of_the_page_give_what_it_shows() {
     }
     let fixture = Fixture::new();
     let address = fixture.setup.address.to_string();
-    let directory = std::path::Path::new(binary())
-        .parent()
-        .expect("a directory");
-    let path = std::env::var("PATH").unwrap_or_default();
     let mut before = String::new();
     let mut shown = String::new();
     let mut compared = 0;
@@ -54,7 +49,7 @@ fn the_commands_of_the_page_give_what_it_shows() {
                     );
                 let output = Command::new("bash")
                     .args(["-euo", "pipefail", "-c", &format!("{before}\n{script}")])
-                    .env("PATH", format!("{}:{path}", directory.display()))
+                    .env("PATH", build::search_path())
                     .output()
                     .expect("bash starts");
                 assert!(output.status.success(), "{text}\n{output:?}");

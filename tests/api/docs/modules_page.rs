@@ -7,7 +7,7 @@ use std::process::Command;
 use harness::cluster::SOON;
 use harness::node::{NodeSetup, binary};
 use harness::tools::run;
-use harness::{skipped, temp_dir, wait};
+use harness::{build, skipped, temp_dir, wait};
 
 use crate::docs::history_page::has_curl_with_json;
 use crate::tooling::npm::{has_sdk_tools, script};
@@ -48,8 +48,7 @@ impl Terminal {
             lines.join("\n")
         );
         // For the scripts of npm.
-        let programs = Path::new(binary()).parent().expect("a directory").display();
-        let path = format!("{programs}:{}", std::env::var("PATH").expect("a PATH"));
+        let path = build::search_path();
         let output = Command::new("bash")
             .args(["-euo", "pipefail", "-c", &script])
             .current_dir(&self.directory)

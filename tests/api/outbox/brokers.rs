@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, stream};
 use harness::authority::{Authority, Files, Wish};
-use harness::{ports, repository, skipped, temp_dir, tools, wait};
+use harness::{build, ports, repository, skipped, temp_dir, tools, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -116,6 +116,9 @@ impl Nats {
         config: &str,
         login: ConnectOptions,
     ) -> Option<Self> {
+        if build::lacks_sink(test, "nats") {
+            return None;
+        }
         let mut programs = ["nats-server", "/usr/sbin/nats-server"].into_iter();
         let Some(program) = programs.find(|it| Command::new(it).arg("-v").output().is_ok()) else {
             skipped(test, "no nats-server");
@@ -303,6 +306,9 @@ impl Kafka {
 
 /// Installs Kafka; `None` skips the test.
 fn class_path(test: &str) -> Option<String> {
+    if build::lacks_sink(test, "kafka") {
+        return None;
+    }
     let jars = tools::installed(test, "mvn", "kafka/pom.xml", |home| {
         let mut maven = Command::new("mvn");
         let goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";

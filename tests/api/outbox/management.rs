@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use harness::http::Request;
 use harness::receiver::Receiver;
-use harness::{client, node, ports, temp_dir};
+use harness::{build, client, node, ports, temp_dir};
 use serde_json::json;
 
 use super::support::{Site, amounts, is_caught_up, put, webhook};
@@ -171,6 +171,10 @@ fn the_command_line_operates_subscriptions() {
 
 #[test]
 fn mistakes_in_sinks_are_named_without_their_secrets() {
+    const TEST: &str = "the settings of sinks";
+    if build::lacks_sink(TEST, "kafka") || build::lacks_sink(TEST, "nats") {
+        return;
+    }
     let directory = temp_dir();
     let (file, secret) = (
         directory.path().join("node.toml"),

@@ -2,13 +2,12 @@
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::process::{Child, Command};
 
 use harness::backup::Ran;
 use harness::http::Request;
-use harness::node::{NodeSetup, binary};
-use harness::{ports, skipped, temp_dir, tools, wait};
+use harness::node::NodeSetup;
+use harness::{build, ports, skipped, temp_dir, tools, wait};
 use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
@@ -46,17 +45,11 @@ fn replaced(text: &str, from: &str, to: impl ToString) -> String {
     text.replace(from, &to.to_string())
 }
 
-/// The `PATH` with the node's binary first.
-fn path() -> String {
-    let directory = Path::new(binary()).parent().unwrap().display();
-    format!("{directory}:{}", std::env::var("PATH").unwrap())
-}
-
 fn shell(node: SocketAddr, script: &str) -> String {
     let script = replaced(script, "127.0.0.1:8080", node);
     let mut bash = Command::new("bash");
     bash.args(["-euo", "pipefail", "-c", &script]);
-    bash.env("PATH", path());
+    bash.env("PATH", build::search_path());
     bash.env("PHALANX_URL", format!("http://{node}"));
     Ran::of(bash).ok()
 }
@@ -93,7 +86,7 @@ fn the_webhook_and_the_pull_consumer_get_what_the_page_shows() {
     let home = directory.path();
     let start = replaced(example(START), "127.0.0.1:9000", hook);
     let start = replaced(&start, "phalanx serve", "exec phalanx serve");
-    let setup = NodeSetup::new(home).variable("PATH", &path());
+    let setup = NodeSetup::new(home).variable("PATH", &build::search_path());
     let script = format!("cd {home:?}\n{start}");
     let node = setup.wrapped_by(&["bash", "-euc", &script]).start();
 

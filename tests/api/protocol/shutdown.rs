@@ -7,7 +7,7 @@ use harness::audit::audit;
 use harness::client;
 use harness::http::Connection;
 use harness::workload::{Workload, open_accounts};
-use harness::{seeded, skipped, wait};
+use harness::{build, seeded, wait};
 use rustix::process::Signal;
 
 use crate::cases::Fixture;
@@ -93,11 +93,7 @@ fn idle_connections_do_not_keep_a_node_from_ending() {
 
 #[test]
 fn a_command_that_was_begun_is_finished_before_the_node_ends() {
-    if cfg!(not(feature = "failpoints")) {
-        skipped(
-            "a command during shutdown",
-            "built without the feature `failpoints`",
-        );
+    if build::lacks_failpoints("a command during shutdown") {
         return;
     }
     // Each write takes long enough for SIGTERM to arrive in the middle of one.

@@ -7,12 +7,12 @@ use harness::backup::segments::{cut_up, objects};
 use harness::backup::{balance, file_url, point, restore};
 use harness::cluster::{Cluster, SOON};
 use harness::node::NodeSetup;
-use harness::{client, skipped, temp_dir, wait};
+use harness::{build, client, temp_dir, wait};
 
 #[test]
 fn segments_are_merged_only_after_the_last_member_is_upgraded() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("packs", "built without the feature `failpoints`");
+    if build::lacks_failpoints("packs") {
+        return;
     }
     let directory = temp_dir();
     let store = directory.path().join("store");

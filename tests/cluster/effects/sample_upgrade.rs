@@ -2,7 +2,7 @@
 
 use harness::client;
 use harness::cluster::Cluster;
-use harness::{skipped, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 use serde_json::json;
 
 use super::{SETTLED_WITHIN, command, get, state};
@@ -10,18 +10,15 @@ use super::{SETTLED_WITHIN, command, get, state};
 /// `PHALANX_0_2_0` may name the released binary; without it, this one speaks that release's protocol.
 #[test]
 fn payments_go_on_and_a_failed_one_is_recorded_once_every_member_can_read_it() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped(
-            "the samples in an upgrade",
-            "built without the feature `failpoints`",
-        );
+    if build::lacks_failpoints("the samples in an upgrade") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match std::env::var("PHALANX_0_2_0") {
-        Ok(binary) => upgraded.clone().built_as(&binary),
-        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    cluster.setups[2] = match build::named_by("PHALANX_0_2_0") {
+        Some(binary) => upgraded.clone().built_as(&binary),
+        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
     cluster.start_ready();
     // The older member leads no shard, as it would not check a currency, and reads every event.

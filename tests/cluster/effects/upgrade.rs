@@ -6,16 +6,16 @@ use harness::client;
 use harness::cluster::Cluster;
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::{skipped, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 use serde_json::json;
 
 use super::{SETTLED_WITHIN, command, get, state};
 
 /// The released binary if `PHALANX_OLDER` names one, else this one speaking its protocol.
 fn older(setup: &NodeSetup) -> NodeSetup {
-    match std::env::var("PHALANX_OLDER") {
-        Ok(binary) => setup.clone().built_as(&binary),
-        Err(_) => setup
+    match build::named_by("PHALANX_OLDER") {
+        Some(binary) => setup.clone().built_as(&binary),
+        None => setup
             .clone()
             .variable("FAILPOINTS", "cluster::protocol=return(5-5)"),
     }
@@ -23,8 +23,8 @@ fn older(setup: &NodeSetup) -> NodeSetup {
 
 #[test]
 fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("the version gate", "built without the feature `failpoints`");
+    if build::lacks_failpoints("the version gate") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
@@ -85,7 +85,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     cluster.wait_log(3, "at format 3");
     cluster.kill(3);
     cluster.setups[2] = older(&upgraded);
-    if std::env::var("PHALANX_OLDER").is_ok() {
+    if build::named_by("PHALANX_OLDER").is_some() {
         let mut start: Command = cluster.setups[2].command();
         assert!(
             !start.output().expect("it runs").status.success(),
@@ -103,17 +103,17 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
 
 #[test]
 fn sagas_and_schedules_are_served_beside_release_0_2_0_and_go_on_afterwards() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("the version gate", "built without the feature `failpoints`");
+    if build::lacks_failpoints("the version gate") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     // It parks the deposit of a transfer, and the command of a schedule.
     cluster.set_up(|setup| setup.set("EFFECTS__MAX_DEPTH", 1));
     let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match std::env::var("PHALANX_RELEASE_0_2") {
-        Ok(binary) => upgraded.clone().built_as(&binary),
-        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
+        Some(binary) => upgraded.clone().built_as(&binary),
+        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
     cluster.start_ready();
     let accounts = cluster.open_accounts(12);

@@ -7,7 +7,7 @@ use harness::erasure::{
 };
 use harness::http::Client;
 use harness::node::was_killed;
-use harness::{skipped, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 
 use super::{backed_up, start_and_plant};
 
@@ -41,11 +41,8 @@ fn a_node_that_was_away_is_waited_for_and_purges_when_it_returns() {
 
 #[test]
 fn the_next_leader_finishes_a_purge_without_a_second_request() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped(
-            "a failover in a purge",
-            "built without the feature `failpoints`",
-        );
+    if build::lacks_failpoints("a failover in a purge") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = backed_up(directory.path());

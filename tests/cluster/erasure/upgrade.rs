@@ -7,21 +7,21 @@ use harness::erasure::{
     purge_request, status_request, wait_for_only, wait_found,
 };
 use harness::http::{Client, Request};
-use harness::{skipped, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 
 use super::backed_up;
 
 #[test]
 fn erasing_waits_for_the_last_upgrade_and_then_purges_what_the_older_member_stored() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("the version gate", "built without the feature `failpoints`");
+    if build::lacks_failpoints("the version gate") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = backed_up(directory.path());
     let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match std::env::var("PHALANX_RELEASE_0_2") {
-        Ok(binary) => upgraded.clone().built_as(&binary),
-        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
+        Some(binary) => upgraded.clone().built_as(&binary),
+        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
     cluster.start_ready();
     plant(&mut Client::new(cluster.address(3)));

@@ -8,7 +8,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
 use harness::sse::Stream;
-use harness::{ports, skipped, temp_dir, wait};
+use harness::{build, ports, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{IDS, SHARDS, assert_decided_by, assert_totals, deploy, get, put, tally, three};
@@ -249,18 +249,15 @@ fn a_node_that_joins_gets_the_modules() {
 
 #[test]
 fn deploying_waits_for_the_last_upgrade() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped(
-            "the version gate of modules",
-            "built without the feature `failpoints`",
-        );
+    if build::lacks_failpoints("the version gate of modules") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = three(directory.path());
     let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match std::env::var("PHALANX_RELEASE_0_2") {
-        Ok(binary) => upgraded.clone().built_as(&binary),
-        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
+        Some(binary) => upgraded.clone().built_as(&binary),
+        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
     cluster.start_ready();
     let module = tally("tally", 1, "");

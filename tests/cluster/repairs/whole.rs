@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use harness::cluster::{Cluster, SOON};
 use harness::fault::run;
 use harness::node::was_killed;
-use harness::{client, seeded, skipped, temp_dir, wait};
+use harness::{build, client, seeded, temp_dir, wait};
 
 use crate::repairs::{ILL, Site, refuses};
 
@@ -61,11 +61,8 @@ fn a_database_that_does_not_open_is_kept_until_the_others_have_replaced_it() {
 
 #[test]
 fn killed_while_it_sets_a_database_aside_it_goes_on_at_the_next_start() {
-    if !cfg!(feature = "failpoints") {
-        return skipped(
-            "killed while a database is set aside",
-            "there are no crash points",
-        );
+    if build::lacks_failpoints("killed while a database is set aside") {
+        return;
     }
     let directory = temp_dir();
     let mut site = Site::start(directory.path(), &mut seeded("kills in a quarantine"));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
-use harness::{skipped, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 
 /// Versions that this release speaks, from and to.
 const OURS: (u32, u32) = (5, 8);
@@ -17,14 +17,6 @@ fn speaking(cluster: &mut Cluster, node: u64, (least, most): (u32, u32)) {
     *setup = setup.clone().variable("FAILPOINTS", &action);
 }
 
-fn without_failpoints(test: &str) -> bool {
-    if cfg!(not(feature = "failpoints")) {
-        skipped(test, "built without the feature `failpoints`");
-        return true;
-    }
-    false
-}
-
 /// Waits until a node says that it is connected to another one in this version.
 fn wait_spoken(cluster: &Cluster, node: u64, other: u64, version: u32) {
     let words = format!("\"peer\":{other},\"lane\":\"Command\",\"protocol\":{version}");
@@ -33,7 +25,7 @@ fn wait_spoken(cluster: &Cluster, node: u64, other: u64, version: u32) {
 
 #[test]
 fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
-    if without_failpoints("neighbouring versions") {
+    if build::lacks_failpoints("neighbouring versions") {
         return;
     }
     let (least, most) = OURS;
@@ -86,7 +78,7 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
 
 #[test]
 fn versions_without_an_overlap_refuse_each_other_with_both_ranges() {
-    if without_failpoints("versions without an overlap") {
+    if build::lacks_failpoints("versions without an overlap") {
         return;
     }
     let (least, most) = OURS;
@@ -119,7 +111,7 @@ fn versions_without_an_overlap_refuse_each_other_with_both_ranges() {
 
 #[test]
 fn an_id_that_an_older_member_cannot_read_waits_for_its_upgrade() {
-    if without_failpoints("an id that an older member cannot read") {
+    if build::lacks_failpoints("an id that an older member cannot read") {
         return;
     }
     let directory = temp_dir();

@@ -6,7 +6,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request, Response};
 use harness::load::{Load, assert_unharmed, assert_went_on, audit, patient, summary};
 use harness::node::NodeSetup;
-use harness::{measured, skipped, temp_dir, wait};
+use harness::{build, measured, temp_dir, wait};
 use serde_json::json;
 
 use crate::routing::{leaders, patient_cluster, ready, ready_cluster};
@@ -201,8 +201,8 @@ fn a_rolling_restart_shows_no_client_an_error() {
 #[test]
 fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
     let what = "rolling restart from the protocol before";
-    if cfg!(not(feature = "failpoints")) {
-        return skipped(what, "built without the feature `failpoints`");
+    if build::lacks_failpoints(what) {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
@@ -216,7 +216,7 @@ fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
 #[test]
 #[ignore = "needs an older build, which `make upgrade FROM=<commit>` makes"]
 fn a_rolling_upgrade_from_an_older_build_shows_no_client_an_error() {
-    let older = std::env::var("PHALANX_OLDER").expect("PHALANX_OLDER names an older build");
+    let older = build::named_by("PHALANX_OLDER").expect("PHALANX_OLDER names an older build");
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     let todays = cluster.setups.clone();

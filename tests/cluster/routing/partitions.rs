@@ -3,20 +3,20 @@
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
-use harness::{skipped, temp_dir, wait};
+use harness::{build, temp_dir, wait};
 use serde_json::json;
 
 #[test]
 fn partitions_and_transactions_wait_for_the_last_upgrade() {
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("the version gate", "built without the feature `failpoints`");
+    if build::lacks_failpoints("the version gate") {
+        return;
     }
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match std::env::var("PHALANX_RELEASE_0_2") {
-        Ok(binary) => upgraded.clone().built_as(&binary),
-        Err(_) => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
+        Some(binary) => upgraded.clone().built_as(&binary),
+        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
     };
     cluster.start_ready();
     cluster.store_at(1, &client::open("plain"));

@@ -239,9 +239,6 @@ fn start(directory: &std::path::Path, slots: Option<u32>) -> Cluster {
         if let Some(slots) = slots {
             changed = changed.set("ACTORS__MAX_CONCURRENT_ACTIVATIONS", slots);
         }
-        if let Ok(binary) = std::env::var("PHALANX_BINARY") {
-            changed = changed.built_as(&binary);
-        }
         *setup = changed;
     }
     cluster.start_ready();

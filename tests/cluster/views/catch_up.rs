@@ -10,7 +10,7 @@ use harness::http::{Client, Request, Response};
 use harness::node::{NodeSetup, binary};
 use harness::postgres::Postgres;
 use harness::sse::Stream;
-use harness::{client, ports, skipped, temp_dir, wait};
+use harness::{build, client, ports, skipped, temp_dir, wait};
 use serde_json::{Value, json};
 
 const ACCOUNTS: usize = 12;
@@ -71,7 +71,7 @@ fn fill(cluster: &Cluster, nodes: &[u64]) {
 fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
-    if let Ok(older) = std::env::var("PHALANX_OLDER") {
+    if let Some(older) = build::named_by("PHALANX_OLDER") {
         cluster.set_up(|setup| setup.built_as(&older));
     }
     cluster.start_ready();
@@ -212,8 +212,7 @@ fn shards_without_a_leader_do_not_keep_the_views_of_a_restarted_member_down() {
 
 /// A single node whose views take their time, or `None` in a build that cannot do that.
 fn slow(setup: &NodeSetup, test: &str) -> Option<NodeSetup> {
-    if cfg!(not(feature = "failpoints")) {
-        skipped(test, "built without the feature `failpoints`");
+    if build::lacks_failpoints(test) {
         return None;
     }
     let setup = setup.clone();

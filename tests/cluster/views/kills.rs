@@ -7,7 +7,7 @@ use harness::node::{Node, NodeSetup, was_killed};
 use harness::postgres::Postgres;
 use harness::views::{check_accounts, histories};
 use harness::workload::{Workload, open_accounts};
-use harness::{measured, number_from_env, seeded, skipped, temp_dir, wait};
+use harness::{build, measured, number_from_env, seeded, skipped, temp_dir, wait};
 use rand::Rng as _;
 
 /// The named steps of the writer of read models.
@@ -51,7 +51,7 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
         // Some at the writer's own steps, some in the midst of a rebuild, all others anywhere.
         let step = usize::try_from(round % 4).expect("fits");
         match FAILPOINTS.get(step) {
-            Some(failpoint) if cfg!(feature = "failpoints") => {
+            Some(failpoint) if build::has_failpoints() => {
                 let passes = rng.random_range(0..60);
                 let action = format!("{failpoint}={passes}*off->return");
                 let mut node: Node = setup.clone().variable("FAILPOINTS", &action).spawn();
@@ -96,7 +96,7 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
     );
     let least = usize::try_from(kills).expect("fits") * 10;
     assert!(events >= least, "too little happened: {events} events");
-    if cfg!(feature = "failpoints") && kills >= 8 {
+    if kills >= 8 && !build::lacks_failpoints("kills at the failpoints of views") {
         assert!(fired.iter().all(|count| *count > 0), "{fired:?}");
     }
     let letters = node.send(&Request::get("/v1/projections/account_totals/dead-letters"));

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use harness::cluster::SOON;
 use harness::http::{Client, Request};
-use harness::node::{Node, NodeSetup, binary};
-use harness::{client, measured, number_from_env, skipped, temp_dir, wait};
+use harness::node::{Node, NodeSetup};
+use harness::{build, client, measured, number_from_env, temp_dir, wait};
 use serde_json::Value;
 use sqlx::Connection as _;
 
@@ -66,17 +66,9 @@ fn start_holding_check(setup: &NodeSetup, action: &str) -> Node {
     setup.clone().variable("FAILPOINTS", &failpoints).start()
 }
 
-fn lacks_failpoints(test: &str) -> bool {
-    let lacks = cfg!(not(feature = "failpoints"));
-    if lacks {
-        skipped(test, "built without the feature `failpoints`");
-    }
-    lacks
-}
-
 #[test]
 fn rows_and_lists_answer_during_the_check_but_never_with_an_altered_row() {
-    if lacks_failpoints("answers during the check") {
+    if build::lacks_failpoints("answers during the check") {
         return;
     }
     let directory = temp_dir();
@@ -101,7 +93,7 @@ fn rows_and_lists_answer_during_the_check_but_never_with_an_altered_row() {
 
 #[test]
 fn a_missing_row_is_restored_when_the_check_ends_and_a_long_wait_hides_it() {
-    if lacks_failpoints("a missing row") {
+    if build::lacks_failpoints("a missing row") {
         return;
     }
     for wait_ms in [0, 3_600_000] {
@@ -140,10 +132,9 @@ fn import_accounts(setup: &NodeSetup, accounts: u64) {
 fn the_time_until_views_answer_after_a_kill() {
     const LONG: Duration = Duration::from_secs(900);
     let rows = number_from_env("PHALANX_ROWS", 1_000_000);
-    let binary = std::env::var("PHALANX_BINARY").unwrap_or_else(|_| binary().to_owned());
     let directory = temp_dir();
     let setup = NodeSetup::new(directory.path());
-    let setup = setup.built_as(&binary).set("CLUSTER__SHARDS", 8);
+    let setup = setup.set("CLUSTER__SHARDS", 8);
     import_accounts(&setup, rows);
     let mut node = setup.start();
     wait::until("the views are built", LONG, || {

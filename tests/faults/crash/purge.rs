@@ -16,7 +16,7 @@ use harness::http::{Client, Request};
 use harness::node::{NodeSetup, binary, was_killed};
 use harness::views::{check_accounts, histories};
 use harness::workload::{Workload, open_accounts};
-use harness::{measured, number_from_env, seeded, skipped, temp_dir, wait};
+use harness::{build, measured, number_from_env, seeded, temp_dir, wait};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -59,8 +59,8 @@ const TELLER_PAUSE: Duration = Duration::from_millis(50);
 #[test]
 fn killed_at_each_step_of_a_purge_it_ends_after_the_restart_and_nothing_else_is_lost() {
     let _alone = crate::exclusive();
-    if cfg!(not(feature = "failpoints")) {
-        return skipped("kills in a purge", "built without the feature `failpoints`");
+    if build::lacks_failpoints("kills in a purge") {
+        return;
     }
     let most = usize::try_from(number_from_env("PHALANX_PURGE_KILLS", 8)).expect("fits");
     let mut rng = seeded("kills in a purge");

@@ -19,6 +19,7 @@
 pub mod audit;
 pub mod authority;
 pub mod backup;
+pub mod build;
 pub mod cases;
 pub mod client;
 pub mod cluster;

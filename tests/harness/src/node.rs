@@ -8,22 +8,13 @@ use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+pub use crate::build::binary;
 use crate::http::{Client, Request, Response};
 use crate::{ports, wait};
-
-/// The binary under test.
-pub fn binary() -> &'static str {
-    static PATH: OnceLock<String> = OnceLock::new();
-    PATH.get_or_init(|| {
-        std::env::var("CARGO_BIN_EXE_phalanx")
-            .expect("CARGO_BIN_EXE_phalanx names the node; cargo sets it for integration tests")
-    })
-}
 
 /// The number of shards, unless a test sets another.
 pub const SHARDS: u64 = 4;

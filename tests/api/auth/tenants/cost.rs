@@ -4,7 +4,7 @@
 use std::fs;
 
 use harness::http::Request;
-use harness::node::{Node, NodeSetup, binary};
+use harness::node::{Node, NodeSetup};
 use harness::{measured, number_from_env, temp_dir};
 use serde_json::{Value, json};
 
@@ -29,11 +29,10 @@ fn measure_the_cost_of_a_tenants_jwt() {
     let directory = temp_dir();
     let auth = Auth::new(directory.path(), ROLE);
     let token = auth.token("ada", "acme");
-    let program = std::env::var("PHALANX_BINARY").unwrap_or_else(|_| binary().to_owned());
     let [open, secured] = ["open", "secured"].map(|name| {
         let own = directory.path().join(name);
         fs::create_dir(&own).unwrap();
-        NodeSetup::new(&own).built_as(&program)
+        NodeSetup::new(&own)
     });
     let (open, secured) = (open.start(), auth.apply(secured).start());
 

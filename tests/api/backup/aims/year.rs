@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use harness::backup::restore;
 use harness::backup::segments::{cut_up, objects};
-use harness::node::{NodeSetup, binary};
+use harness::node::NodeSetup;
 use harness::store::TestStore;
 use harness::{measured, number_from_env, wait};
 use jiff::{SignedDuration, Timestamp};
@@ -23,8 +23,7 @@ const ACCOUNTS: u64 = 10_000;
 const LATENCY: Duration = Duration::from_millis(20);
 
 fn under_test(setup: NodeSetup) -> NodeSetup {
-    let binary = std::env::var("PHALANX_BINARY").unwrap_or_else(|_| binary().to_owned());
-    let setup = setup.built_as(&binary).set("CLUSTER__SHARDS", SHARDS);
+    let setup = setup.set("CLUSTER__SHARDS", SHARDS);
     setup.set("PROJECTIONS__ENABLED", false)
 }
 
