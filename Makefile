@@ -94,7 +94,7 @@ upgrade: setup ## Rolling upgrade of three nodes from an older build: make upgra
 EVENTS ?= 1000000
 .PHONY: history
 history: setup ## Show that events of the first release are understood: make history EVENTS=1000000
-	PHALANX_VERIFY_EVENTS=$(EVENTS) .ci/test --test api cli::verify:: -- --nocapture --test-threads 1
+	PHALANX_VERIFY_EVENTS=$(EVENTS) .ci/test --test library cli::verify:: -- --nocapture --test-threads 1
 	.ci/test --test api -- --nocapture history_page:: what_if::
 	.ci/test --test library releases::
 

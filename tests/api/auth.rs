@@ -14,7 +14,6 @@ mod providers;
 mod reads;
 mod roles;
 mod searches;
-mod settings;
 mod tenants;
 mod tickets;
 mod tokens;
@@ -160,4 +159,18 @@ fn ids(page: &Response) -> Vec<String> {
     let rows = page.json()["rows"].as_array().unwrap().clone();
     let id = |row: &serde_json::Value| row["id"].as_str().unwrap().to_owned();
     rows.iter().map(id).collect()
+}
+
+#[test]
+fn a_node_with_an_empty_policy_variable_does_not_start() {
+    let directory = temp_dir();
+    let policy = write_policy(directory.path());
+    let mut node = NodeSetup::new(directory.path())
+        .with_config(&format!("[auth]\npolicy_file = {policy:?}\n"))
+        .set("AUTH__POLICY_FILE", "")
+        .spawn();
+    let status = node.wait_end(SOON).expect("the node ends");
+    assert_eq!(status.code(), Some(2));
+    let cause = "PHALANX__AUTH__POLICY_FILE: `auth.policy_file` is empty";
+    assert!(node.log().contains(cause), "{}", node.log());
 }

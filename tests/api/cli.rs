@@ -9,4 +9,3 @@ mod new;
 mod projections;
 mod settings;
 mod url;
-mod verify;

@@ -1,7 +1,6 @@
 //! Commands: replies, ids, idempotency keys, preconditions and rejections.
 
 mod basics;
-mod details;
 mod idempotency;
 mod ids;
 mod input;

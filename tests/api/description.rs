@@ -1,7 +1,6 @@
 //! What a node says about itself: OpenAPI, pages, health and metrics.
 
 mod basics;
-mod details;
 mod released;
 mod routes;
 mod schemas;

@@ -2,10 +2,7 @@
 
 mod batches;
 mod bulk;
-mod calls;
-mod floats;
 mod outcome;
-mod parked;
 mod rejected;
 mod sagas;
 mod sample_failures;

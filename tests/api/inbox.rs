@@ -3,7 +3,6 @@
 mod access;
 mod clusters;
 mod forms;
-mod mappings;
 mod repeats;
 
 use std::fs;

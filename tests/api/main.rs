@@ -1,7 +1,6 @@
 //! One node as its users see it: the HTTP contract over real sockets, and the command line.
 //!
-//! Most tests start a node process of their own (`cases`). Those that need a test aggregate or a listener
-//! with other limits share one node in this process (`probe`), and write their requests byte by byte (`raw`).
+//! Most tests start a node process of their own (`cases`). Those that need the crate are in `tests/library`.
 //! A table of cases runs to its end and reports every case that failed, not only the first.
 
 #![expect(
@@ -22,13 +21,10 @@ mod erasure;
 mod inbox;
 mod modules;
 mod outbox;
-mod probe;
 mod protocol;
-mod raw;
 mod reads;
 mod released;
 mod service;
-mod shapes;
 mod streams;
 mod supervision;
 mod third_party;

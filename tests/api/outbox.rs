@@ -12,7 +12,6 @@ mod manual;
 mod measurements;
 mod nats;
 mod operating;
-mod publications;
 mod pull;
 mod restored;
 mod support;

@@ -2,9 +2,6 @@
 
 mod edges;
 mod errors;
-mod framing;
 mod garbage;
-mod http2;
 mod overload;
 mod shutdown;
-mod slow;

@@ -1,9 +1,7 @@
 //! Reads of the current state, of histories and of past states.
 
 mod basics;
-mod details;
 mod history;
-mod history_details;
 mod listing;
 mod positions;
 mod search;

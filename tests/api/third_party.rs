@@ -3,6 +3,5 @@
 mod browsers;
 mod clients;
 mod console;
-pub(crate) mod generated_clients;
 mod proxy;
 pub(crate) mod stream_clients;

@@ -1,7 +1,5 @@
 //! Effects on three nodes: under kills and pauses, in parallel, and across an upgrade.
 
-mod calls;
-mod deployment;
 mod faults;
 mod lost_shard;
 mod sample_upgrade;

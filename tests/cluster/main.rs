@@ -6,7 +6,6 @@
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
 mod backup;
-mod conduit;
 mod effects;
 mod erasure;
 mod members;

@@ -6,7 +6,6 @@
 //! --nocapture` makes a longer run by hand (default 6 kills).
 
 mod blocked_lane;
-mod canary;
 mod cold_log;
 mod failover;
 mod origin;

@@ -78,7 +78,7 @@ def unknown_names(prometheus: Prometheus, expression: str, template: str) -> lis
 
 
 def problems(prometheus: Prometheus) -> list[tuple[str, list[str]]]:
-    # The stock node has no call. tests/api/effects/calls.rs looks for that alert's series.
+    # The stock node has no call. tests/library/effects/calls.rs looks for that alert's series.
     rules = [rule for rule in RULES if rule["alert"] != "PhalanxCallFailing"]
     queries = [(rule["expr"], rule["annotations"]["summary"]) for rule in rules]
     queries += [(target["expr"], target.get("legendFormat", "")) for target in TARGETS]

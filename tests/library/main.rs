@@ -1,22 +1,38 @@
 //! Phalanx as a library: stored formats, schemas, the programs of the guides, and nodes in this process.
 //!
-//! No test here may start a process. Between fork and exec a child holds its parent's `flock` on a data
-//! directory, so a node that is restarted in this process at that moment would find its directory locked.
+//! A test that only talks to the stock node belongs in `tests/api` or `tests/cluster`, which do not link it.
+//!
+//! The nodes in this process share one metrics recorder, so assert a value only of a series with a label of your own.
+//! The log, failpoints and the provider of JWT algorithms are global too: change them only in a process of your own.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
 
+mod cli;
 mod client;
+mod cluster;
 mod coherence;
+mod conduit;
+mod effects;
 mod example;
+mod generated_clients;
 mod golden_events;
+mod inbox;
 mod layers;
 mod members;
 mod openraft_storage;
+mod outbox;
 mod own_aggregate;
 mod public_paths;
 mod releases;
 mod routes;
 mod schemas;
+mod server;
+mod settings;
+mod shapes;
 mod tutorial;
 mod validation;
 mod view_links;

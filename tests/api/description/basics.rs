@@ -206,3 +206,11 @@ fn a_secret_in_a_header_or_body_reaches_no_log() {
     let leak = log.lines().find(|line| line.contains(secret));
     assert_eq!(leak, None);
 }
+
+#[test]
+fn the_server_of_the_document_has_the_path_of_the_public_url() {
+    let public_url = "https://example.com/phalanx/";
+    let fixture = Fixture::with(|setup| setup.set("HTTP__PUBLIC_URL", public_url));
+    let document = fixture.send(&Request::get("/openapi.json")).json();
+    assert_eq!(document["servers"][0]["url"], "/phalanx");
+}

@@ -1,6 +1,6 @@
 //! Histories as CloudEvents.
 
-use crate::probe::{connect, fresh_id};
+use super::probe::{connect, fresh_id};
 
 #[test]
 fn a_history_is_a_batch_of_cloud_events() {

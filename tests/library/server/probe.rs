@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
-use crate::raw::RawClient;
+use super::raw::RawClient;
 
 /// Limits that run out soon, and not before a client on a busy machine has said its first word.
 pub(crate) const HEADER_MS: u64 = 1_000;

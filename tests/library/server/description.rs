@@ -1,7 +1,7 @@
 //! Routes that describe, and those that do not exist.
 
-use crate::probe::connect;
-use crate::raw::RawClient;
+use super::probe::connect;
+use super::raw::RawClient;
 
 #[test]
 fn unknown_paths_and_methods_are_problems() {

@@ -15,7 +15,7 @@ const ARGUMENTS: &str = "CANARY_ARGUMENTS";
 const WRAPPER: [&str; 3] = [
     "sh",
     "-c",
-    r#"CANARY_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact replication::canary::program --ignored --nocapture"#,
+    r#"CANARY_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact cluster::canary::program --ignored --nocapture"#,
 ];
 const CANARY: u64 = 3;
 

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-use crate::probe::{BODY_MS, HEADER_MS, IDLE_MS, Listener, eventually, fresh_id, impatient};
+use super::probe::{BODY_MS, HEADER_MS, IDLE_MS, Listener, eventually, fresh_id, impatient};
 use phalanx::http::HttpLimits;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -361,7 +361,7 @@ fn a_large_head_is_refused_with_a_problem() {
 fn with_long_history() -> String {
     let path = format!("/v1/aggregates/probe/{}", fresh_id("untaken"));
     // By way of the node itself, which has more patience than some listeners.
-    let many = crate::probe::connect().post(&format!("{path}/commands/Count"), r#"{"times":150}"#);
+    let many = super::probe::connect().post(&format!("{path}/commands/Count"), r#"{"times":150}"#);
     assert_eq!(many.status, 201);
     path
 }
@@ -500,7 +500,7 @@ fn last_id(body: &str) -> String {
 
 #[test]
 fn event_streams_share_a_connection_with_requests_and_resume() {
-    let address = crate::probe::address();
+    let address = super::probe::address();
     let mut connection = Connection::to(address);
     let get = |path: &str| request_block("GET", path);
     let id = fresh_id("h2-events");

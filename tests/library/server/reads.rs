@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use crate::probe::{connect, fresh_id};
+use super::probe::{connect, fresh_id};
 use serde_json::json;
 
-fn counted(times: u64) -> (crate::raw::RawClient, String, String) {
+fn counted(times: u64) -> (super::raw::RawClient, String, String) {
     let mut client = connect();
     let path = format!("/v1/aggregates/probe/{}", fresh_id("read"));
     let body = format!("{{\"times\":{times}}}");

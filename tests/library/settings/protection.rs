@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use harness::node::NodeSetup;
 use harness::temp_dir;
 use phalanx::settings::LoadedSettings;
 
@@ -30,20 +29,6 @@ fn load(text: &str, variables: &[(&str, &str)]) -> Result<LoadedSettings, String
         .iter()
         .map(|(name, value)| (name.into(), value.into()));
     LoadedSettings::load_with(Some(&file), variables).map_err(|error| error.to_string())
-}
-
-#[test]
-fn a_node_with_an_empty_policy_variable_does_not_start() {
-    let directory = temp_dir();
-    let policy = super::write_policy(directory.path());
-    let mut node = NodeSetup::new(directory.path())
-        .with_config(&format!("[auth]\npolicy_file = {policy:?}\n"))
-        .set("AUTH__POLICY_FILE", "")
-        .spawn();
-    let status = node.wait_end(super::SOON).expect("the node ends");
-    assert_eq!(status.code(), Some(2));
-    let cause = format!("{POLICY_VARIABLE}: `auth.policy_file` is empty");
-    assert!(node.log().contains(&cause), "{}", node.log());
 }
 
 #[test]

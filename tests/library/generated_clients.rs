@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use harness::http::{Client, Request};
+use harness::http::Client;
 use harness::tools::{self, copy_programs, run};
 use harness::{skipped, temp_dir, wait};
 use phalanx::node::Node;
@@ -16,7 +16,6 @@ use phalanx::settings::Settings;
 use tokio::runtime::Runtime;
 
 use self::parcel::Parcel;
-use crate::cases::Fixture;
 
 /// A node in this process, with the samples and [`Parcel`].
 struct OwnNode {
@@ -118,12 +117,4 @@ fn the_examples_of_the_docs_page_run_in_order_behind_a_path_prefix() {
     let link = node.directory.path().join("node_modules");
     std::os::unix::fs::symlink(&modules, link).expect("a link can be made");
     run(node.command("node").args(["docs_page.mjs", &node.url]));
-}
-
-#[test]
-fn the_server_of_the_document_has_the_path_of_the_public_url() {
-    let public_url = "https://example.com/phalanx/";
-    let fixture = Fixture::with(|setup| setup.set("HTTP__PUBLIC_URL", public_url));
-    let document = fixture.send(&Request::get("/openapi.json")).json();
-    assert_eq!(document["servers"][0]["url"], "/phalanx");
 }

@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use harness::client::{command, get};
 use harness::http::{Client, Request};
 use harness::{ports, temp_dir, wait};
 use phalanx::prelude::*;
@@ -13,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::{SETTLED_WITHIN, command, get};
+use super::SETTLED_WITHIN;
 
 /// Keeps the numbers that it is sent. Builds differ in its commands.
 #[derive(Debug)]

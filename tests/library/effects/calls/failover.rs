@@ -1,21 +1,19 @@
 //! A leader is killed while its call is at the provider. This test binary is the nodes' program.
 
-#[path = "../../api/effects/calls/cart.rs"]
-mod cart;
-
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::ExitCode;
 
+use harness::client::{command, get};
 use harness::cluster::Cluster;
 use harness::{temp_dir, wait};
 use phalanx::prelude::*;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use self::cart::{Cart, Charge, Receipt};
-use super::{SETTLED_WITHIN, command, get};
+use super::cart::{Cart, Charge, Receipt};
+use crate::effects::SETTLED_WITHIN;
 
 const ARGUMENTS: &str = "SHOP_ARGUMENTS";
 const NODE: &str = "SHOP_NODE";
@@ -24,7 +22,7 @@ const PROVIDER: &str = "SHOP_PROVIDER";
 const WRAPPER: [&str; 3] = [
     "sh",
     "-c",
-    r#"SHOP_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact effects::calls::program --ignored --nocapture"#,
+    r#"SHOP_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact effects::calls::failover::program --ignored --nocapture"#,
 ];
 
 /// Sends the provider a line with the node and the key, and reads the receipt's id.

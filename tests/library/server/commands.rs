@@ -1,7 +1,7 @@
 //! Commands: replies, keys, conditions, preferences, refusals.
 
-use crate::probe::{Listener, connect, fresh_id};
-use crate::raw::RawClient;
+use super::probe::{Listener, connect, fresh_id};
+use super::raw::RawClient;
 use phalanx::http::HttpLimits;
 use serde_json::json;
 

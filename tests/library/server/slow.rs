@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::probe::{
+use super::probe::{
     BODY_MS, HEADER_MS, IDLE_MS, Listener, eventually, fresh_id, impatient, wait_until_it_thinks,
 };
-use crate::raw::{RawClient, request};
+use super::raw::{RawClient, request};
 use phalanx::http::HttpLimits;
 
 fn strict() -> Listener {

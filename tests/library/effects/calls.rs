@@ -1,6 +1,7 @@
 //! Calls on one node: their outcomes, and providers that fail, hang or are gone.
 
 mod cart;
+mod failover;
 
 use std::collections::BTreeSet;
 use std::io;

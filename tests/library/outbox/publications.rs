@@ -6,7 +6,7 @@ use phalanx::domain::{Account, AccountEvent, Order, OrderEvent};
 use phalanx::prelude::*;
 use serde_json::{Value, json};
 
-use super::support::SOON;
+use super::SOON;
 
 /// Publishes the internal events of accounts as they are, except for one amount.
 #[derive(Debug)]

@@ -2,14 +2,13 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use harness::cases::assert_problem;
 use harness::client;
 use harness::http::{Client, Request, Response};
+use harness::inbox::{amounts, event, outcomes};
 use phalanx::domain::{Account, AccountCommand, Transfer, TransferCommand};
 use phalanx::prelude::*;
 use serde_json::{Value, json};
-
-use super::{amounts, event, outcomes};
-use crate::cases::assert_problem;
 
 /// Takes numbers up to 9, and panics at 7.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Heads and bodies that a careless or hostile client sends.
 
-use crate::probe::{Listener, connect, eventually, fresh_id};
-use crate::raw::{RawClient, request};
+use super::probe::{Listener, connect, eventually, fresh_id};
+use super::raw::{RawClient, request};
 use phalanx::http::HttpLimits;
 
 /// Sends bytes; the reply must be a problem that closes the connection.

@@ -1,0 +1,3 @@
+//! Subcommands, with an application's own aggregates.
+
+mod verify;

@@ -1,0 +1,3 @@
+//! Stock nodes beside a member that this binary plays.
+
+mod canary;

@@ -1,0 +1,13 @@
+//! The HTTP contract, where it takes a test aggregate or a listener with other limits.
+//!
+//! The tests share one node in this process (`probe`), and write their requests byte by byte (`raw`).
+
+mod commands;
+mod description;
+mod framing;
+mod history;
+mod http2;
+mod probe;
+mod raw;
+mod reads;
+mod slow;

@@ -1,0 +1,3 @@
+//! What the parsers of settings accept and refuse.
+
+mod protection;
