@@ -1,3 +1,4 @@
 //! Subcommands, with an application's own aggregates.
 
+mod demo;
 mod verify;

@@ -1,3 +1,4 @@
 //! Stock nodes beside a member that this binary plays.
 
 mod canary;
+mod tls;

@@ -1,5 +1,6 @@
 //! An application's own publications.
 
+mod erasure;
 mod publications;
 
 use std::time::Duration;

@@ -9,7 +9,6 @@ use harness::backup::{file_url, point, restore};
 use harness::node::{Node, NodeSetup};
 use harness::postgres::Postgres;
 use harness::{client, skipped, temp_dir, views, wait};
-use phalanx::projection::StoreAddress;
 
 use super::postgres_urls::connects;
 
@@ -103,21 +102,6 @@ fn urls_that_psql_takes_work() {
         "postgresql://NAME@%2Fnonexistent/x?host=127.0.0.1&password=SECRET&port=PORT&dbname=NAME",
     ] {
         site.expect(url, None);
-    }
-}
-
-#[test]
-fn a_refused_url_has_its_cause_named() {
-    for (url, reason) in [
-        ("postgres://u:s3/cret@h/d", "%2F"),
-        ("postgres://h/d?service=app", "`service`"),
-        ("postgres://h/d?requirepeer=postgres", "`requirepeer`"),
-        ("postgres://h/d?hostaddr=h", "hostaddr"),
-        ("postgres://u@/d?host=a,b", "several hosts"),
-        ("postgres://u:%ff@h/d", "UTF-8"),
-    ] {
-        let error = StoreAddress::parse(url).expect_err(url);
-        assert!(error.contains(reason), "{url}: {error}");
     }
 }
 

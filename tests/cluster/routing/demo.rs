@@ -3,15 +3,13 @@
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use harness::http::{Client, Request};
 use harness::node::binary;
 use harness::{client, ports, temp_dir, wait};
 use percent_encoding::percent_decode_str;
-use phalanx::domain::Account;
-use phalanx::node::Node;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -185,24 +183,4 @@ fn the_demo_names_a_requested_port_that_is_busy() {
     let text = demo.text();
     assert!(text.contains(&format!("listen at {address}")), "{text}");
     assert_eq!(files_in(&demo.temporary), 0, "data is left behind");
-}
-
-/// Runs itself again as a user's program, to read that program's standard error.
-#[test]
-fn the_demo_names_the_samples_that_a_program_lacks() {
-    const IS_PROGRAM: &str = "DEMO_TEST_IS_PROGRAM";
-    if std::env::var_os(IS_PROGRAM).is_some() {
-        let code = phalanx::cli::run(["shop", "demo"], || Node::builder().aggregate::<Account>());
-        assert_eq!(code, ExitCode::from(2));
-        return;
-    }
-    let output = Command::new(std::env::current_exe().expect("the test has a path"))
-        .arg("the_demo_names_the_samples_that_a_program_lacks")
-        .env(IS_PROGRAM, "1")
-        .output()
-        .expect("the test can be started");
-    assert!(output.status.success(), "{output:?}");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("lacks customer, order,"), "{said}");
-    assert!(said.contains("`.samples()`"), "{said}");
 }
