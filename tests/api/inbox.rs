@@ -1,4 +1,4 @@
-//! Inboxes: the forms of an event, repeats, tokens and signatures, mappings, and two clusters.
+//! Inboxes: the forms of an event, repeats, tokens and signatures, and two clusters.
 
 mod access;
 mod clusters;

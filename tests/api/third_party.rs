@@ -1,4 +1,4 @@
-//! Real counterparts: a browser, nginx, client libraries, generated clients and stream libraries.
+//! Real counterparts: a browser, nginx, client libraries and stream libraries.
 
 mod browsers;
 mod clients;
