@@ -15,7 +15,6 @@ mod hs256;
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::ExitCode;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request, Response};
@@ -23,32 +22,24 @@ use harness::node::NodeSetup;
 use harness::{repository, wait};
 use serde_json::{Value, json};
 
+use crate::program;
+
 const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 const PASSWORD: &str = "correct horse";
 
-/// The test runner takes the command line, so the node's arguments go through a variable.
-const WRAPPER: [&str; 3] = [
-    "sh",
-    "-c",
-    r#"CONDUIT_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact conduit::program --ignored --nocapture"#,
-];
+const MAIN: &str = "conduit::program";
 
 #[test]
 #[ignore = "not a test: the program that the tests of this module start"]
 fn program() {
-    let Ok(arguments) = std::env::var("CONDUIT_ARGUMENTS") else {
-        return;
-    };
-    hs256::install();
-    let arguments = ["conduit"].into_iter().chain(arguments.lines());
-    let code = phalanx::cli::run(arguments, example::node);
-    std::process::exit(i32::from(code != ExitCode::SUCCESS));
+    if program::is_this_process() {
+        hs256::install();
+        program::run("conduit", example::node);
+    }
 }
 
 fn as_conduit(setup: NodeSetup) -> NodeSetup {
-    let binary = std::env::current_exe().expect("the test binary has a path");
-    let setup = setup.built_as(&binary.display().to_string());
-    setup.wrapped_by(&WRAPPER).set("APP__JWT_SECRET", SECRET)
+    program::node(setup, MAIN).set("APP__JWT_SECRET", SECRET)
 }
 
 fn three_nodes(directory: &Path) -> Cluster {

@@ -1,7 +1,5 @@
 //! One member runs a build with a faulty `evolve` and is rolled back. This test binary is that build.
 
-use std::process::ExitCode;
-
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::node::NodeSetup;
@@ -10,13 +8,9 @@ use phalanx::domain::{Account, Order, OrderCommand, OrderEvent, OrderRejection, 
 use phalanx::prelude::*;
 use serde_json::{Value, json};
 
-const ARGUMENTS: &str = "CANARY_ARGUMENTS";
-/// Runs `$0` as this test binary, and hands it the node's arguments, one to a line.
-const WRAPPER: [&str; 3] = [
-    "sh",
-    "-c",
-    r#"CANARY_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact cluster::canary::program --ignored --nocapture"#,
-];
+use crate::program;
+
+const MAIN: &str = "cluster::canary::program";
 const CANARY: u64 = 3;
 
 /// The sample order, but it takes a cancellation for a payment.
@@ -52,16 +46,12 @@ impl Aggregate for FaultyOrder {
 #[test]
 #[ignore = "not a test: the program that the test of this module starts"]
 fn program() {
-    let Ok(arguments) = std::env::var(ARGUMENTS) else {
-        return;
-    };
     let node = || {
         Node::builder()
             .aggregate::<Account>()
             .aggregate::<FaultyOrder>()
     };
-    let code = phalanx::cli::run(["canary"].into_iter().chain(arguments.lines()), node);
-    std::process::exit((code != ExitCode::SUCCESS).into());
+    program::run("canary", node);
 }
 
 fn deploy(cluster: &mut Cluster, setup: &NodeSetup) {
@@ -114,9 +104,7 @@ fn a_cancelled_order_stays_cancelled_after_a_rollback() {
     });
     cluster.start_ready();
     let stock = cluster.setups.last().expect("there are nodes").clone();
-    let this_binary = std::env::current_exe().expect("this program has a path");
-    let faulty = stock.clone().built_as(&this_binary.display().to_string());
-    deploy(&mut cluster, &faulty.wrapped_by(&WRAPPER));
+    deploy(&mut cluster, &program::node(stock.clone(), MAIN));
 
     cluster.transfer(0, 1);
     let followed = cancelled_order(&cluster, "followed");

@@ -1,20 +1,16 @@
 //! One small application in many builds, each with an everyday edit. This test binary runs them as programs.
 
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use harness::node::NodeSetup;
 use phalanx::prelude::*;
 use phalanx_actors::evolution::first;
 use serde_json::{Value, json};
 
+use crate::program;
+
 const BUILD: &str = "SHAPES_BUILD";
-const ARGUMENTS: &str = "SHAPES_ARGUMENTS";
-/// Runs `$0` as this test binary, and hands it the node's arguments, one to a line.
-const WRAPPER: [&str; 3] = [
-    "sh",
-    "-c",
-    r#"SHAPES_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact shapes::builds::program --ignored --nocapture"#,
-];
+const MAIN: &str = "shapes::builds::program";
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 enum CourseCommand {
@@ -204,26 +200,17 @@ fn program() {
         Ok("upcast") => upcast::node,
         _ => return,
     };
-    let arguments = std::env::var(ARGUMENTS).unwrap();
-    let code = phalanx::cli::run(["course"].into_iter().chain(arguments.lines()), node);
-    let number = (0..=u8::MAX).find(|number| ExitCode::from(*number) == code);
-    std::process::exit(number.unwrap().into());
-}
-
-fn this_binary() -> String {
-    std::env::current_exe().unwrap().display().to_string()
+    program::run("course", node);
 }
 
 /// The same node as one of the builds above.
 pub(super) fn built_as(setup: &NodeSetup, build: &str) -> NodeSetup {
-    let setup = setup.clone().built_as(&this_binary());
-    setup.wrapped_by(&WRAPPER).variable(BUILD, build)
+    program::node(setup.clone(), MAIN).variable(BUILD, build)
 }
 
 /// A command of that build which takes no settings.
 pub(super) fn command(build: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(WRAPPER[0]);
-    command.args(&WRAPPER[1..]).arg(this_binary());
+    let mut command = program::command(MAIN);
     command.args(arguments).env(BUILD, build);
     command
 }

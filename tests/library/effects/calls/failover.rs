@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::process::ExitCode;
 
 use harness::client::{command, get};
 use harness::cluster::Cluster;
@@ -14,16 +13,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::cart::{Cart, Charge, Receipt};
 use crate::effects::SETTLED_WITHIN;
+use crate::program;
 
-const ARGUMENTS: &str = "SHOP_ARGUMENTS";
 const NODE: &str = "SHOP_NODE";
 const PROVIDER: &str = "SHOP_PROVIDER";
-/// Runs `$0` as this test binary, and hands it the node's arguments, one to a line.
-const WRAPPER: [&str; 3] = [
-    "sh",
-    "-c",
-    r#"SHOP_ARGUMENTS=$(printf '%s\n' "$@") exec "$0" --exact effects::calls::failover::program --ignored --nocapture"#,
-];
+const MAIN: &str = "effects::calls::failover::program";
 
 /// Sends the provider a line with the node and the key, and reads the receipt's id.
 async fn charge(_: Charge, attempt: Attempt) -> Result<Receipt, CallError> {
@@ -41,12 +35,8 @@ async fn charge(_: Charge, attempt: Attempt) -> Result<Receipt, CallError> {
 #[test]
 #[ignore = "not a test: the program that the test of this module starts"]
 fn program() {
-    let Ok(arguments) = std::env::var(ARGUMENTS) else {
-        return;
-    };
     let node = || Node::builder().aggregate::<Cart>().call(charge);
-    let code = phalanx::cli::run(["shop"].into_iter().chain(arguments.lines()), node);
-    std::process::exit((code != ExitCode::SUCCESS).into());
+    program::run("shop", node);
 }
 
 /// The node and key of a request that has arrived, and the way to answer it.
@@ -65,15 +55,12 @@ fn a_leader_killed_during_a_call_charges_under_one_key() {
     let provider = TcpListener::bind("127.0.0.1:0").expect("a free port");
     provider.set_nonblocking(true).expect("it is a socket");
     let address = provider.local_addr().expect("it is bound").to_string();
-    let program = std::env::current_exe().expect("this program has a path");
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     for (node, setup) in (1_u64..).zip(&mut cluster.setups) {
-        *setup = harness::load::patient(setup.clone())
+        *setup = harness::load::patient(program::node(setup.clone(), MAIN))
             .set("CLUSTER__SHARDS", 2)
             .set("PROJECTIONS__ENABLED", false)
-            .built_as(&program.display().to_string())
-            .wrapped_by(&WRAPPER)
             .variable(NODE, &node.to_string())
             .variable(PROVIDER, &address);
     }
