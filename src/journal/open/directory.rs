@@ -136,7 +136,7 @@ impl Format {
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
-    _lock: File,
+    _lock: Lock,
     pub(crate) format: Format,
     pub(crate) marks: Marks,
 }
@@ -185,13 +185,8 @@ impl Directory {
             _ => io(&path.join(FORMAT), error),
         })?;
         let lock_path = path.join(LOCK);
-        let mut lock = File::open(&lock_path).map_err(|error| io(&lock_path, error))?;
-        take(
-            path,
-            lock_path,
-            &mut lock,
-            FlockOperation::NonBlockingLockShared,
-        )?;
+        let file = File::open(&lock_path).map_err(|error| io(&lock_path, error))?;
+        let lock = take(path, lock_path, file, FlockOperation::NonBlockingLockShared)?;
         let nobody = Identity {
             cluster_name: String::new(),
             node_id: 0,
@@ -246,8 +241,19 @@ impl Directory {
     }
 }
 
+/// The locked lock file.
+#[derive(Debug)]
+pub(super) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread is starting shares the lock until its `exec`.
+        rustix::fs::flock(&self.0, FlockOperation::Unlock).ok();
+    }
+}
+
 /// Takes the lock file.
-pub(super) fn lock(dir: &Path) -> Result<File, OpenError> {
+pub(super) fn lock(dir: &Path) -> Result<Lock, OpenError> {
     let path = dir.join(LOCK);
     let options = File::options()
         .read(true)
@@ -255,23 +261,18 @@ pub(super) fn lock(dir: &Path) -> Result<File, OpenError> {
         .create(true)
         .truncate(false)
         .clone();
-    let mut file = options.open(&path).map_err(|error| io(&path, error))?;
-    take(
-        dir,
-        path.clone(),
-        &mut file,
-        FlockOperation::NonBlockingLockExclusive,
-    )?;
+    let file = options.open(&path).map_err(|error| io(&path, error))?;
+    let mut lock = take(dir, path, file, FlockOperation::NonBlockingLockExclusive)?;
     // The process id only improves a message, so a full disk must not fail the start here.
-    let emptied = file.set_len(0);
-    drop(emptied.and_then(|()| writeln!(file, "{}", std::process::id())));
-    Ok(file)
+    let emptied = lock.0.set_len(0);
+    drop(emptied.and_then(|()| writeln!(lock.0, "{}", std::process::id())));
+    Ok(lock)
 }
 
 /// Locks the lock file, or says who has it.
-fn take(dir: &Path, path: PathBuf, file: &mut File, how: FlockOperation) -> Result<(), OpenError> {
-    match rustix::fs::flock(&*file, how) {
-        Ok(()) => Ok(()),
+fn take(dir: &Path, path: PathBuf, mut file: File, how: FlockOperation) -> Result<Lock, OpenError> {
+    match rustix::fs::flock(&file, how) {
+        Ok(()) => Ok(Lock(file)),
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let mut holder = String::new();
             // The holder's number is a courtesy; the refusal stands without it.
@@ -347,5 +348,21 @@ fn damaged(file: &Path, identity: &Identity, error: &CodecError) -> OpenError {
         file: file.to_owned(),
         shards: format!("0 to {}", identity.shards.saturating_sub(1)),
         reason: error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::lock;
+
+    #[test]
+    fn a_forked_child_does_not_keep_the_directory_locked() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let held = lock(directory.path()).expect("it is unused");
+        // A fork duplicates descriptors in the same way.
+        let _inherited = held.0.try_clone().expect("a descriptor");
+        assert!(lock(directory.path()).is_err());
+        drop(held);
+        lock(directory.path()).expect("it was unlocked");
     }
 }
