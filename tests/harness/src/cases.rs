@@ -17,6 +17,7 @@ pub struct Fixture {
 
 impl Fixture {
     /// Starts a node with default limits.
+    #[expect(clippy::new_without_default, reason = "it starts a process")]
     pub fn new() -> Self {
         Self::with(|setup| setup)
     }
