@@ -1,0 +1,14 @@
+// The exports of each release; only add. The type checker fails when one is gone.
+
+import { NotAppliedError, PhalanxError, Refusal, UnknownOutcomeError, connect, indexedDbStore } from "phalanx-client";
+
+// 0.3.0
+export const values: unknown[] = [NotAppliedError, PhalanxError, Refusal, UnknownOutcomeError, connect, indexedDbStore];
+export type {
+  Accepted, Aggregate, AggregateState, BatchOptions, BatchResult, CallOptions, ChangesOptions, Client, ClientOptions,
+  CloudEvent, Command, CommandReply, Condition, EventOf, EventsOptions, Handler, ItemOptions, LiveOptions, LiveQuery,
+  LiveSnapshot, Page, Problem, Queue, QueueEntry, QueueOptions, QueueStore, ReadOptions, Rejected, Rejection,
+  RejectionOf, Row, ScheduleOptions, Scheduled, SendOptions, SendResult, State, StoredCommand, Stream, StreamOptions,
+  Subscription, TokenSource, TransactionItem, TransactionResult, Version, View, ViewChange, ViewOptions, ViewQuery,
+  WithBigInt, WorkOptions, WriteOptions,
+} from "phalanx-client";
