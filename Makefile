@@ -75,19 +75,11 @@ soak: setup ## Simulate many more clusters: make soak SEEDS=20000 FIRST=1
 	PHALANX_SEEDS=$(SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test \
 		--test simulation no_seed_breaks_a_promise -- --exact --nocapture
 
-# Builds the commit FROM beside this one and replaces a cluster of it node by node under load.
-# A commit without build.rs gets ours, to find a prebuilt RocksDB; one with another RocksDB compiles its own.
+# Replaces a cluster of the commit FROM node by node under load.
 FROM ?= HEAD~1
-OLDER := $(TARGET)/older
 .PHONY: upgrade
 upgrade: setup ## Rolling upgrade of three nodes from an older build: make upgrade FROM=<commit>
-	rm -rf $(OLDER) && git worktree prune && git worktree add --detach $(OLDER) $(FROM)
-	[ -e $(OLDER)/build.rs ] || cp build.rs $(OLDER)
-	grep -qxF "$$(sed -n '/^name = "librocksdb-sys"/{n;p;}' Cargo.lock)" $(OLDER)/Cargo.lock || export ROCKSDB_COMPILE=1; \
-	CARGO_BUILD_BUILD_DIR=$(or $(CARGO_BUILD_BUILD_DIR),$(abspath $(TARGET))) $(CARGO) build --release \
-		--manifest-path $(OLDER)/Cargo.toml --target-dir $(TARGET)/test --features phalanx/failpoints --bin phalanx
-	cp $(TARGET)/test/release/phalanx $(TARGET)/phalanx-older && git worktree remove --force $(OLDER)
-	PHALANX_OLDER=$(abspath $(TARGET))/phalanx-older .ci/test \
+	older=$$(.ci/release-binary $(FROM)) && PHALANX_OLDER=$$older .ci/test \
 		--test cluster rolling_upgrade -- --ignored --nocapture
 
 # A journal of so many events, as the first release stored them; a broken fold; a late payment.
