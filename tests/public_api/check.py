@@ -1,7 +1,8 @@
-"""Compares the public items of both crates, hidden ones included, with those of every release.
+"""Compares the public items of both crates with those that each release has recorded.
 
     python3 tests/public_api/check.py                   fails for a break that accepted.txt does not list
-    python3 tests/public_api/check.py --record 0.3.0    writes releases/0.3.0.txt
+    python3 tests/public_api/check.py --record 0.4.0    writes releases/0.4.0.txt
+    python3 tests/public_api/check.py --new             prints what that would add to the newest record
 
 cargo-semver-checks is not used because it compares no types and skips #[doc(hidden)] items.
 """
@@ -15,7 +16,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from listing import FORMAT_VERSION, Api, Listing
+from listing import FORMAT_VERSION, Api, Json, Listing
 
 HERE = Path(__file__).resolve().parent
 CRATES = ("phalanx_actors", "phalanx")
@@ -32,6 +33,16 @@ def document() -> Path:
     command += ["--workspace", "--exclude=phalanx-harness", "--examples"]
     subprocess.run(command, cwd=HERE, env=os.environ | variables, check=True)
     return Path(json.loads(metadata)["target_directory"], "doc")
+
+
+def load(directory: Path, crate: str) -> Json:
+    return json.loads((directory / f"{crate}.json").read_bytes())
+
+
+def layers(facade: Json) -> list[str]:
+    """The crates below `src` that `phalanx` is made of."""
+    below = {f"phalanx_{file.parent.name}" for file in HERE.parents[1].glob("src/*/lib.rs")}
+    return sorted(below & {crate["name"] for crate in facade["external_crates"].values()})
 
 
 def write(listing: Listing) -> str:
@@ -68,11 +79,16 @@ def breaks(released: Listing, api: Api) -> Iterator[str]:
                 yield f"{name}: gained `{fact}`"
 
 
+def additions(released: Listing, api: Api) -> Listing:
+    offered = api.offered(released)
+    return {name: new for name, facts in offered.items() if (new := facts - released.get(name, set()))}
+
+
 def problems(releases: dict[str, Listing], api: Api, accepted: set[str]) -> list[str]:
     """`releases` are ordered from the oldest to the newest."""
     found = {f"{version} {text}" for version, listing in releases.items() for text in breaks(listing, api)}
     newest = list(releases.values())[-1]
-    for name, facts in api.listing(newest).items():
+    for name, facts in api.offered(newest).items():
         if "exhaustive" in facts and name not in newest:
             found.add(f"new {name}: needs #[non_exhaustive]")
     return sorted(found - accepted) + [f"accepted, but no longer found: {line}" for line in sorted(accepted - found)]
@@ -81,23 +97,26 @@ def problems(releases: dict[str, Listing], api: Api, accepted: set[str]) -> list
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--record", metavar="VERSION", help="write the listing of a release")
+    parser.add_argument("--new", action="store_true", help="list what is offered, but not in the newest record")
     parser.add_argument("--json", metavar="DIR", type=Path, help="read rustdoc's JSON from here; do not run cargo")
     arguments = parser.parse_args()
 
     directory = arguments.json or document()
-    documents = [json.loads((directory / f"{crate}.json").read_bytes()) for crate in CRATES]
+    documents = [load(directory, crate) for crate in CRATES]
     if (version := documents[0]["format_version"]) != FORMAT_VERSION:
         reason = f"rustdoc writes JSON format {version}, not {FORMAT_VERSION}; use Rust 1.95 or update listing.py"
         print(f"SKIPPED: public API: {reason}", file=sys.stderr)
-        return 1 if arguments.record else 0
-    api = Api(documents)
+        return 1 if arguments.record or arguments.new else 0
+    api = Api(documents, [load(directory, crate) for crate in layers(documents[-1])])
 
     files = sorted((HERE / "releases").glob("*.txt"), key=lambda file: [int(part) for part in file.stem.split(".")])
-    releases = {file.stem: read(file.read_text()) for file in files}
+    releases = {file.stem: read(file.read_text()) for file in files if file.stem != arguments.record}
+    newest = list(releases.values())[-1]
+    if arguments.new:
+        print(write(additions(newest, api)), end="")
+        return 0
     if arguments.record:
-        # Under the names of the last release, so that the two files can be compared.
-        known = list(releases.values())[-1] if releases else {}
-        (HERE / "releases" / f"{arguments.record}.txt").write_text(write(api.listing(known)))
+        (HERE / "releases" / f"{arguments.record}.txt").write_text(write(api.offered(newest)))
         return 0
 
     lines = (HERE / "accepted.txt").read_text().splitlines()

@@ -4,7 +4,7 @@ A listing does not depend on where an item is defined or on what its parameters 
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
 FORMAT_VERSION = 57  # Of Rust 1.95.
@@ -12,6 +12,7 @@ FORMAT_VERSION = 57  # Of Rust 1.95.
 Json = Any
 Listing = dict[str, set[str]]
 Ref = tuple[str, int]  # A crate, and the id of an item in its JSON.
+Export = tuple[str, Ref, bool]  # A name in a module, its item, and whether the declaration is #[doc(hidden)].
 
 # Auto traits that follow private fields and that programs hardly ever name, and the compiler's own markers.
 IGNORED_TRAITS = {"Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"}
@@ -30,11 +31,32 @@ def angled(parts: list[str]) -> str:
     return f"<{', '.join(parts)}>" if parts else ""
 
 
-class Api:
-    """The public items of some crates, which may re-export each other's."""
+def is_hidden(item: Json) -> bool:
+    return item is not None and {"other": "#[doc(hidden)]"} in item["attrs"]
 
-    def __init__(self, documents: list[Json]) -> None:
-        self.crates = {doc["index"][str(doc["root"])]["name"]: doc for doc in documents}
+
+def subjects(impl: Json) -> Iterator[int]:
+    """The items under which rustdoc lists a trait's impl: the trait, its arguments and the implementing type."""
+    trait = impl["trait"]
+    yield trait["id"]
+    arguments = trait["args"]["angle_bracketed"]["args"] if trait["args"] else []
+    for type in [impl["for"], *(argument["type"] for argument in arguments if "type" in argument)]:
+        if "borrowed_ref" in type:
+            type = type["borrowed_ref"]["type"]
+        if "resolved_path" in type:
+            yield type["resolved_path"]["id"]
+
+
+class Api:
+    """The public items of some crates, which may re-export each other's.
+
+    `layers` are further crates that count as private modules of the last one.
+    """
+
+    def __init__(self, documents: list[Json], layers: Sequence[Json] = ()) -> None:
+        self.crates = {doc["index"][str(doc["root"])]["name"]: doc for doc in [*documents, *layers]}
+        roots = list(self.crates)[: len(documents)]
+        self.owners = {crate: crate if crate in roots else roots[-1] for crate in self.crates}
         self.definitions = {
             (entry["kind"], *entry["path"]): (crate, int(id))
             for crate, doc in self.crates.items()
@@ -42,8 +64,24 @@ class Api:
             if entry["crate_id"] == 0
         }
         self.paths: dict[Ref, set[str]] = defaultdict(set)
-        for crate, doc in self.crates.items():
-            self.visit(crate, (crate, doc["root"]), ())
+        # The paths without #[doc(hidden)] on any module, re-export or item along them.
+        self.documented: set[str] = set()
+        for crate in roots:
+            self.visit(crate, (crate, self.crates[crate]["root"]), (), hidden=False)
+        # A layer's JSON lacks the impls that the layers above it have for its items.
+        self.upper_impls: dict[Ref, list[Ref]] = defaultdict(list)
+        for crate in self.crates:
+            self.index_impls(crate)
+
+    def index_impls(self, crate: str) -> None:
+        for item in self.crates[crate]["index"].values():
+            impl = item["inner"].get("impl")
+            if not impl or not impl["trait"] or item["crate_id"] != 0:
+                continue
+            for id in subjects(impl):
+                subject = self.resolve((crate, id))
+                if subject[0] != crate and self.owners[subject[0]] == self.owners[crate]:
+                    self.upper_impls[subject].append((crate, item["id"]))
 
     def item(self, ref: Ref) -> Json:
         """None for an item of a dependency."""
@@ -58,37 +96,49 @@ class Api:
         summary = self.summary(ref)
         return self.definitions.get((summary["kind"], *summary["path"]), ref) if summary else ref
 
-    def exports(self, module: Ref, seen: tuple[Ref, ...] = ()) -> Iterator[tuple[str, Ref]]:
+    def exports(self, module: Ref, seen: tuple[Ref, ...] = ()) -> Iterator[Export]:
         kind, inner = tagged(self.item(module)["inner"])
-        named: list[tuple[str, Ref]] = []
-        globbed: list[tuple[str, Ref]] = []
+        named: list[Export] = []
+        globbed: list[Export] = []
         for id in inner["variants" if kind == "enum" else "items"]:
             item = self.item((module[0], id))
-            use = item["inner"].get("use")
+            use, hidden = item["inner"].get("use"), is_hidden(item)
             if use is None:
-                named.append((item["name"], (module[0], id)))
+                named.append((item["name"], (module[0], id), hidden))
                 continue
             target = self.resolve((module[0], use["id"]))
             if not use["is_glob"]:
-                named.append((use["name"], target))
+                named.append((use["name"], target, hidden))
             elif self.item(target) is None:
-                named.append(("*", target))
+                named.append(("*", target, hidden))
             elif target not in seen:
-                globbed.extend(self.exports(target, (*seen, module)))
+                for name, ref, hidden_there in self.exports(target, (*seen, module)):
+                    globbed.append((name, ref, hidden or hidden_there))
         yield from named
-        names = {name for name, _ in named}
+        names = {name for name, _, _ in named}
         yield from (export for export in globbed if export[0] not in names)
 
-    def visit(self, path: str, ref: Ref, parents: tuple[Ref, ...]) -> None:
+    def visit(self, path: str, ref: Ref, parents: tuple[Ref, ...], hidden: bool) -> None:
         self.paths[ref].add(path)
         item = self.item(ref)
+        hidden |= is_hidden(item)
+        if not hidden:
+            self.documented.add(path)
         if item and "module" in item["inner"] and ref not in parents:
-            for name, child in self.exports(ref):
-                self.visit(f"{path}::{name}", child, (*parents, ref))
+            for name, child, hidden_here in self.exports(ref):
+                self.visit(f"{path}::{name}", child, (*parents, ref), hidden or hidden_here)
 
     def listing(self, known: Collection[str] = ()) -> Listing:
         """An item goes by the path that `known` has for it, so that two listings can be compared."""
         return Writer(self, known).listing()
+
+    def offered(self, released: Listing) -> Listing:
+        """What a release records: all that is documented, and whatever hidden the last release has recorded."""
+        listing = DocumentedWriter(self, released).listing()
+        for name, facts in self.listing(released).items():
+            if name in released:
+                listing[name] |= facts & released[name]
+        return listing
 
 
 class Writer:
@@ -107,7 +157,9 @@ class Writer:
         for ref in self.queue:
             self.crate, self.self_type = ref[0], "Self"
             item = self.api.item(ref)
-            paths = self.api.paths.get(ref, set())
+            paths = self.paths(ref)
+            if self.omits(item):
+                continue
             if item is None:
                 for path in paths:
                     listing[path].add(f"use {self.name(ref)}")
@@ -122,6 +174,12 @@ class Writer:
                     listing[path] |= facts
         return listing
 
+    def paths(self, ref: Ref) -> set[str]:
+        return self.api.paths.get(ref, set())
+
+    def omits(self, item: Json) -> bool:
+        return False
+
     def name(self, ref: Ref) -> str:
         item = self.api.item(ref)
         if item is None:
@@ -133,11 +191,15 @@ class Writer:
             if path[0] in ("std", "core", "alloc") and len(path) > 2:
                 return path[-1] if path[1] in PLAIN_MODULES else f"{path[1]}::{path[-1]}"
             return "::".join(path)
-        if ref in self.api.paths:
-            return min(self.api.paths[ref], key=lambda path: (path not in self.known, path.count(":"), path))
         if ref not in self.queue:
             self.queue.append(ref)
-        return f"{ref[0]}::_::{item['name']}"
+        if ref in self.api.paths:
+            return min(self.api.paths[ref], key=self.rank)
+        return f"{self.api.owners[ref[0]]}::_::{item['name']}"
+
+    def rank(self, path: str) -> tuple[int, int, str]:
+        standing = 0 if path in self.known else 1 if path in self.api.documented else 2
+        return standing, path.count(":"), path
 
     def items(self, ids: list[int | None]) -> list[Json]:
         """Without the private ones."""
@@ -154,35 +216,43 @@ class Writer:
             yield from self.trait(inner)
         elif kind == "enum":
             for variant in self.items(inner["variants"]):
-                yield from self.variant(variant)
+                if self.omits(variant):
+                    is_exhaustive = False
+                else:
+                    yield from self.variant(variant)
         else:
             shape, fields, has_private = self.fields(inner.get("kind", {"plain": inner}))
-            is_exhaustive &= not has_private
-            yield from (f"field {field}" for field in fields)
+            is_exhaustive &= not has_private and not any(map(self.omits, fields))
+            yield from (f"field {self.field(field)}" for field in fields if not self.omits(field))
             if is_exhaustive and shape != "{}":
                 yield f"constructor {shape}".strip()
         if is_exhaustive and kind != "trait":
             yield "exhaustive"
-        for impl in self.items(inner["implementations" if kind == "trait" else "impls"]):
-            yield from self.impl(impl["inner"]["impl"], is_of_trait=kind == "trait")
+        impls = [(self.crate, id) for id in inner["implementations" if kind == "trait" else "impls"]]
+        for ref in impls + self.api.upper_impls[self.crate, item["id"]]:
+            self.crate = ref[0]
+            if (impl := self.api.item(ref)) and not self.omits(impl):
+                yield from self.impl(impl["inner"]["impl"], is_of_trait=kind == "trait")
 
-    def fields(self, kind: Json) -> tuple[str, list[str], bool]:
+    def fields(self, kind: Json) -> tuple[str, list[Json], bool]:
         """The brackets of a struct or variant, its public fields, and whether it has private ones."""
         _, inner = tagged(kind)
         if inner is None:
             return "", [], False
         is_tuple = isinstance(inner, list)
         fields = self.items(inner if is_tuple else inner["fields"])
-        texts = [f"{field['name']}: {self.type(field['inner']['struct_field'])}" for field in fields]
-        return ("()", texts, None in inner) if is_tuple else ("{}", texts, inner["has_stripped_fields"])
+        return ("()", fields, None in inner) if is_tuple else ("{}", fields, inner["has_stripped_fields"])
+
+    def field(self, field: Json) -> str:
+        return f"{field['name']}: {self.type(field['inner']['struct_field'])}"
 
     def variant(self, item: Json) -> Iterator[str]:
         shape, fields, _ = self.fields(item["inner"]["variant"]["kind"])
         if "non_exhaustive" in item["attrs"]:
             yield f"variant {item['name']} {{..}}"
-            yield from (f"in {item['name']}, field {field}" for field in fields)
+            yield from (f"in {item['name']}, field {self.field(field)}" for field in fields if not self.omits(field))
         else:
-            yield f"variant {item['name']} {shape[:1]}{', '.join(sorted(fields))}{shape[1:]}".strip()
+            yield f"variant {item['name']} {shape[:1]}{', '.join(sorted(map(self.field, fields)))}{shape[1:]}".strip()
 
     def trait(self, trait: Json) -> Iterator[str]:
         yield f"supertraits {self.bounds(trait['bounds']) or 'none'}"
@@ -217,6 +287,8 @@ class Writer:
         self.self_type = "Self"
 
     def member(self, item: Json, name: str) -> Iterator[str]:
+        if self.omits(item):
+            return
         kind, inner = tagged(item["inner"])
         name = f" {name}" if name else ""
         match kind:
@@ -335,3 +407,35 @@ class Writer:
             case "qualified_path":
                 return f"{self.type(inner['self_type'])}::{inner['name']}{self.arguments(inner['args'])}"
         raise ValueError(f"rustdoc wrote a type of the unknown kind {kind}")
+
+
+class DocumentedWriter(Writer):
+    """Writes only what documented paths lead to, directly or through the signatures of documented members."""
+
+    def listing(self) -> Listing:
+        self.queue = [ref for ref in self.api.paths if self.paths(ref)]
+        # An impl that one pass skips counts in the next, if its types were reached meanwhile.
+        while True:
+            reached = len(self.queue)
+            listing = super().listing()
+            if len(self.queue) == reached:
+                return listing
+
+    def paths(self, ref: Ref) -> set[str]:
+        return super().paths(ref) & self.api.documented
+
+    def omits(self, item: Json) -> bool:
+        return is_hidden(item)
+
+    def impl(self, impl: Json, is_of_trait: bool) -> Iterator[str]:
+        """`impl From<Internal> for Documented` does not offer `Internal`, so it is skipped."""
+        if impl["blanket_impl"]:
+            return
+        reached = len(self.queue)
+        self.type(impl["for"])
+        if impl["trait"]:
+            self.path(impl["trait"])
+        if len(self.queue) > reached:
+            del self.queue[reached:]
+        else:
+            yield from super().impl(impl, is_of_trait)
