@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::{SETTLED_WITHIN, command, get, state};
 
-/// The released binary if `PHALANX_OLDER` names one, else this one speaking its protocol.
+/// Release 0.1.0 if `PHALANX_RELEASE_0_1` names its binary, else this build speaking its protocol.
 fn older(setup: &NodeSetup) -> NodeSetup {
-    match build::named_by("PHALANX_OLDER") {
+    match build::named_by("PHALANX_RELEASE_0_1") {
         Some(binary) => setup.clone().built_as(&binary),
         None => setup
             .clone()
@@ -85,7 +85,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     cluster.wait_log(3, "at format 3");
     cluster.kill(3);
     cluster.setups[2] = older(&upgraded);
-    if build::named_by("PHALANX_OLDER").is_some() {
+    if build::named_by("PHALANX_RELEASE_0_1").is_some() {
         let mut start: Command = cluster.setups[2].command();
         assert!(
             !start.output().expect("it runs").status.success(),
