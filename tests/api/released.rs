@@ -2,6 +2,7 @@
 //! wrote, and the answers that it gave. From format 2 on it also holds a backup and unfinished work.
 
 mod erasure;
+mod format_3;
 mod unfinished;
 
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use harness::{build, repository, temp_dir, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const FORMATS_WITH_WORK: [&str; 1] = ["2"];
+const FORMATS_WITH_WORK: [&str; 2] = ["2", "3"];
 
 const AGGREGATES: [(&str, &str); 5] = [
     ("account", "a-1"),
@@ -27,7 +28,7 @@ const AGGREGATES: [(&str, &str); 5] = [
 ];
 
 /// A fixture has the rows of the first so many; append only.
-const VIEWS: [&str; 8] = [
+const VIEWS: [&str; 10] = [
     "accounts",
     "account_totals",
     "orders",
@@ -36,6 +37,8 @@ const VIEWS: [&str; 8] = [
     "transfers",
     "standing_orders",
     "customers",
+    "wallets",
+    "owners",
 ];
 
 /// The commands of a fixture. Those of a recorded fixture never change.
@@ -172,6 +175,9 @@ fn assert_whole(node: &Node, answers: &Value) {
             assert_eq!(replay.header("Idempotent-Replay"), Some("true"));
         }
     }
+    if let Some(recorded) = answers.get("format_3") {
+        assert_keeps(&format_3::answers(&mut node.client()), recorded, "format_3");
+    }
     if let Some(recorded) = answers.get("unfinished") {
         let http = &mut node.client();
         assert_keeps(&unfinished::answers(http), recorded, "unfinished");
@@ -209,6 +215,9 @@ fn a_later_data_directory_opens_whole_and_continues_its_work_and_its_backup() {
 
         assert_whole(&node, &answers);
         assert!(!node.log().contains("building it again"), "{}", node.log());
+        if answers.get("format_3").is_some() {
+            format_3::finish(&mut node.client(), directory.path());
+        }
         backup::point(&mut node.client(), "continued");
         stop_and_verify(node, &setup);
         let verified = Ran::of(setup.subcommand(&["backup", "verify"])).ok();
@@ -226,6 +235,9 @@ fn a_released_backup_restores_whole_and_continues_its_work() {
         let node = setup.start();
 
         assert_whole(&node, &answers);
+        if answers.get("format_3").is_some() {
+            format_3::finish(&mut node.client(), &setup.data_dir);
+        }
         stop_and_verify(node, &setup);
     }
 }
@@ -245,13 +257,15 @@ fn at(setup: &NodeSetup, time: &str) -> NodeSetup {
 #[ignore = "records a fixture: PHALANX_OLDER=<binary> PHALANX_FORMAT=<n>, needs faketime"]
 fn record_a_fixture() {
     let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
-    let directory = temp_dir();
+    // Outside the checkout, because the node stores the backup's path.
+    let directory = TempDir::new().expect("a directory can be made");
     let backup = directory.path().join("backup");
     std::fs::create_dir(&backup).expect("a directory can be made");
     let setup = setup(directory.path())
         .built_as(&build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER"))
         .set("BACKUP__URL", backup::file_url(&backup))
         .set("JOURNAL__RESERVE_FREE_BYTES", 0);
+    format_3::begin(&setup);
     unfinished::begin(&setup);
     let (mut node, mut replies) = (at(&setup, "2100-01-01 00:00:00").start(), Vec::new());
     for (number, request) in commands().iter().enumerate() {
@@ -261,11 +275,13 @@ fn record_a_fixture() {
         }
         replies.push(reply(&expect_success(&mut node.client(), request)));
     }
+    format_3::end(&mut node.client());
     backup::point(&mut node.client(), "recorded");
     let answers = json!({
         "replies": replies,
         "aggregates": aggregates(&node),
         "views": views(&node, VIEWS.len()),
+        "format_3": format_3::answers(&mut node.client()),
         "unfinished": unfinished::answers(&mut node.client()),
     });
     node.kill();

@@ -1,0 +1,175 @@
+//! What a fixture of format 3 or later also holds: modules, transactions, and erasures before and after their purge.
+//!
+//! The checks must hold for every such fixture, so change no step of the recording.
+
+use std::path::Path;
+
+use harness::backup::state;
+use harness::client::{self, expect_success};
+use harness::cluster::SOON;
+use harness::erasure::{self, PERSON, erase_and_start_purge, places, wait_for_only};
+use harness::http::{Client, Request};
+use harness::node::NodeSetup;
+use harness::wait;
+use serde_json::{Value, json};
+
+use super::{at, reply};
+
+/// A second module, with a view of a type that is written in Rust.
+const OWNERS: &str = r#"export default { api: 1, views: { owners: {
+  key: "id",
+  columns: { id: "text", owner: "text" },
+  on: { account: { AccountOpened: ({ owner }, meta, rows) => rows.put({ id: meta.id, owner }) } },
+} } };"#;
+
+const KEPT: &str = "wallet/acme!kept";
+const PURGED: &str = "wallet/acme!purged";
+const UNPURGED: &str = "wallet/acme!unpurged";
+const UNPURGED_OWNER: &str = "gneiss5120unpurged";
+
+fn deploy(http: &mut Client, name: &str, source: &str) {
+    let put = Request::new("PUT", &format!("/v1/modules/{name}"));
+    expect_success(
+        http,
+        &put.header("Content-Type", "text/javascript").body(source),
+    );
+}
+
+fn wallet(version: u32) -> String {
+    include_str!("wallet.js").replace("VERSION = 1", &format!("VERSION = {version}"))
+}
+
+fn post(http: &mut Client, target: &str, body: &Value) {
+    expect_success(http, &Request::post(target, body.to_string()));
+}
+
+fn send(http: &mut Client, aggregate: &str, command: &str, body: &Value) {
+    post(
+        http,
+        &format!("/v1/aggregates/{aggregate}/commands/{command}"),
+        body,
+    );
+}
+
+/// One transaction that tops up each of these wallets.
+fn top_up(wallets: [&str; 2], cents: u32) -> Request {
+    let commands = wallets.map(|wallet| {
+        let (kind, id) = wallet.split_once('/').unwrap();
+        json!({"aggregate_type": kind, "aggregate_id": id, "command": "TopUp", "body": {"cents": cents}})
+    });
+    Request::post(
+        "/v1/transactions",
+        json!({"commands": commands}).to_string(),
+    )
+    .key(&cents.to_string())
+}
+
+fn retried_transaction() -> Request {
+    top_up([KEPT, "wallet/acme!other"], 300)
+}
+
+/// Lets the release store all that needs effects, before those are paused. Each erased wallet shares a transaction
+/// with one that is kept.
+pub(super) fn begin(setup: &NodeSetup) {
+    let mut node = at(setup, "2009-12-31 00:00:00").start();
+    let http = &mut node.client();
+    deploy(http, "wallet", &wallet(1));
+    deploy(http, "owners", OWNERS);
+    for (wallet, owner) in [
+        (KEPT, "Zoë Ames"),
+        ("wallet/acme!other", "Bo Berg"),
+        (PURGED, erasure::MARKER),
+        (UNPURGED, UNPURGED_OWNER),
+    ] {
+        send(http, wallet, "Open", &json!({"owner": owner}));
+    }
+    send(http, KEPT, "PromiseBonus", &json!({}));
+    expect_success(http, &top_up([KEPT, PURGED], 1));
+    deploy(http, "wallet", &wallet(2));
+    deploy(http, "wallet", &wallet(3));
+    expect_success(http, &top_up([KEPT, UNPURGED], 10));
+    post(http, "/v1/modules/wallet/activate", &json!({"version": 2}));
+
+    for request in [
+        client::open("acme!from"),
+        client::open("acme!to"),
+        client::deposit("acme!from", 10),
+    ] {
+        expect_success(http, &request);
+    }
+    let money = json!({"from": "acme!from", "to": "acme!to", "amount_cents": 3});
+    post(http, "/v1/transactions/MoveMoney", &money);
+
+    erasure::plant(http);
+    let purged = [PERSON[0], PERSON[1], PURGED];
+    erase_and_start_purge(http, &purged);
+    wait_for_only(http, &purged, &[]);
+    node.stop();
+}
+
+/// The steps for the year 2100, so that the key does not expire and the purge does not start by itself.
+pub(super) fn end(http: &mut Client) {
+    expect_success(http, &retried_transaction());
+    client::store(http, &erasure::erase_request(UNPURGED));
+}
+
+/// What the node says about all this, by path. Asking changes nothing.
+pub(super) fn answers(http: &mut Client) -> Value {
+    let replay = expect_success(http, &retried_transaction());
+    assert_eq!(replay.header("Idempotent-Replay"), Some("true"));
+    let mut answers = json!({"/v1/transactions": replay.json()});
+    let mut get = |target: &str| http.send_until_answered(&Request::get(target));
+    for version in 1..=3 {
+        let target = format!("/v1/modules/wallet/versions/{version}");
+        answers[&target] = reply(&get(&target));
+    }
+    for target in ["/v1/modules", "/v1/modules/wallet"] {
+        answers[target] = get(target).json();
+    }
+    for target in [
+        "/v1/views/wallets?owner[search]=ames",
+        "/v1/views/accounts?owner[search]=tenant",
+    ] {
+        answers[target] = json!({"rows": get(target).json()["rows"]});
+    }
+    for aggregate in [PERSON[0], PERSON[1], PURGED, UNPURGED] {
+        let target = format!("/v1/aggregates/{aggregate}/events");
+        answers[&target] = json!({"code": get(&target).code()});
+    }
+    for aggregate in [
+        KEPT,
+        "wallet/acme!other",
+        "account/acme!from",
+        "account/acme!to",
+    ] {
+        let target = format!("/v1/aggregates/{aggregate}/events");
+        answers[&target] = expect_success(http, &Request::get(&target)).json();
+        let (kind, id) = aggregate.split_once('/').unwrap();
+        answers[format!("/v1/aggregates/{aggregate}")] = json!({"state": state(http, kind, id)});
+    }
+    wait_for_only(http, &[PERSON[0], PERSON[1], PURGED], &[]);
+    wait_for_only(http, &[UNPURGED], &["purge"]);
+    answers
+}
+
+/// Asserts, once effects are resumed, that the modules go on and that a purge leaves nothing below `directory`.
+pub(super) fn finish(http: &mut Client, directory: &Path) {
+    assert!(!places(directory, UNPURGED_OWNER).is_empty());
+    erase_and_start_purge(http, &[]);
+    wait_for_only(http, &[UNPURGED], &[]);
+    let left = places(directory, UNPURGED_OWNER);
+    assert!(left.is_empty(), "the owner is left in {left:#?}");
+    erasure::assert_purged(directory);
+
+    // Version 2 has decided the timer's command, and the stored version 3 decides this one.
+    post(http, "/v1/modules/wallet/activate", &json!({"version": 3}));
+    send(http, KEPT, "TopUp", &json!({"cents": 25_000}));
+    assert_eq!(
+        state(http, "wallet", "acme!kept").unwrap()["balance"],
+        54_321
+    );
+    wait::until("the view has every top-up", SOON, || {
+        let row = http.get("/v1/views/wallets/acme!kept").json();
+        (row["top_ups"] == json!([1, 20, 300, 4000, 50_000])).then_some(())
+    });
+}
