@@ -12,10 +12,10 @@ use rustix::process::Signal;
 use super::{check_config, unit_values};
 
 /// The file that each release shipped, which sets every key to its default.
-fn files() -> [String; 2] {
+fn files() -> [String; 3] {
     let fixtures = repository().join("tests/fixtures");
     let read = |release| fs::read_to_string(fixtures.join(format!("settings-{release}.toml")));
-    ["0.1.0", "0.2.0"].map(|release| read(release).unwrap())
+    ["0.1.0", "0.2.0", "0.3.0"].map(|release| read(release).unwrap())
 }
 
 #[test]
@@ -38,7 +38,8 @@ fn every_released_key_keeps_its_value() {
 
 #[test]
 fn a_released_file_serves_and_ends_with_the_released_codes() {
-    for (file, signal) in files().into_iter().zip([Signal::TERM, Signal::INT]) {
+    let signals = [Signal::TERM, Signal::INT].into_iter().cycle();
+    for (file, signal) in files().into_iter().zip(signals) {
         let directory = temp_dir();
         let setup = NodeSetup::new(directory.path());
         fs::write(directory.path().join("node.toml"), file).unwrap();
