@@ -6,14 +6,13 @@ use std::time::Duration;
 use harness::wait;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use phalanx_base::settings::ExtraSettings;
 use phalanx_cluster::effects::schedule::{ScheduledCommand, When};
 use phalanx_cluster::routing::Router;
 use phalanx_domain::{Account, Customer, Transfer};
 use phalanx_erasure::Obstacle::{Effects, Purge};
-use phalanx_erasure::protocol::{Call, Located, ask};
-use phalanx_erasure::request::command_request;
+use phalanx_erasure::protocol::{Call, Located};
 use phalanx_erasure::*;
 use serde_json::json;
 
@@ -167,7 +166,7 @@ fn schedule_of_format_2(node: &TestNode, prefix: &str, target: &StreamName) -> S
         when: When::After(3_600_000_000),
         principal: None,
     };
-    let request = command_request("Schedule", json!({"command": command}).to_string());
+    let request = CommandRequest::new("Schedule", json!({"command": command}).to_string());
     let answer = node.block_on(Box::pin(router(node).command(&schedule, &request, SOON)));
     assert!(matches!(answer, Answer::Accepted(_)), "{answer:?}");
     schedule
@@ -208,8 +207,8 @@ fn schedules_go_with_their_target_wherever_they_lie() {
     }
     assert!(of_kept.iter().all(|it| waiting_for(&node, it).is_none()));
     assert_eq!(listed(), [kept.id(), kept.id()]);
-    let (router, locate) = (router(&node), Call::Locate(gone));
-    let located = node.block_on(ask::<Located>(&router, 0, &locate, SOON));
+    let locate = |reply| Call::Locate(gone, reply);
+    let located = node.block_on(router(&node).ask(0, locate, SOON));
     let Ok(Located::Listed(records)) = located else {
         panic!("{located:?}");
     };
