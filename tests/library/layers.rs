@@ -1,4 +1,4 @@
-//! Holds the direction of imports between modules, and the width of source folders.
+//! Holds the direction of imports inside a crate, and the width of source folders.
 //!
 //! The test reads the source text. It follows every path that starts with `crate`, `self` or
 //! `super`, and skips comments, unit tests and imports that exist only for documentation.
@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 
 const MAX_FILES_PER_FOLDER: usize = 20;
 
-/// The layers of each folder, lowest first. A module may import its own layer and earlier ones.
-/// Modules joined by `+` are one layer. A folder's root file (`journal.rs`) is not a layer.
+/// Modules at the root of a crate that stand above its layers.
+const NOT_LAYERS: &[&str] = &["build", "compat", "facade", "lib", "test_peers", "tests"];
+
+/// The layers of each crate, lowest first. A module may import its own layer and earlier ones.
+/// Modules joined by `+` are one layer. Between crates, the compiler holds the direction.
 const LAYERS: &[(&str, &str)] = &[
-    (
-        "src",
-        "util timeline settings telemetry journal net replication cluster projection outbox auth modules backup erasure http client domain node verify testkit cli bin",
-    ),
+    ("src", "client node verify testkit cli bin"),
+    ("src/base", "util timeline settings telemetry"),
     ("actors/src", "api+format+replay runtime+modules testkit"),
     ("src/journal", "format disk write read purge open"),
     (
@@ -92,6 +93,12 @@ fn product_code(source: &str) -> String {
     code
 }
 
+/// The folder with the `lib.rs` of the crate that holds `path`.
+fn crate_root(path: &Path) -> &Path {
+    let is_root = |folder: &&Path| repository().join(folder).join("lib.rs").exists();
+    path.ancestors().find(is_root).expect("a crate")
+}
+
 fn split_word(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_alphanumeric() && c != '_');
     text.split_at(end.unwrap_or(text.len()))
@@ -114,8 +121,7 @@ fn read_tree<'a>(text: &'a str, base: &Path, found: &mut Vec<PathBuf>) -> &'a st
         "" => return rest,
         "self" => base.to_owned(),
         "super" => base.parent().expect("a parent module").to_owned(),
-        "crate" if base.starts_with("actors") => PathBuf::from("actors/src"),
-        "crate" => PathBuf::from("src"),
+        "crate" => crate_root(base).to_owned(),
         name => base.join(name),
     };
     match rest.strip_prefix("::") {
@@ -143,8 +149,7 @@ fn imports(module: &Path, source: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Every import of both crates as (module, imported path), except those of tests and of the
-/// crate roots and `compat.rs`, which stand above all layers.
+/// Every import as (module, imported path), except those of tests and of [`NOT_LAYERS`].
 fn all_imports() -> Vec<(PathBuf, PathBuf)> {
     let mut all = Vec::new();
     for file in ["src", "actors/src"]
@@ -156,9 +161,9 @@ fn all_imports() -> Vec<(PathBuf, PathBuf)> {
         let is_test = module
             .iter()
             .any(|part| part == "tests" || part == "golden");
-        let is_root = ["lib", "main", "compat"]
+        let is_root = NOT_LAYERS
             .iter()
-            .any(|root| module.ends_with(Path::new("src").join(root)));
+            .any(|root| module == crate_root(&module).join(root));
         if is_test || is_root || file.extension().is_none_or(|extension| extension != "rs") {
             continue;
         }
@@ -212,10 +217,13 @@ fn imports_point_downwards() {
 #[test]
 fn every_module_of_a_layered_folder_has_a_layer() {
     for (folder, layers) in LAYERS {
-        let files = files_below(Path::new(folder));
+        let mut files = files_below(Path::new(folder));
+        files.retain(|file| {
+            crate_root(file) == Path::new(folder) && file.extension().is_some_and(|it| it == "rs")
+        });
         let parts = files.iter().filter_map(|file| part_of(folder, file));
         let mut found: BTreeSet<&str> = parts.map(|part| part.trim_end_matches(".rs")).collect();
-        found.retain(|part| !["lib", "main", "compat", "tests"].contains(part));
+        found.retain(|part| !NOT_LAYERS.contains(part));
         let listed: BTreeSet<&str> = layers.split([' ', '+']).collect();
         assert_eq!(
             found, listed,
@@ -249,21 +257,24 @@ fn no_source_folder_is_too_wide() {
 fn imports_are_found_in_use_trees_and_expressions() {
     let source = "\
 // crate::comment
-use crate::{cli, net::{self, rpc::Call as C},};
+use crate::{open, read::{self, log::Entry as E},};
 #[cfg(test)]
 mod tests {
     use crate::node::Node;
 }
-pub(crate) fn f(&self) { super::super::http::serve(); }
+pub(crate) fn f(&self) { super::super::purge::step(); }
 ";
-    let module = Path::new("src/journal/open");
+    let module = Path::new("src/journal/disk/rocks");
     let found = imports(module, source);
-    let expected = ["src/cli", "src/net", "src/net/rpc/Call", "src/http/serve"];
-    assert_eq!(found, expected.map(PathBuf::from));
+    let expected = ["open", "read", "read/log/Entry", "purge/step"];
+    assert_eq!(
+        found,
+        expected.map(|path| Path::new("src/journal").join(path))
+    );
     assert!(
         found
             .iter()
             .all(|imported| points_upwards(module, imported))
     );
-    assert!(!points_upwards(module, Path::new("src/util/files")));
+    assert!(!points_upwards(module, Path::new("src/journal/format")));
 }

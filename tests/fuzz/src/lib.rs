@@ -10,10 +10,18 @@
     reason = "only the parsers of the included files are called"
 )]
 
+// This crate stands for each of the crates that the files come from.
+extern crate self as phalanx_base;
+extern crate self as phalanx_net;
+
 pub mod member_frames;
 pub mod request_framing;
 pub mod request_values;
 mod stand_ins;
+
+use self::cluster::*;
+use self::http::*;
+use self::net::*;
 
 #[path = "../../../src/cluster"]
 mod cluster {
@@ -63,12 +71,12 @@ mod net {
     }
 }
 
-#[path = "../../../src/util"]
+#[path = "../../../src/base/util"]
 mod util {
     pub(crate) mod duration;
 }
 
-#[path = "../../../src/settings"]
+#[path = "../../../src/base/settings"]
 mod settings {
     pub(crate) use self::sections::http::HttpSettings;
     mod sections {
