@@ -114,15 +114,10 @@ impl Journal {
         let slot = Arc::clone(slots).acquire_owned().await.ok();
         self.0.pool.reads.increment(1);
         let journal = self.clone();
-        let task = tokio::task::spawn_blocking(move || {
+        phalanx_base::util::blocking::run(move || {
             let _slot = slot;
             blocking::allow(|| read(&journal))
-        });
-        match task.await.map_err(tokio::task::JoinError::try_into_panic) {
-            Ok(result) => result,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down and drops the caller next. An error would pass for a disk failure.
-            Err(Err(_cancelled)) => std::future::pending().await,
-        }
+        })
+        .await
     }
 }
