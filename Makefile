@@ -6,6 +6,7 @@
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # PROFILE=dist makes build, run, cluster, bench and compare use a faster node that takes longer to compile.
+# PROFILE=profiling keeps line tables and an incremental cache.
 PROFILE := release
 PHALANX = $(TARGET)/$(PROFILE)/phalanx
 CONFIG ?= config/node.toml
@@ -63,9 +64,10 @@ test: ## Run every kind of test, at small counts
 	.ci/test --fast
 
 .PHONY: test-full
-test-full: ## Run every test, at full counts
+test-full: ## Run every test at full counts, and lint the build without Kafka and NATS
 	@.ci/setup tests
 	.ci/test
+	$(CARGO) clippy --release --package phalanx --no-default-features -- -D warnings
 
 # SEEDS says how many, FIRST where to begin. A seed that fails is printed with its replay.
 SEEDS ?= 2000
@@ -104,8 +106,7 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	.ci/pekko
 	.ci/restate check
 	$(CARGO) clippy --release --workspace --all-targets --features phalanx/failpoints -- -D warnings
-	$(CARGO) clippy --release --no-default-features -- -D warnings
-	@# There are no examples. Asking for them gives the dependencies the features of the first clippy, so they are reused.
+	@# There are no examples. Asking for them gives the dependencies the features of clippy, so they are reused.
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --no-deps --document-private-items --features phalanx/failpoints \
 		--workspace --exclude phalanx-harness --lib --bin phalanx-peers --examples
 	.ci/fuzz
@@ -135,7 +136,7 @@ bench: build ## Drive a running node; BENCH_ARGS="URL --clients 64 ..."
 
 .PHONY: microbench
 microbench: setup ## The criterion benches of the parts
-	$(CARGO) bench --workspace --exclude phalanx-peers
+	$(CARGO) bench --bench '*'
 
 # The references beside Phalanx: each is started, measured and stopped, in turns.
 # Three of them come from Debian: apt-get install postgresql redis-server etcd-server
@@ -145,7 +146,7 @@ microbench: setup ## The criterion benches of the parts
 compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others
 	@.ci/setup peers
 	@.ci/pekko
-	$(CARGO) build --profile $(PROFILE) --package phalanx
+	$(CARGO) build --profile $(PROFILE)
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \
 		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate \
