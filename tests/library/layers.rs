@@ -243,7 +243,7 @@ fn no_source_folder_is_too_wide() {
     for folder in folders {
         let count = files
             .iter()
-            .filter(|file| file.parent() == Some(folder))
+            .filter(|file| file.parent() == Some(folder) && !repository().join(file).is_symlink())
             .count();
         assert!(
             count <= MAX_FILES_PER_FOLDER,
