@@ -1,5 +1,6 @@
 //! The scripts that build and check Phalanx, run on tiny projects and with stand-ins for the slow programs.
 
+mod dependencies;
 mod dist;
 pub(crate) mod npm;
 mod rocksdb;

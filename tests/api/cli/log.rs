@@ -53,3 +53,14 @@ fn a_panic_is_a_line_like_any_other() {
     // The connection ended; the node goes on.
     client::expect_success(&mut fixture.node.client(), &client::deposit("p-1", 5));
 }
+
+#[test]
+fn a_directive_selects_a_layer_by_its_path_in_the_crate_phalanx() {
+    let fixture = Fixture::with(|setup| setup.set("LOG__LEVEL", "off,phalanx::replication=info"));
+    let log = fixture.node.log();
+    assert!(
+        log.contains(r#""target":"phalanx::replication::group""#),
+        "{log}"
+    );
+    assert!(!log.contains(r#""target":"phalanx::node"#), "{log}");
+}

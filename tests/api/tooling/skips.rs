@@ -18,7 +18,7 @@ fn ci(script: &str, tests: &str, check: &str) -> Ran {
         &format!("test:\n\t@.ci/test\ncheck:\n\t@{check}\n"),
     );
     write_script(&root.join(".ci/setup"), "");
-    let cargo = format!("[ \"$*\" = 'tests --no-fail-fast' ] || exit 0\n{tests}");
+    let cargo = format!("case $* in test*--no-fail-fast) ;; *) exit 0 ;; esac\n{tests}");
     write_script(&root.join("bin/cargo"), &cargo);
     let mut command = Command::new(root.join(".ci").join(script));
     command

@@ -96,6 +96,14 @@ fn the_level_holds_for_all_and_a_directive_for_its_module() {
 }
 
 #[test]
+fn the_target_of_a_line_leaves_this_crate_out() {
+    let text = logged("info", JSON, || crate::info!(shard = 3, "elected"));
+
+    let expected = r#""target":"phalanx::telemetry::logging::tests""#;
+    assert!(text.contains(expected), "{text}");
+}
+
+#[test]
 fn a_directive_for_a_released_module_selects_its_moved_lines() {
     let act = || tracing::debug!(target: "phalanx::net::rpc::lanes", "kept");
 
