@@ -221,7 +221,9 @@ mod tests {
     fn serve_gets_the_settings_and_decides_the_exit_code() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("node.toml");
-        std::fs::write(&file, "[node]\nid = 7\n[modules]\nengines = 3\n").unwrap();
+        // The log outlives this test, and the runner does not capture it.
+        let text = "node.id = 7\nmodules.engines = 3\nlog.level = 'error'\n";
+        std::fs::write(&file, text).unwrap();
         let mut seen = None;
 
         let code = run_with(
@@ -232,6 +234,8 @@ mod tests {
                 ExitCode::from(9)
             },
         );
+        // Without cargo, `serve` takes this binary for a program and logs its panics.
+        drop(std::panic::take_hook());
 
         assert_eq!(seen, Some((7, 3)));
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::from(9)));

@@ -6,16 +6,6 @@ use crate::support::*;
 use phalanx_actors::model::At;
 use phalanx_actors::request::{Answer, FailureKind};
 
-/// Silences the panics that these tests are about.
-fn quietly() {
-    std::panic::set_hook(Box::new(|info| {
-        let text = info.payload_as_str().unwrap_or_default();
-        if !text.contains("does not want to") {
-            eprintln!("{info}");
-        }
-    }));
-}
-
 /// An idle time that has passed as soon as the clock is moved.
 fn forgetful() -> Options {
     let mut options = Options::default();
@@ -30,7 +20,6 @@ async fn passivate_all(world: &World) {
 
 #[tokio::test]
 async fn a_panic_anywhere_in_domain_code_quarantines_one_aggregate() {
-    quietly();
     for name in [
         "PanicInDecide",
         "PanicInEvolve",
@@ -65,7 +54,6 @@ async fn a_panic_anywhere_in_domain_code_quarantines_one_aggregate() {
 
 #[tokio::test]
 async fn commands_before_a_panic_are_still_answered() {
-    quietly();
     let world = World::new(Options::default()).await;
     world.replicator.hold();
     let before = world.send("a", add(1));
@@ -83,7 +71,6 @@ async fn commands_before_a_panic_are_still_answered() {
 /// Whoever leads by now may have stored the command, or has no trouble with the state.
 #[tokio::test]
 async fn a_leader_that_was_deposed_unnoticed_does_not_speak_of_a_quarantine() {
-    quietly();
     let world = World::new(Options::default()).await;
     accepted(world.ask("a", add(1)).await);
     world.replicator.close_gate(true);
@@ -116,7 +103,6 @@ async fn events_that_could_not_travel_to_other_nodes_are_not_stored() {
 /// What was stored stays stored: whoever retries it must not be told that nothing was applied.
 #[tokio::test]
 async fn a_retry_of_what_was_stored_gets_its_reply_in_quarantine() {
-    quietly();
     let world = World::new(Options::default()).await;
     world.replicator.hold();
     let first = world.send("a", with_key("k", add(1)));
@@ -154,7 +140,6 @@ async fn a_retry_gets_its_reply_though_the_stream_cannot_be_loaded() {
 
 #[tokio::test]
 async fn a_state_that_cannot_be_written_is_not_read_and_not_snapshotted() {
-    quietly();
     let mut options = forgetful();
     options.residency.snapshot_on_passivation_events = 1;
     let world = World::new(options).await;
@@ -227,7 +212,6 @@ async fn activation_happens_once_however_many_ask() {
 /// Otherwise those who ask whether it is over would be the reason why it is not.
 #[tokio::test]
 async fn an_aggregate_in_quarantine_is_loaded_anew_though_it_is_asked_for_all_the_time() {
-    quietly();
     let mut options = Options::default();
     options.residency.idle_ns = 1_000;
     let world = World::new(options).await;
@@ -246,7 +230,6 @@ async fn an_aggregate_in_quarantine_is_loaded_anew_though_it_is_asked_for_all_th
 /// Passivation needs a moment in which nothing is in flight, and there may never be one.
 #[tokio::test]
 async fn an_aggregate_in_quarantine_is_loaded_anew_by_a_message_once_its_time_is_over() {
-    quietly();
     let mut options = Options::default();
     options.residency.idle_ns = 1_000;
     let world = World::new(options).await;

@@ -56,7 +56,7 @@ pub enum LoggingError {
 }
 
 /// Starts the log of this process on standard error: for people on a terminal, as JSON otherwise,
-/// or as the settings say. Panics are lines of it from then on.
+/// or as the settings say. Panics are lines of it from then on, except in tests that cargo runs.
 ///
 /// # Errors
 /// The level is malformed (validated settings never are), or the process has a log already.

@@ -10,10 +10,21 @@ use std::panic::PanicHookInfo;
 
 use crate::util::log_throttle::LogThrottle;
 
-/// From now on, panics of this process are logged.
+/// From now on, panics of this process are logged, unless the caller is a test.
+///
+/// A hook serves all tests of a binary, and the runner's report of a failure does not include the log.
 pub(crate) fn log() {
+    if is_test() {
+        return;
+    }
     let throttle = LogThrottle::default();
     std::panic::set_hook(Box::new(move |info| tell(info, &throttle)));
+}
+
+/// Cargo sets the variable for all that it runs, and a test has a thread that is named after it.
+fn is_test() -> bool {
+    std::env::var_os("CARGO_MANIFEST_DIR").is_some()
+        && std::thread::current().name() != Some("main")
 }
 
 fn tell(info: &PanicHookInfo<'_>, throttle: &LogThrottle) {

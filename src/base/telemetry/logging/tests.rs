@@ -204,6 +204,35 @@ fn a_closed_log_does_not_disturb_the_caller() {
 }
 
 #[test]
+fn a_failing_test_shows_its_assertion_and_a_program_only_logs_its_panic() {
+    const THREAD: &str = "PHALANX_TEST_LOG_THREAD";
+    if let Ok(name) = std::env::var(THREAD) {
+        let thread = std::thread::Builder::new().name(name);
+        let started = thread.spawn(|| init(&LogSettings::default()).unwrap());
+        started.unwrap().join().unwrap();
+        panic!("the balance is wrong");
+    }
+    for (thread, is_under_cargo, is_test) in [
+        ("another_test", true, true),
+        ("main", true, false),
+        ("server", false, false),
+    ] {
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", std::thread::current().name().unwrap()])
+            .env(THREAD, thread)
+            .env_remove("RUST_TEST_NOCAPTURE")
+            .env_remove("CARGO_MANIFEST_DIR")
+            .envs(is_under_cargo.then_some(("CARGO_MANIFEST_DIR", ".")))
+            .output()
+            .unwrap();
+
+        let shows = |text| String::from_utf8_lossy(text).contains("the balance is wrong");
+        assert_eq!(shows(&output.stdout), is_test, "{thread}: {output:?}");
+        assert_eq!(shows(&output.stderr), !is_test, "{thread}: {output:?}");
+    }
+}
+
+#[test]
 fn a_malformed_level_is_an_error_that_names_the_key() {
     let error = subscriber("phalanx=loud", HUMAN, io::sink)
         .map(|_| ())
