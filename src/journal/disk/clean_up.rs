@@ -316,11 +316,11 @@ impl Context<'_> {
         let live: BTreeSet<u64> = tables.chain(blobs.iter().map(|f| f.number)).collect();
         let mut logs = files.iter().filter_map(|path| number(path, "log"));
         let has_old_log = logs.any(|number| number <= last_log);
-        if has_old_log {
-            self.flush()?;
-        }
         let mut numbers = files.iter().filter_map(|path| data_file(path));
         if has_old_log || numbers.any(|number| number <= newest && !live.contains(&number)) {
+            // A point read that outlasts a compaction does not delete the files that it kept. RocksDB does
+            // that after its next flush, and an idle node has none.
+            self.flush()?;
             let reason = "obsolete files are still in use";
             return Ok(PurgeStep::Waiting { reason });
         }

@@ -165,6 +165,21 @@ fn a_purge_removes_a_stream_from_every_file_and_changes_nothing_else() {
 }
 
 #[test]
+fn a_purge_of_an_idle_journal_ends_although_reads_overlap_its_compactions() {
+    let bench = Bench::rocks();
+    let (scene, journal) = Scene::write(&bench);
+    // So long that the reader spends nearly all its time inside RocksDB.
+    let key = vec![0; 8 << 20];
+    std::thread::scope(|scope| {
+        let purge = scope.spawn(|| finish(&journal));
+        while !purge.is_finished() {
+            journal.0.shared.disk.get(Table::Log, &key).unwrap();
+        }
+    });
+    scene.assert_purged(&bench, &journal);
+}
+
+#[test]
 fn a_power_cut_after_any_step_loses_nothing_and_the_purge_ends() {
     let all = Survivors {
         unsynced_writes: usize::MAX,
