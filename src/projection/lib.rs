@@ -19,6 +19,7 @@
 #![allow(
     missing_docs,
     missing_debug_implementations,
+    rustdoc::private_intra_doc_links,
     reason = "public for the layers above"
 )]
 

@@ -25,8 +25,8 @@ const VARIABLE_PREFIX: &str = "PHALANX__APP__";
 
 /// `[app]` and the variables `PHALANX__APP__*`: the application's own settings.
 ///
-/// Routes and tasks read them with [`Client::settings`](crate::client::Client::settings), and the handler of a
-/// call gets them through [`NodeBuilder::call_with`](crate::node::NodeBuilder::call_with).
+/// Routes and tasks read them with `Client::settings`, and the handler of a
+/// call gets them through `NodeBuilder::call_with`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct AppSettings(Map<String, Value>);
 

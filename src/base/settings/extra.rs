@@ -17,7 +17,7 @@ use super::{
 /// Programs may write `Settings` and most of its sections as complete literals, so those cannot grow.
 /// Further keys are fields of this type, under the names that they have in the file. Get it from
 /// [`LoadedSettings::load`](super::LoadedSettings::load), or change the default, and pass it to
-/// [`NodeBuilder::extra_settings`](crate::node::NodeBuilder::extra_settings).
+/// `NodeBuilder::extra_settings`.
 // No `deny_unknown_fields`, here or in a section: it is read from values that hold the keys of `Settings` too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -57,7 +57,7 @@ impl LoadedSettings {
     /// override earlier ones. The default sizes of caches and buffers are lowered to fit the memory limit of the
     /// process's cgroup.
     ///
-    /// Pass `extra` to [`NodeBuilder::extra_settings`](crate::node::NodeBuilder::extra_settings), and
+    /// Pass `extra` to `NodeBuilder::extra_settings`, and
     /// `settings` to its `run` or `start`.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use axum::extract::FromRequestParts;
 use http::request::Parts;
 
 /// Who sends a request: an axum extractor for the handlers of
-/// [`NodeBuilder::routes`](crate::node::NodeBuilder::routes).
+/// `NodeBuilder::routes`.
 ///
 /// In public routes it has neither a principal nor roles.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ pub struct ModuleSettings {
     /// Default `"auto"`.
     #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
     pub allow_deploy: Option<bool>,
-    /// Whether [`NodeBuilder::samples`](crate::node::NodeBuilder::samples) adds the samples. Without them,
+    /// Whether `NodeBuilder::samples` adds the samples. Without them,
     /// modules can take their names.
     ///
     /// Default true.
