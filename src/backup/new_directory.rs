@@ -258,7 +258,7 @@ struct Staging {
     existed: bool,
     owner: Option<Owner>,
     is_committed: bool,
-    _lock: File,
+    lock: File,
 }
 
 impl Staging {
@@ -286,7 +286,7 @@ impl Staging {
             existed,
             owner,
             is_committed: false,
-            _lock: lock,
+            lock,
         };
         // What a killed attempt has left.
         if staging.path().exists() {
@@ -322,6 +322,8 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         if self.is_committed {
+            // A child process that another thread is starting would keep the lock after it is closed.
+            self.lock.unlock().ok();
             return;
         }
         // Whatever stays is refused by a node and removed by the next attempt.
