@@ -70,7 +70,7 @@ struct Admitted<'a> {
 impl Admitted<'_> {
     /// Gives what the answer comes through.
     fn enter(self, enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply)) -> AnswerReceiver {
-        enter(&**self.erased, &self.shard_term, self.reply);
+        enter(self.erased, &self.shard_term, self.reply);
         self.receiver
     }
 }

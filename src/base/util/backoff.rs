@@ -21,6 +21,7 @@ impl Backoff {
     }
 
     /// Counts a failure and returns the pause before the next attempt.
+    #[expect(clippy::should_implement_trait, reason = "it never ends")]
     pub fn next(&mut self) -> Duration {
         let pause = self.peek();
         self.failures = self.failures.saturating_add(1);
@@ -29,6 +30,7 @@ impl Backoff {
 
     /// Like [`Self::next`], scaled by a random factor from 0.5 to 1, so that callers that failed
     /// together do not retry together.
+    #[expect(clippy::should_implement_trait, reason = "it never ends")]
     pub fn next_jittered(&mut self) -> Duration {
         self.next().mul_f64(rand::random_range(0.5..1.0))
     }

@@ -276,7 +276,7 @@ fn log_of(member: &Member) -> Vec<(u64, LogPayload)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_returns_with_its_batch_in_the_log_and_every_replica_gets_the_same() {
-    let (members, at, term) = three_led_by_the_first().await;
+    let (members, at, term) = Box::pin(three_led_by_the_first()).await;
     for position in 1..=20 {
         let batch = Batch {
             records: vec![record(position)].into(),
@@ -301,7 +301,7 @@ async fn a_proposal_returns_with_its_batch_in_the_log_and_every_replica_gets_the
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_is_known_before_anything_else_can_be_proposed() {
-    let (members, at, term) = three_led_by_the_first().await;
+    let (members, at, term) = Box::pin(three_led_by_the_first()).await;
     assert_eq!(propose(&members[at], term, 1).await.1, Proposed::Committed);
     // A leader that hands over refuses writes, in its own term and for a while only.
     members[at].group.hand_over(2).await.unwrap();
@@ -319,7 +319,7 @@ async fn a_refusal_is_known_before_anything_else_can_be_proposed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_to_a_dead_node_leaves_the_shard_writable() {
-    let (mut members, at, term) = three_led_by_the_first().await;
+    let (mut members, at, term) = Box::pin(three_led_by_the_first()).await;
     assert_eq!(propose(&members[at], term, 1).await.1, Proposed::Committed);
     let mut dead = members.remove(2);
     dead.end().await;
@@ -393,7 +393,7 @@ async fn reshaped(leader: &Member, voters: &BTreeSet<NodeId>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_copy_is_back_leads_and_says_so_though_nobody_told_it() {
-    let (members, ..) = three_led_by_the_first().await;
+    let (members, ..) = Box::pin(three_led_by_the_first()).await;
     let back = &members[2].group;
     let board = Arc::new(LeaderCache::new(1, vec![Vec::new()]));
     let report = tokio::spawn(Arc::clone(back).report(Arc::clone(&board)));
@@ -412,7 +412,7 @@ async fn a_node_whose_copy_is_back_leads_and_says_so_though_nobody_told_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn news_from_before_its_copy_came_back_do_not_take_it_away() {
-    let (members, ..) = three_led_by_the_first().await;
+    let (members, ..) = Box::pin(three_led_by_the_first()).await;
     let back = &members[2].group;
     reshaped(&members[0], &BTreeSet::from([1, 2])).await;
     let late = members[0].log_end();
@@ -426,7 +426,7 @@ async fn news_from_before_its_copy_came_back_do_not_take_it_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_leads_says_so_though_it_was_told_that_it_does_not_count() {
-    let (members, ..) = three_led_by_the_first().await;
+    let (members, ..) = Box::pin(three_led_by_the_first()).await;
     let told = &members[2].group;
     told.retire(Some(NEWEST));
     let board = Arc::new(LeaderCache::new(1, vec![Vec::new()]));
@@ -442,7 +442,7 @@ async fn whoever_leads_says_so_though_it_was_told_that_it_does_not_count() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_has_two_reasons_not_to_stand_for_election_needs_to_lose_both() {
-    let (mut members, _, term) = three_led_by_the_first().await;
+    let (mut members, _, term) = Box::pin(three_led_by_the_first()).await;
     let mut dead = members.remove(0);
     for member in &members {
         member.group.stand_aside(true);

@@ -1,6 +1,5 @@
 //! Packs during a rolling upgrade.
 
-#[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 use std::time::Duration;
 
 use harness::backup::segments::{cut_up, objects};

@@ -147,13 +147,13 @@ impl Loan {
     }
 
     /// Undoes what was not kept, and lets the actor go on.
-    pub(in crate::runtime::actor) fn hand_back(self: Box<Self>) {
+    pub(in crate::runtime::actor) fn hand_back(self) {
         let Self {
             mut live,
             before,
             owner,
             ..
-        } = *self;
+        } = self;
         if let Some(before) = before {
             live.folded = before.folded;
             live.hasher = before.hasher;
