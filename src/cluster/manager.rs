@@ -39,6 +39,7 @@ use phalanx_actors::request::Failure;
 use tokio::sync::watch;
 
 use self::bootstrap::Bootstrap;
+#[doc(hidden)]
 pub use self::bootstrap::FoundingGuard;
 use self::discard_check::DiscardCheck;
 use self::drain::Drain;
@@ -244,17 +245,20 @@ impl ClusterManager {
     }
 
     /// The members according to their shard's leader; `None` before they are recorded.
+    #[doc(hidden)]
     pub async fn current_members(&self, router: &Router) -> Result<Option<MembersState>, Failure> {
         self.members.look(router).await
     }
 
     /// The voters and learners of a shard, as this node's replica knows them.
+    #[doc(hidden)]
     pub fn group_members(&self, shard: ShardId) -> Vec<NodeId> {
         let view = self.node.groups.shard(shard);
         view.map_or_else(Vec::new, |view| [view.voters, view.learners].concat())
     }
 
     /// This node's `cluster.replication_factor`.
+    #[doc(hidden)]
     pub fn replication_factor(&self) -> usize {
         self.node.membership.replication_factor
     }
@@ -270,6 +274,7 @@ impl ClusterManager {
     }
 
     /// As [`Self::bootstrap`], and only if `guard` has no objection.
+    #[doc(hidden)]
     pub async fn bootstrap_guarded(
         self: Arc<Self>,
         placed: Vec<Vec<NodeId>>,
@@ -399,6 +404,7 @@ impl ClusterManager {
     }
 
     /// Those of [`Self::discardable`] whose voters all answer and are intact, so that a further copy is of no use.
+    #[doc(hidden)]
     pub async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         self.discard_check.surplus(shards).await
     }
@@ -409,6 +415,7 @@ impl ClusterManager {
     }
 
     /// The voters of each shard according to its leader, or else to the most advanced replica. Asks all members anew.
+    #[doc(hidden)]
     pub async fn current_voters(&self) -> Vec<Vec<NodeId>> {
         let views = self.node.views().await;
         let voters_of = |own: ShardView| {

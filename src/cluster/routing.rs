@@ -15,6 +15,7 @@
 //!                                      else  -> forwarding -> Peers -> receive -> CommandModel
 //! ```
 
+#[doc(hidden)]
 pub mod calls;
 mod forwarding;
 mod head;
@@ -41,6 +42,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use tokio::sync::watch;
 
 use self::forwarding::{ForwardingAttempts, Span, until};
+#[doc(hidden)]
 pub use self::leader_calls::LeaderService;
 use phalanx_base::telemetry::trace::{SpanKind, Tracer};
 use phalanx_net::NodeId;
@@ -51,6 +53,7 @@ use phalanx_net::rpc::peers::Peers;
 use self::leader_calls::LeaderServices;
 use self::readiness::Readiness;
 use self::writes::Write;
+#[doc(hidden)]
 pub use self::writes::command_request;
 use super::protocol::{
     OperationRef, OperationResult, PAGE_BYTES, Reply, RequestError, history_weight,
@@ -151,6 +154,7 @@ impl Router {
     }
 
     /// The newest set of modules that this node has installed.
+    #[doc(hidden)]
     pub fn revision(&self) -> Option<&Revision> {
         self.0.model.revisions().current()
     }
@@ -175,6 +179,7 @@ impl Router {
 
     /// Reads an aggregate's state from memory, wherever its shard is led; gives the node that
     /// answered as well.
+    #[doc(hidden)]
     pub async fn read_fresh(
         &self,
         stream: &StreamName,
@@ -248,6 +253,7 @@ impl Router {
     }
 
     /// The state as it was; see [`Self::state_at`].
+    #[doc(hidden)]
     pub async fn read_past(
         &self,
         stream: &StreamName,
@@ -270,6 +276,7 @@ impl Router {
     }
 
     /// Two states side by side; see [`Self::compare`].
+    #[doc(hidden)]
     pub async fn read_comparison(
         &self,
         stream: &StreamName,
@@ -432,6 +439,7 @@ impl Cluster {
 }
 
 /// What a node says to requests once it is no member any more.
+#[doc(hidden)]
 pub fn removed() -> Failure {
     let reason = "this node was removed from the cluster; ask a member";
     Failure::new(FailureKind::NotReady, reason)

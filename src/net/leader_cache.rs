@@ -313,6 +313,7 @@ impl LeaderCache {
     }
 
     /// Records that a request found no leader or a wrong one. A voter learns of the leader from its own group.
+    #[doc(hidden)]
     pub fn note_miss(&self, shard: ShardId) {
         if !self.voters(shard).contains(&self.me) {
             self.set_in_doubt(shard, true);
@@ -321,17 +322,20 @@ impl LeaderCache {
     }
 
     /// Waits for a [miss](Self::note_miss) since the previous call. For one task only.
+    #[doc(hidden)]
     pub async fn missed(&self) {
         self.misses.notified().await;
     }
 
     /// Whether a request or a poll has found no leader, and none has confirmed since that it serves.
+    #[doc(hidden)]
     pub fn is_in_doubt(&self, shard: ShardId) -> bool {
         self.slot(shard)
             .is_some_and(|slot| slot.in_doubt.load(Ordering::Relaxed))
     }
 
     /// Sets what [`Self::is_in_doubt`] says.
+    #[doc(hidden)]
     pub fn set_in_doubt(&self, shard: ShardId, in_doubt: bool) {
         if let Some(slot) = self.slot(shard) {
             slot.in_doubt.store(in_doubt, Ordering::Relaxed);
@@ -339,6 +343,7 @@ impl LeaderCache {
     }
 
     /// Records what a poll of the members' status found.
+    #[doc(hidden)]
     pub fn note_served(&self, shard: ShardId, is_served: bool) {
         let known = self.known(shard);
         if let Some(slot) = self.slot(shard) {
@@ -355,6 +360,7 @@ impl LeaderCache {
 
     /// Whether no member serves the shard, and no leader has been elected since. It takes two polls, because
     /// one may fall into an election.
+    #[doc(hidden)]
     pub fn is_unserved(&self, shard: ShardId) -> bool {
         let unserved = self.slot(shard).map(|slot| *slot.unserved.lock());
         unserved.is_some_and(|(polls, known)| polls >= 2 && known == self.known(shard))

@@ -111,11 +111,13 @@ impl LoadedSettings {
     }
 
     /// One line on the defaults that were lowered to fit the memory limit, if any were.
+    #[doc(hidden)]
     pub fn memory_note(&self) -> Option<&str> {
         self.memory_note.as_deref()
     }
 
     /// The keys of `[app]`, which [`Self::entries`] leaves out, and where each came from.
+    #[doc(hidden)]
     pub fn app_origins(&self) -> &BTreeMap<String, Origin> {
         &self.app_origins
     }
@@ -151,6 +153,7 @@ impl LoadedSettings {
     }
 
     /// The same for a key of a section that the user has named.
+    #[doc(hidden)]
     pub fn refuse_for_key(&self, found: Option<(String, String)>) -> Result<(), SettingsError> {
         let problem = |(key, rule): (String, String)| {
             Violation::new(&[&key], rule).into_problem(|key| self.origin(key))
@@ -225,6 +228,7 @@ impl Settings {
 
 impl ExtraSettings {
     /// Checks the rules on values that a program set itself.
+    #[doc(hidden)]
     pub fn validate(&self) -> Result<(), SettingsError> {
         refuse_in_program(rules::extra_violations(self))
     }

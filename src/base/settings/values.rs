@@ -1,8 +1,13 @@
 //! Parsers for single values that both the settings rules and the running node need.
 
+#[doc(hidden)]
 pub mod backup_url;
+#[doc(hidden)]
 pub mod principal_header;
+#[doc(hidden)]
 pub mod public_url;
 pub mod roles;
+#[doc(hidden)]
 pub mod store_address;
+#[doc(hidden)]
 pub mod web_origin;

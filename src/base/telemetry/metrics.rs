@@ -46,6 +46,7 @@ fn build() -> Result<PrometheusHandle, String> {
 }
 
 /// Describes the process metrics and names the build. `protocol` is the newest version that it speaks.
+#[doc(hidden)]
 pub fn describe_process(protocol: u32) {
     metrics_process::Collector::default().describe();
     describe_gauge!(BUILD_INFO, "Always 1; the labels name the build");
@@ -54,6 +55,7 @@ pub fn describe_process(protocol: u32) {
 }
 
 /// Reads the `process_*` metrics from the operating system.
+#[doc(hidden)]
 pub fn measure_process() {
     metrics_process::Collector::default().collect();
 }

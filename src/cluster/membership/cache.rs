@@ -136,12 +136,14 @@ impl MembershipCache {
     }
 
     /// The membership that a data directory has cached. Changes nothing.
+    #[doc(hidden)]
     pub fn cached_in(dir: &Path) -> Option<MembersState> {
         let bytes = read_or_backup(&dir.join(FILE), Stored::read).ok()?;
         Some(Stored::read(&bytes).ok()?.heard?.members)
     }
 
     /// Whether a data directory was founded by this node alone, and has heard of no membership.
+    #[doc(hidden)]
     pub fn has_only_run_alone(dir: &Path, me: NodeId) -> bool {
         let bytes = read_or_backup(&dir.join(FILE), Stored::read).unwrap_or_default();
         let is_alone = |stored: Stored| stored.heard.is_none() && stored.founders == [me].into();
@@ -150,6 +152,7 @@ impl MembershipCache {
 
     /// Makes a data directory that of a cluster of one, which never again admits the `lost` members. The cached
     /// membership goes, because it may be newer than the log that survived.
+    #[doc(hidden)]
     pub fn isolate(dir: &Path, me: NodeId, lost: &BTreeSet<NodeId>) -> io::Result<()> {
         let lost = &read_lost(dir)? | lost;
         let bytes = codec::seal(ValueType::Members, SCHEMA, &lost).map_err(io::Error::other)?;
@@ -162,6 +165,7 @@ impl MembershipCache {
     }
 
     /// Whether a data directory was [isolated](Self::isolate) and has heard of no membership since.
+    #[doc(hidden)]
     pub fn is_isolated(dir: &Path) -> bool {
         dir.join(LOST_FILE).exists() && Self::cached_in(dir).is_none()
     }
@@ -172,6 +176,7 @@ impl MembershipCache {
     }
 
     /// The members that a recovery gave up.
+    #[doc(hidden)]
     pub fn lost(&self) -> &BTreeSet<NodeId> {
         &self.lost
     }

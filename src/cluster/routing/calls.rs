@@ -104,6 +104,7 @@ pub enum Limit {
 
 impl Router {
     /// Calls the shard's leader. Fails with [`FailureKind::NoLeader`] if none answers in time.
+    #[doc(hidden)]
     pub fn ask<S: ServiceCall, T: DeserializeOwned, C: Codec>(
         &self,
         shard: ShardId,
@@ -116,6 +117,7 @@ impl Router {
     }
 
     /// The same call to every leader, by shard. The caller decides how many run at once, and what a failure means.
+    #[doc(hidden)]
     pub fn ask_all<S: ServiceCall, T: DeserializeOwned, C: Codec>(
         &self,
         call: impl FnOnce(Reply<T, C>) -> S,
@@ -131,6 +133,7 @@ impl Router {
     }
 
     /// Calls one member about a shard, once. Fails with [`FailureKind::NotReady`] if it does not answer in time.
+    #[doc(hidden)]
     pub fn ask_member<S: ServiceCall, T: DeserializeOwned, C: Codec>(
         &self,
         node: NodeId,

@@ -24,6 +24,7 @@ impl Router {
     ///
     /// # Errors
     /// When no leader can be asked.
+    #[doc(hidden)]
     pub async fn head(&self, shard: ShardId, within: Duration) -> Result<u64, Failure> {
         let deadline = Instant::now() + within;
         let unavailable = || {

@@ -57,6 +57,7 @@ pub(super) type LeaderServices = RwLock<BTreeMap<&'static str, Weak<dyn LeaderSe
 
 impl Router {
     /// Runs `work` whenever this node serves the shard, and drops it when the term ends. Never returns.
+    #[doc(hidden)]
     pub async fn while_leading<F: Future<Output = ()>>(
         &self,
         shard: ShardId,
@@ -76,16 +77,19 @@ impl Router {
     }
 
     /// Lets `service` answer the calls for `name`, as long as somebody holds it.
+    #[doc(hidden)]
     pub fn serve_leader_calls(&self, name: &'static str, service: Weak<dyn LeaderService>) {
         self.0.leader_services.write().insert(name, service);
     }
 
     /// Whether this node has started the service `name`.
+    #[doc(hidden)]
     pub fn serves_leader_calls(&self, name: &str) -> bool {
         self.0.leader_services.read().contains_key(name)
     }
 
     /// See [`LeaderService::prepare_transfer`].
+    #[doc(hidden)]
     pub async fn prepare_transfer(&self, shard: ShardId) {
         let preparations: Vec<_> = {
             let services = self.0.leader_services.read();

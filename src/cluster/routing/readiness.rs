@@ -43,6 +43,7 @@ impl Router {
     }
 
     /// The failed checks that only a restart can mend; none on a healthy node.
+    #[doc(hidden)]
     pub fn liveness(&self) -> Vec<(String, Result<(), String>)> {
         let panics = self.0.tasks.first_panic().into_iter();
         panics

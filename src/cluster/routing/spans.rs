@@ -16,11 +16,13 @@ use crate::protocol::{OperationResult, Reply};
 
 impl Router {
     /// Turns tracing on for this node. A second call has no effect.
+    #[doc(hidden)]
     pub fn trace_with(&self, tracer: Tracer) {
         self.0.tracer.get_or_init(|| tracer);
     }
 
     /// `None` while tracing is off.
+    #[doc(hidden)]
     pub fn tracer(&self) -> Option<&Tracer> {
         self.0.tracer.get()
     }

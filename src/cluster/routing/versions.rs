@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl Router {
     /// Whether every member is known to read data format 3. A new cluster, which knows of no format yet, is
     /// given a moment to find out.
+    #[doc(hidden)]
     pub async fn accepts_format_3(&self) -> bool {
         let deadline = Instant::now() + FORMAT_GATE_WAIT;
         while self.0.model.accepted_format() < 2 && Instant::now() < deadline {
@@ -32,6 +33,7 @@ impl Router {
 
     /// # Errors
     /// [`FailureKind::NotReady`], unless [`Self::accepts_format_3`].
+    #[doc(hidden)]
     pub async fn require_format_3(&self) -> Result<(), Failure> {
         if self.accepts_format_3().await {
             return Ok(());

@@ -66,6 +66,7 @@ pub fn command_request(command: &impl Serialize) -> Result<CommandRequest, Failu
 
 impl Router {
     /// Submits a command of a hidden aggregate.
+    #[doc(hidden)]
     pub async fn send(
         &self,
         stream: &StreamName,
@@ -80,6 +81,7 @@ impl Router {
 
     /// Decides a command wherever its shard is led, within this time. Dropping the future does not
     /// undo the command.
+    #[doc(hidden)]
     pub async fn submit(
         &self,
         stream: &StreamName,
@@ -94,6 +96,7 @@ impl Router {
 
     /// The same for a transaction, which goes where its first participant is. `Ok` never holds
     /// [`TransactionAnswer::Failed`].
+    #[doc(hidden)]
     pub async fn transact(
         &self,
         transaction: &TransactionEnvelope,

@@ -55,6 +55,7 @@ pub struct RetriedAll {
 
 impl Views {
     /// Begins or continues a pass, for at most `limit` letters.
+    #[doc(hidden)]
     pub async fn retry_all(
         &self,
         name: &str,

@@ -20,6 +20,7 @@ const SHORT_ROUND: Duration = Duration::from_secs(1);
 impl Views {
     /// Holds back the views until [`Self::catch_up_with`] releases them. Those that have reached `ends`, if these
     /// are known already, answer at once.
+    #[doc(hidden)]
     pub fn hold_back(&self, ends: Option<&[u64]>) {
         for entry in self.0.entries.values() {
             entry.track_coverage();
@@ -35,6 +36,7 @@ impl Views {
     }
 
     /// Notes that this node may have missed any number of events. Others have kept a shared store up to date.
+    #[doc(hidden)]
     pub fn mark_stale(&self) {
         if !self.is_shared() {
             self.0.entries.values().for_each(|entry| entry.mark_stale());
@@ -42,6 +44,7 @@ impl Views {
     }
 
     /// Releases each build that reaches `ends`, given by shard, until the future is dropped.
+    #[doc(hidden)]
     pub async fn catch_up_with(&self, ends: &[u64]) {
         let entries = self.0.entries.values();
         join_all(entries.map(|entry| self.release_builds(entry, ends))).await;

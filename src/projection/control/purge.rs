@@ -332,6 +332,7 @@ async fn rebuild(shared: &Arc<Shared>, entry: &Entry) -> Result<(), PurgeError> 
 impl Views {
     /// By shard, the position of the last purge record whose aggregates have left the store; 0 if there is none, or
     /// the store cannot be asked.
+    #[doc(hidden)]
     pub async fn purged_through(&self) -> Vec<u64> {
         let done = Box::pin(self.purges_done()).await.unwrap_or_else(|error| {
             phalanx_base::debug!(%error, "failed to read which purges the read models have completed");

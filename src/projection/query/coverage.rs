@@ -15,11 +15,13 @@ use crate::state::store_status::StoreRole;
 
 impl Views {
     /// `None` if there is no such view.
+    #[doc(hidden)]
     pub fn coverage(&self, view: &str) -> Option<Coverage> {
         self.0.entries.get(view).map(|entry| entry.coverage())
     }
 
     /// Whether a view is whole and goes on taking events in, so that it can answer in place of another member's.
+    #[doc(hidden)]
     pub fn is_current(&self, view: &str) -> bool {
         let is_current =
             |entry: &Entry| entry.coverage() == Coverage::Whole && !*entry.paused.borrow();
@@ -28,6 +30,7 @@ impl Views {
 
     /// Waits while a view is partial. Even a query without a wait gives it a moment, which is all that a view with
     /// few events needs after a start.
+    #[doc(hidden)]
     pub async fn await_coverage(&self, view: &str, until: Instant) {
         let Ok(entry) = self.entry(view) else {
             return;
@@ -68,6 +71,7 @@ impl Views {
 
 impl ViewError {
     /// In place of [`Self::NoRow`], when the rows are stale.
+    #[doc(hidden)]
     pub fn stale(view: &str) -> Self {
         Self::Away {
             reason: format!(

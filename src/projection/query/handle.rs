@@ -8,6 +8,7 @@ use super::views::Views;
 use crate::state::error::ViewError;
 
 impl Views {
+    #[doc(hidden)]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

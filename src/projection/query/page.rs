@@ -63,6 +63,7 @@ impl CountedPage {
 
 impl Views {
     /// [`Self::list`] with its total, for a reader who may not see everything. Dropping the future stops the query.
+    #[doc(hidden)]
     pub async fn page(
         &self,
         view: &str,

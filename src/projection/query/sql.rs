@@ -45,6 +45,7 @@ impl SqlQuery {
 
 impl Views {
     /// All rows of a statement. Dropping the future stops it.
+    #[doc(hidden)]
     pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, ViewError> {
         let statement = Statement::scan(&query.text).map_err(refused)?;
         let (body, values) = statement

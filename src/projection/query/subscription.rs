@@ -165,6 +165,7 @@ impl Views {
     }
 
     /// [`Self::follow`] for a reader who may see only the rows of a filter.
+    #[doc(hidden)]
     pub fn follow_within(
         &self,
         view: &str,
@@ -228,11 +229,13 @@ impl ChangeSubscription {
     }
 
     /// The views that it follows.
+    #[doc(hidden)]
     pub fn views(&self) -> &Views {
         &self.views
     }
 
     /// Goes on at the views that have replaced these, with a reset.
+    #[doc(hidden)]
     pub async fn move_to(
         &mut self,
         views: &Views,

@@ -147,6 +147,7 @@ impl Views {
     }
 
     /// [`Self::row`], but stale rows too say that there is none.
+    #[doc(hidden)]
     pub async fn look_up(
         &self,
         view: &str,

@@ -96,10 +96,12 @@ impl IssuerSettings {
     pub(crate) const REQUIRED_KEYS: [&str; 2] = ["url", "audience"];
 
     /// `url` without the trailing slash, in which providers differ.
+    #[doc(hidden)]
     pub fn name(&self) -> &str {
         self.url.trim().trim_end_matches('/')
     }
 
+    #[doc(hidden)]
     pub fn proxy_url(&self) -> Option<String> {
         match self.proxy.trim() {
             "" => None,

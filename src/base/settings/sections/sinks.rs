@@ -98,18 +98,22 @@ pub enum SaslMechanism {
 }
 
 impl SinkSettings {
+    #[doc(hidden)]
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms.unwrap_or(15_000))
     }
 
+    #[doc(hidden)]
     pub fn max_in_flight(&self) -> usize {
         self.max_in_flight.unwrap_or(8)
     }
 
+    #[doc(hidden)]
     pub fn uses_tls(&self) -> bool {
         self.tls.unwrap_or(self.ca_file.is_some())
     }
 
+    #[doc(hidden)]
     pub fn proxy_url(&self) -> Option<String> {
         match self.proxy.trim() {
             "" => None,

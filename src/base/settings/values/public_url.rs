@@ -48,12 +48,14 @@ impl PublicUrl {
     }
 
     /// What a path is put behind.
+    #[doc(hidden)]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The path prefix under which a proxy serves the nodes, without a trailing slash; empty if none.
     /// It needs no escaping in JSON, HTML or a header.
+    #[doc(hidden)]
     pub fn path(&self) -> &str {
         let rest = self.0.split_once("://").map_or("", |(_, rest)| rest);
         let mut path = rest.find('/').and_then(|at| rest.get(at..)).unwrap_or("");
@@ -65,12 +67,14 @@ impl PublicUrl {
     }
 
     /// The origin of the pages that are served there; `None` if no URL is set.
+    #[doc(hidden)]
     pub fn origin(&self) -> Option<WebOrigin> {
         let (scheme, rest) = self.0.split_once("://")?;
         WebOrigin::new(scheme, rest.split('/').next()?).ok()
     }
 
     /// The path at which clients read an aggregate, with the prefix.
+    #[doc(hidden)]
     pub fn aggregate_path(&self, stream: &StreamName) -> String {
         let (kind, id) = (stream.aggregate_type(), id_in_url(stream.id()));
         format!("{}/v1/aggregates/{kind}/{id}", self.path())

@@ -55,6 +55,7 @@ impl StoreAddress {
     }
 
     /// Where to look up the password for each connection, unless the setting or `PGPASSWORD` has one.
+    #[doc(hidden)]
     pub fn password_file(text: &str) -> Option<PasswordFile> {
         if text == "sqlite" {
             return None;
@@ -63,6 +64,7 @@ impl StoreAddress {
     }
 
     /// What the setting, or a `PG*` environment variable, asks for and does not get.
+    #[doc(hidden)]
     pub fn warnings(text: &str) -> Vec<String> {
         if text == "sqlite" {
             return Vec::new();
