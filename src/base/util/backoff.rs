@@ -30,7 +30,6 @@ impl Backoff {
 
     /// Like [`Self::next`], scaled by a random factor from 0.5 to 1, so that callers that failed
     /// together do not retry together.
-    #[expect(clippy::should_implement_trait, reason = "it never ends")]
     pub fn next_jittered(&mut self) -> Duration {
         self.next().mul_f64(rand::random_range(0.5..1.0))
     }
