@@ -133,5 +133,5 @@ async fn start(
     let check_wait = Duration::from_millis(settings.projections.check_wait_ms);
     let passwords = StoreAddress::password_file(&settings.projections.store.0);
     let starting = Projections::start_on(timeline, check_wait, passwords, registry, options, deps);
-    Ok(Some(Box::pin(starting).await?))
+    Ok(Some(starting.await?))
 }

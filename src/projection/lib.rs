@@ -38,6 +38,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
 use ractor::Actor;
@@ -178,15 +179,28 @@ impl Projections {
         let timeline = Timeline::default();
         // Views wait for the whole check.
         let check_wait = Duration::MAX;
-        Box::pin(Self::start_on(
-            &timeline, check_wait, None, registry, options, deps,
-        ))
-        .await
+        Self::start_on(&timeline, check_wait, None, registry, options, deps).await
     }
 
     /// [`Self::start`] for a node that refuses a shared database of another timeline, and whose views wait
     /// at most `check_wait` for the check at start.
-    pub async fn start_on(
+    ///
+    /// The box keeps the read side's tasks in this crate, which is optimised for speed.
+    #[inline(never)]
+    #[must_use]
+    pub fn start_on<'a>(
+        timeline: &'a Timeline,
+        check_wait: Duration,
+        password_file: Option<PasswordFile>,
+        registry: &'a ProjectionRegistry,
+        options: ProjectionOptions,
+        deps: ProjectionDeps,
+    ) -> BoxFuture<'a, Result<Self, StartError>> {
+        let opening = Self::open(timeline, check_wait, password_file, registry, options, deps);
+        Box::pin(opening)
+    }
+
+    async fn open(
         timeline: &Timeline,
         check_wait: Duration,
         password_file: Option<PasswordFile>,

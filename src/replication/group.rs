@@ -162,6 +162,26 @@ impl Group {
         peers: Arc<dyn Peers>,
         options: GroupOptions,
     ) -> Result<Arc<Self>, GroupError> {
+        Self::open_boxed(shard, journal, peers, options).await
+    }
+
+    /// A future is compiled where it is polled. The box keeps openraft in this crate, which is optimised for speed.
+    #[inline(never)]
+    fn open_boxed(
+        shard: ShardId,
+        journal: Journal,
+        peers: Arc<dyn Peers>,
+        options: GroupOptions,
+    ) -> BoxFuture<'static, Result<Arc<Self>, GroupError>> {
+        Box::pin(Self::open(shard, journal, peers, options))
+    }
+
+    async fn open(
+        shard: ShardId,
+        journal: Journal,
+        peers: Arc<dyn Peers>,
+        options: GroupOptions,
+    ) -> Result<Arc<Self>, GroupError> {
         let failed = |reason: String| GroupError::Raft { shard, reason };
         let config = config(shard, &options)
             .validate()

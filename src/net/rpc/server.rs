@@ -109,8 +109,13 @@ fn brief(text: &str) -> String {
 }
 
 impl Server {
-    /// Takes connections until it is dropped.
-    pub(crate) async fn run(self, listener: TcpListener) {
+    /// Takes connections until it is dropped. The box keeps the server in this crate, which is optimised for speed.
+    #[inline(never)]
+    pub(crate) fn run(self, listener: TcpListener) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept_all(listener))
+    }
+
+    async fn accept_all(self, listener: TcpListener) {
         let this = Arc::new(self);
         let mut connections = JoinSet::new();
         loop {
