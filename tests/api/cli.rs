@@ -1,5 +1,6 @@
 //! The `phalanx` program: its subcommands, settings, log and data directory.
 
+mod bench;
 mod directory;
 mod entity;
 mod erasure;

@@ -63,7 +63,8 @@ pub struct Args {
     #[arg(long, default_value = "operator")]
     pub justification: String,
 
-    /// Read from this view instead of making fresh reads. Its keys must be the aggregate ids.
+    /// Read from this view instead of making fresh reads. Its keys must be the aggregate ids. The run waits up to
+    /// `--timeout` for the view to catch up.
     #[arg(long)]
     pub view: Option<String>,
 

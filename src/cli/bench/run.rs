@@ -20,7 +20,7 @@ use super::plan::Plan;
 use super::progress;
 use super::report::{Measured, Report};
 use super::route::Directory;
-use super::setup::Setup;
+use super::setup::{Setup, await_view};
 use super::stats::{Live, Stats};
 
 /// Time for all threads to start before the schedule does.
@@ -74,6 +74,9 @@ pub(crate) fn measure_plan(plan: Plan) -> Result<Report, BenchError> {
     let live = Arc::new(Live::default());
     if !plan.args.skip_setup {
         prepare(&plan, &live)?;
+    }
+    if plan.args.view.is_some() {
+        in_runtime(await_view(&plan))?;
     }
     let directory = Directory::ask(&plan.args)?.map(Arc::new);
     let start = Instant::now() + HEAD_START;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Connection, ExchangeError};
 use super::plan::Plan;
@@ -19,6 +19,31 @@ use super::target::Target;
 use super::template::Template;
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+/// Waits until the view of `--view` has no lag at any target, because a row that it has yet to write would be read as
+/// 404. After one timeout the run begins anyway: other clients may never let the lag reach zero.
+pub(super) async fn await_view(plan: &Plan) {
+    let caught_up = async {
+        for target in &plan.targets {
+            while is_view_behind(plan, target).await.unwrap_or(false) {
+                sleep(RETRY_BACKOFF).await;
+            }
+        }
+    };
+    let _either = timeout(plan.args.timeout, Box::pin(caught_up)).await;
+}
+
+/// `None` for a failure or a reply without a lag, which are left to the run and its report.
+async fn is_view_behind(plan: &Plan, target: &Target) -> Option<bool> {
+    let mut connection = Connection::open(target, plan.args.timeout).await.ok()?;
+    let mut read = plan.read(target);
+    let exchange = connection.exchange(read.patch(0, 0, 0), Instant::now());
+    if exchange.await.ok()?.status == 503 {
+        return Some(true);
+    }
+    let reply: serde_json::Value = serde_json::from_slice(connection.body()).ok()?;
+    Some(reply.pointer("/lag/events")?.as_u64()? > 0)
+}
 
 /// The aggregates that still need preparing, shared by all clients.
 #[derive(Debug)]
