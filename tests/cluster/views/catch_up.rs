@@ -175,7 +175,10 @@ fn a_member_that_was_cut_off_catches_up_again() {
     let mut cluster = Cluster::new(directory.path());
     cluster.start_ready();
     let third = cluster.address(3);
-    client::expect_success(&mut Client::new(third), &Request::get(PAGE));
+    // An answer proves nothing, because it may be another member's.
+    wait::until("its view is whole", SOON, || {
+        (status(third)["whole"] == true).then_some(())
+    });
     operate(&cluster, 3, "pause");
     fill(&cluster, &[1, 2]);
     cluster.kill(1);
