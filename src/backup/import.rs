@@ -5,6 +5,7 @@
 
 mod cloud_event;
 mod input;
+mod order;
 mod seen;
 
 use std::collections::HashMap;
@@ -24,6 +25,7 @@ use tokio::io::AsyncRead;
 
 use self::cloud_event::{CloudEvent, text, time};
 use self::input::{Input, Location, Next, SyntaxError};
+use self::order::FileOrder;
 use self::seen::{Digest, Numbered, Seen};
 use super::new_directory::{DirectoryError, NewDirectory};
 
@@ -116,6 +118,10 @@ pub struct Imported {
     pub renumbered: u64,
     /// Events that were older than their predecessor, and got its time.
     pub retimed: u64,
+    /// Events that had the time of the one before them in the file, and got a microsecond more to stay behind it.
+    pub nudged: u64,
+    /// Events behind a newer one in their shard. Views with shared rows get them out of time order.
+    pub unsorted: u64,
     /// Repeats of earlier events, which were skipped.
     pub duplicates: u64,
     pub timeline: u64,
@@ -124,6 +130,7 @@ pub struct Imported {
 struct Stream {
     folded: Box<dyn StreamImport>,
     last_time_us: i64,
+    newest_given_us: i64,
     /// The sequence number and part that the last event gave.
     last_number: Option<(u64, u64)>,
     subject: Option<Digest>,
@@ -159,6 +166,8 @@ struct Importer<'a> {
     types: &'a TypeRegistry,
     streams: HashMap<StreamName, Stream>,
     seen: Seen,
+    order: FileOrder,
+    shards: u32,
     now: Timestamp,
     summary: Imported,
 }
@@ -179,6 +188,8 @@ pub async fn import(
         types,
         streams: HashMap::new(),
         seen: Seen::default(),
+        order: FileOrder::new(shards),
+        shards,
         now: Timestamp::now(),
         summary: Imported::default(),
     };
@@ -265,8 +276,13 @@ impl Importer<'_> {
             return Err(EventError::Future);
         }
         let given_us = given.unwrap_or(self.now).as_microsecond();
-        let is_retimed = given_us < stream.last_time_us;
-        stream.last_time_us = stream.last_time_us.max(given_us);
+        let is_retimed = given_us < stream.newest_given_us;
+        stream.newest_given_us = stream.newest_given_us.max(given_us);
+        let shard = name.shard(self.shards);
+        let time_us = self.order.place(stream.newest_given_us, shard);
+        stream.last_time_us = stream.last_time_us.max(time_us);
+        self.summary.nudged += u64::from(time_us > stream.newest_given_us);
+        self.summary.unsorted += u64::from(self.order.is_displaced(stream.last_time_us, shard));
         let occurred_at = time("occurredat", event.occurredat.as_deref())?;
         let occurred_at = occurred_at.or(given.filter(|_| is_retimed));
         let foreign = ForeignEvent {
@@ -311,6 +327,7 @@ fn stream_of<'s>(
     Ok(new.insert(Stream {
         folded: folded.ok_or_else(|| EventError::UnknownType(kind.to_owned()))?,
         last_time_us: i64::MIN,
+        newest_given_us: i64::MIN,
         last_number: None,
         subject: None,
         numbered: Numbered::default(),

@@ -97,6 +97,8 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         aggregates,
         renumbered,
         retimed,
+        nudged,
+        unsorted,
         duplicates,
         timeline,
     } = imported;
@@ -119,6 +121,15 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
     if *retimed > 0 {
         let what = "were older than their predecessor and got its time";
         writeln!(text, "{retimed} events {what}").ok();
+    }
+    if *nudged > 0 {
+        let why = "to keep the order of events with equal times";
+        writeln!(text, "{nudged} events are a few microseconds later, {why}").ok();
+    }
+    if *unsorted > 0 {
+        let what = "stand behind newer ones, so views with shared rows get them out of time order; \
+                    if that matters, sort the file by `time` and import it again";
+        writeln!(text, "{unsorted} events {what}").ok();
     }
     text
 }
