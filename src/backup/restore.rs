@@ -83,6 +83,10 @@ pub struct Restored {
     pub left_out: Vec<LeftOut>,
     /// Transactions without a common partition, which the new shard count has turned into single commands.
     pub split_transactions: u64,
+    /// Records that views with shared rows now get before the one that they followed: both have one time, as in a
+    /// transaction or an import, and the new shard count has parted them. Their times are kept, because the ids of
+    /// published messages depend on them.
+    pub reordered: u64,
     pub erasures: ErasureReport,
 }
 
@@ -134,6 +138,7 @@ pub async fn restore(
         time: None,
     };
     let mut ends: Vec<ShardCut> = (0..stored).map(empty).collect();
+    let mut ties = Ties::default();
     while let Some((shard, records)) = cut.next(progress).await? {
         for record in records {
             subscriptions.observe(shard, &record)?;
@@ -147,6 +152,7 @@ pub async fn restore(
             if shards == stored {
                 log.copy(shard, record).await?;
             } else {
+                ties.note(&record, shard, shards, cut.manifest.timeline);
                 log.rehash(shard, &record, &mut subscriptions).await?;
             }
         }
@@ -177,8 +183,32 @@ pub async fn restore(
         cut: ends,
         left_out: cut.left_out(),
         split_transactions: log.split_transactions,
+        reordered: ties.reordered,
         erasures: erased.report(),
     })
+}
+
+/// Counts the records of equal times whose order a new shard count reverses.
+#[derive(Default)]
+struct Ties {
+    /// The last record's time, and its old and new shard.
+    last: Option<(i64, ShardId, ShardId)>,
+    reordered: u64,
+}
+
+impl Ties {
+    /// `timeline` is the first position that was neither imported nor restored.
+    fn note(&mut self, record: &Record, old: ShardId, shards: u32, timeline: u64) {
+        if visible_events(record) == 0 {
+            return;
+        }
+        let new = record.stream.shard(shards);
+        if let Some((time_us, last_old, last_new)) = self.last.replace((record.time_us, old, new)) {
+            // Leaders of two shards may decide in the same microsecond, in no order.
+            let was_ordered = last_old == old || record.first_position < timeline;
+            self.reordered += u64::from(time_us == record.time_us && was_ordered && new < last_new);
+        }
+    }
 }
 
 /// Whether a record is the header of a transaction whose aggregates some shard count would separate.

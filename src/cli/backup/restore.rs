@@ -77,6 +77,14 @@ impl Arguments {
                 restored.split_transactions, restored.shards
             ));
         }
+        if restored.reordered > 0 {
+            cli::settings::warn(&format!(
+                "events that views with shared rows now get before an event of the same time that they followed, \
+                 as in a transaction or an import: {}. If a view depends on that order, restore with the backup's \
+                 shard count, or export and import, which keeps it",
+                restored.reordered
+            ));
+        }
         warn_of_erasures(&restored.erasures, self.undo_erasures);
         if !restored.left_out.is_empty() {
             return Ok(offline::report_left_out(&restored.left_out));
