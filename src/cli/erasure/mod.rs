@@ -3,6 +3,7 @@
 //! Invariant: with `--status` or `--wait`, the exit code is 0 only if the node says that the data is purged.
 
 mod erase;
+mod letters;
 mod purge;
 
 use std::process::ExitCode;

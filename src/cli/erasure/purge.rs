@@ -8,7 +8,8 @@ use std::time::Duration;
 use clap::Args;
 use serde::Deserialize;
 
-use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, aggregates, obstacles};
+use super::letters::{self, Letter};
+use super::{Connection, EXIT_NOT_PURGED, aggregates, obstacles};
 use crate::cli::client::AskError;
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::cli::refusal;
@@ -18,6 +19,10 @@ const PROGRESS_PATH: &str = "/v1/erasures";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls in a row that may fail, as they do while a node restarts or a shard elects a leader.
 const MAX_FAILURES: u32 = 60;
+/// Exit code for a complete purge whose rebuilds have made dead letters.
+const EXIT_NEW_LETTERS: u8 = 3;
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 with --status: not purged \
+                          yet, 3 with --wait: purged, but views have new dead letters.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
@@ -56,12 +61,28 @@ impl Purge {
                 (progress.describe("no purge is running"), code)
             });
         }
+        // Views that cannot be asked now must not keep the purge from starting. All their letters then count as new.
+        let before = self
+            .wait
+            .then(|| letters::all(connection).unwrap_or_default());
         let started = connection.post("/v1/erasures/purge");
         if started.is_err() || !self.wait {
             return connection.show(started, |started: Started| (started.describe(), 0));
         }
-        connection.show(self.follow(), |progress: Progress| {
-            (progress.describe("the purge is complete"), 0)
+        let mut new = Vec::new();
+        let answer = self.follow().and_then(|body| {
+            new = letters::new_among(letters::all(connection)?, &before.unwrap_or_default());
+            Ok(with_letters(body, &new))
+        });
+        connection.show(answer, |progress: Progress| {
+            let complete = progress.describe("the purge is complete");
+            match new.is_empty() {
+                true => (complete, 0),
+                false => (
+                    format!("{complete}\n{}", letters::describe(&new)),
+                    EXIT_NEW_LETTERS,
+                ),
+            }
         })
     }
 
@@ -86,6 +107,17 @@ impl Purge {
         };
         line.erase();
         last
+    }
+}
+
+/// The node's answer, with the member `new_dead_letters` if there are any.
+fn with_letters(body: Vec<u8>, letters: &[Letter]) -> Vec<u8> {
+    match serde_json::from_slice(&body) {
+        Ok(serde_json::Value::Object(mut answer)) if !letters.is_empty() => {
+            answer.insert("new_dead_letters".to_owned(), serde_json::json!(letters));
+            serde_json::Value::Object(answer).to_string().into_bytes()
+        }
+        _ => body,
     }
 }
 

@@ -1,0 +1,112 @@
+//! Finds the dead letters that a purge has made. Its rebuild fails where a handler expects a row of a purged aggregate.
+
+use std::collections::HashMap;
+use std::fmt::Write as _;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Connection;
+use crate::cli::client::AskError;
+use crate::cli::{output, refusal};
+
+/// As many as a node gives at once.
+const PAGE_LETTERS: usize = 1000;
+/// New letters that are named.
+const MAX_NAMED: usize = 20;
+
+#[derive(Deserialize)]
+struct Projections {
+    node: u64,
+    projections: Vec<Projection>,
+}
+
+#[derive(Deserialize)]
+struct Projection {
+    name: String,
+    dead_letters: u64,
+}
+
+#[derive(Default, Deserialize)]
+struct Page {
+    dead_letters: Vec<Letter>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Letter {
+    #[serde(default)]
+    view: String,
+    id: i64,
+    aggregate_type: String,
+    aggregate_id: String,
+    sequence_number: u64,
+    reason: String,
+}
+
+impl Letter {
+    /// Its `id` changes in a rebuild.
+    fn identity(&self) -> (&str, &str, &str) {
+        (&self.view, &self.aggregate_type, &self.aggregate_id)
+    }
+}
+
+/// Those of all views of one node. Every node replays the same events.
+pub(super) fn all(connection: &Connection) -> Result<Vec<Letter>, AskError> {
+    let listed = match get::<Projections>(connection, "/v1/projections") {
+        Ok(Some(listed)) => listed,
+        // A cluster may have no member with views.
+        Err(error) if !refusal::problem(&error).is_some_and(|it| it["role"] == "query") => {
+            return Err(error);
+        }
+        Ok(None) | Err(_) => return Ok(Vec::new()),
+    };
+    let mut letters = Vec::new();
+    for Projection { name, .. } in listed.projections.iter().filter(|it| it.dead_letters > 0) {
+        let (node, mut after) = (listed.node, Some(0));
+        while let Some(id) = after {
+            let path = format!(
+                "/v1/projections/{name}/dead-letters?node={node}&limit={PAGE_LETTERS}&after={id}"
+            );
+            let page = get::<Page>(connection, &path)?
+                .unwrap_or_default()
+                .dead_letters;
+            after = page.get(PAGE_LETTERS - 1).map(|last| last.id);
+            letters.extend(page.into_iter().map(|it| Letter {
+                view: name.clone(),
+                ..it
+            }));
+        }
+    }
+    Ok(letters)
+}
+
+fn get<T: DeserializeOwned>(connection: &Connection, path: &str) -> Result<Option<T>, AskError> {
+    Ok(serde_json::from_slice(&connection.get(path)?).ok())
+}
+
+/// Those that set aside an event which was not before.
+pub(super) fn new_among(mut letters: Vec<Letter>, before: &[Letter]) -> Vec<Letter> {
+    let before: HashMap<_, _> = before
+        .iter()
+        .map(|it| (it.identity(), it.sequence_number))
+        .collect();
+    letters.retain(|it| {
+        before
+            .get(&it.identity())
+            .is_none_or(|from| it.sequence_number < *from)
+    });
+    letters
+}
+
+pub(super) fn describe(letters: &[Letter]) -> String {
+    let mut text = format!(
+        "the views have {} new dead letters, so their rows lack these events and their aggregates' later ones:\n",
+        letters.len()
+    );
+    for letter in letters.iter().take(MAX_NAMED) {
+        let ((view, kind, id), sequence) = (letter.identity(), letter.sequence_number);
+        let line = format!("{view}: event {sequence} of {kind}/{id}: {}", letter.reason);
+        writeln!(text, "  {}", output::printable(&line)).ok();
+    }
+    text + "a handler must not expect the row of an erased aggregate; `phalanx projections dead-letters VIEW` lists all"
+}
