@@ -122,11 +122,10 @@ impl Node {
         &self.manager
     }
 
-    /// The views of this node; `None` when it has none. A deployment that changes a module's views replaces
-    /// them, so ask for them each time.
+    /// The views of this node; `None` when it has none. A deployment of a module may add the first.
     #[must_use]
     pub fn views(&self) -> Option<&Views> {
-        self.read_side.lend()
+        self.read_side.views()
     }
 
     /// The committed events of the shards with a replica on this node.

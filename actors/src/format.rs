@@ -16,6 +16,8 @@ pub mod lasting;
 pub mod modules;
 pub(crate) mod payload;
 pub mod record;
+#[doc(hidden)]
+pub mod retries;
 pub mod schedule_id;
 pub(crate) mod shape;
 pub mod state_hash;

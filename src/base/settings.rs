@@ -47,7 +47,7 @@ pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};
 pub use self::sections::modules::ModuleSettings;
 pub use self::sections::node::NodeSettings;
-pub use self::sections::projections::{ProjectionSettings, StoreText};
+pub use self::sections::projections::{ExtraProjectionSettings, ProjectionSettings, StoreText};
 pub use self::sections::raft::RaftSettings;
 pub use self::sections::sinks::{SaslMechanism, SinkKind, SinkSettings};
 pub use self::sections::tracing::TracingSettings;

@@ -192,6 +192,8 @@ struct DeadLetters {
 
 #[derive(Debug, Deserialize)]
 struct Retried {
+    /// Earlier releases do not say.
+    cluster_wide: Option<bool>,
     resolved: bool,
     handled: u64,
     reason: Option<String>,
@@ -199,6 +201,7 @@ struct Retried {
 
 #[derive(Debug, Deserialize)]
 struct RetriedAll {
+    cluster_wide: Option<bool>,
     node: u64,
     attempted: u64,
     failed: u64,
@@ -311,10 +314,11 @@ impl Named {
         let path = self.path(&format!("/dead-letters/{what}?limit={RETRY_PAGE_SIZE}"));
         let mut answer = self.node.post(&path, RETRY_TIMEOUT)?;
         let (mut attempted, mut failed, mut handled) = (0, 0, 0);
-        let (mut answers, mut reason) = (String::new(), None);
+        let (mut answers, mut reason, mut is_local) = (String::new(), None, false);
         loop {
             let part: RetriedAll = read(&answer)?;
             answers += &as_it_came(&answer);
+            is_local |= part.cluster_wide == Some(false) && part.attempted > 0;
             attempted += part.attempted;
             failed += part.failed;
             handled += part.handled;
@@ -327,6 +331,7 @@ impl Named {
             let next = format!("{path}&cursor={cursor}&node={}", part.node);
             answer = client::post(&self.node.url, &next, "", RETRY_TIMEOUT).map_err(Failed::Ask)?;
         }
+        warn_if_local(is_local);
         let resolved = attempted - failed;
         let summary = format!(
             "{resolved} of {attempted} dead letters are resolved, and {handled} events were applied"
@@ -367,6 +372,7 @@ impl Letter {
         let path = named.path(&format!("/dead-letters/{letter}/{what}"));
         let answer = named.node.post(&path, RETRY_TIMEOUT)?;
         let retried: Retried = read(&answer)?;
+        warn_if_local(retried.cluster_wide == Some(false));
         if !retried.resolved {
             if named.node.json {
                 return Err(Failed::Undone(as_it_came(&answer)));
@@ -385,6 +391,15 @@ impl Letter {
                 retried.handled
             )
         })
+    }
+}
+
+fn warn_if_local(is_local: bool) {
+    if is_local {
+        crate::cli::settings::warn(
+            "this holds only for the rows that this node uses, until their next rebuild, because a member may \
+             still run an older release",
+        );
     }
 }
 

@@ -8,5 +8,6 @@ pub(super) mod log;
 pub(super) mod pool;
 mod port;
 pub(super) mod scrub;
+mod selection;
 mod snapshots;
 mod stream;

@@ -151,8 +151,8 @@ pub(super) fn warnings(
 /// The warning for a view whose code has changed without a rebuild.
 pub(super) fn stale_rows(view: &str) -> String {
     format!(
-        "the code behind the view `{view}` has changed, but its existing rows stay, and a node that catches up \
-         later may get other ones; raise its `version` to rebuild them"
+        "the code behind the view `{view}` has changed, but its existing rows stay unless it has skips, and a \
+         node that catches up later may get other ones; raise its `version` to rebuild them"
     )
 }
 

@@ -202,6 +202,11 @@ impl Modules {
     ) -> Result<Findings, DeployError> {
         let none = Manifest::default();
         let [old, new] = [before, next].map(|it| it.module(name).map_or(&none, |it| it.manifest()));
+        if new.format > 3 && !self.router.accepts_format(new.format).await {
+            let detail = "`scope`, `from` and `onDemand` need data format 4, which is written only after every member \
+                          of the cluster reads it; start or upgrade the others";
+            return Err(Failure::new(FailureKind::NotReady, detail).into());
+        }
         let mut reasons = compatibility::of_events(old, new);
         match next.assemble(self.model.revisions()) {
             Ok(revision) => {
@@ -218,7 +223,14 @@ impl Modules {
             Err(LoadError::Conflicts(conflicts)) => {
                 for conflict in conflicts {
                     let code = match &conflict {
-                        Conflict::NoSource { module, .. } if module != name => ReasonCode::InUse,
+                        Conflict::NoSource { module, .. } | Conflict::NoField { module, .. }
+                            if module != name =>
+                        {
+                            ReasonCode::InUse
+                        }
+                        Conflict::NoField { .. } => {
+                            return Err(DeployError::Invalid(conflict.to_string()));
+                        }
                         Conflict::NoSource { .. } if reasons.is_empty() => {
                             return Err(DeployError::Invalid(conflict.to_string()));
                         }

@@ -215,7 +215,7 @@ impl Modules {
         let projections = revision.projections.clone();
         // Before any event of the revision can be read, so that no restart goes back behind one.
         self.save(Arc::clone(&next)).await;
-        views.stop_unless(&projections).await;
+        views.withdraw(&projections).await;
         install(revisions, revision);
         let started = views.start(&projections).await;
         phalanx_base::info!(revision = head.revision, "modules are activated");

@@ -168,13 +168,17 @@ fn shape(view: &ViewManifest) -> String {
         .collect();
     let mut sources: Vec<_> = view.reader.sources.iter().map(|it| &it.name).collect();
     sources.sort();
-    let shape = serde_json::json!([
+    let mut shape = serde_json::json!([
         view.reader.version,
         view.key,
         columns,
         view.indexes,
         sources
     ]);
+    // Any other view keeps the hash that earlier releases gave it.
+    if view.is_scoped {
+        shape = serde_json::json!([shape, view.is_on_demand, view.is_of_state, view.has_row]);
+    }
     sha256(&shape.to_string())
 }
 

@@ -47,10 +47,10 @@ use phalanx_projection::StartError;
 
 /// The node's views, which a revision may replace.
 pub trait ViewRunner: Debug + Send + Sync {
-    /// Stops the running views, unless they are these.
-    fn stop_unless<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()>;
+    /// Stops the running views that these change or lack.
+    fn withdraw<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()>;
 
-    /// Starts these views, unless some are running.
+    /// Starts those of these views that are not running. It costs nothing if none was withdrawn since.
     fn start<'a>(&'a self, views: &'a ProjectionRegistry) -> BoxFuture<'a, Result<(), StartError>>;
 }
 

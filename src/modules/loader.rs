@@ -1,7 +1,6 @@
 //! Makes modules of an index and its texts, with the engines behind them.
 
 use std::collections::BTreeMap;
-use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,12 +91,7 @@ impl Loader {
             host,
             is_development,
         } = options;
-        let engine_count = match settings.engines {
-            0 => std::thread::available_parallelism()
-                .map_or(0, NonZero::get)
-                .max(2),
-            count => count,
-        };
+        let engine_count = settings.engine_count();
         let limits = Limits {
             cpu: Duration::from_millis(settings.cpu_limit_ms),
             heap_bytes: settings.heap_bytes,

@@ -38,7 +38,7 @@ pub(super) mod unauthenticated;
 pub const PROTOCOL_MIN: u32 = 5;
 /// The newest. Two neighbouring releases share at least one version, so that nodes can be replaced
 /// one at a time.
-pub const PROTOCOL_MAX: u32 = 8;
+pub const PROTOCOL_MAX: u32 = 9;
 /// The first version in which a node says whether it has space.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -68,9 +68,14 @@ pub const PROTOCOL_WITH_WIDE_IDS: u32 = 6;
 pub const PROTOCOL_WITH_FORMAT_2: u32 = 7;
 /// The first version whose nodes read data format 3; see `phalanx_actors::format::version`.
 pub const PROTOCOL_WITH_FORMAT_3: u32 = 8;
+/// The first version whose nodes read data format 4.
+pub const PROTOCOL_WITH_FORMAT_4: u32 = 9;
 /// Each data format after the first, with the first version whose nodes read it.
-pub const FORMAT_PROTOCOLS: [(u32, u32); 2] =
-    [(2, PROTOCOL_WITH_FORMAT_2), (3, PROTOCOL_WITH_FORMAT_3)];
+pub const FORMAT_PROTOCOLS: [(u32, u32); 3] = [
+    (2, PROTOCOL_WITH_FORMAT_2),
+    (3, PROTOCOL_WITH_FORMAT_3),
+    (4, PROTOCOL_WITH_FORMAT_4),
+];
 
 /// The header in which a caller tells [`peer_addresses::PeerAddresses::founders`]. Older releases
 /// neither send nor read it.

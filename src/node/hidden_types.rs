@@ -2,6 +2,7 @@
 
 use phalanx_actors::effects::claims::Claim;
 use phalanx_actors::format::modules::ModuleLog;
+use phalanx_actors::format::retries::RetryLog;
 use phalanx_actors::runtime::leadership::Bookkeeping;
 use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use phalanx_auth::audit::Audit;
@@ -24,5 +25,6 @@ pub(super) fn register(types: &mut TypeRegistry) -> Result<(), RegistrationError
     types.register_hidden::<ShapeLog>()?;
     types.register_hidden::<PurgeRequest>()?;
     types.register_hidden::<ModuleLog>()?;
+    types.register_hidden::<RetryLog>()?;
     Ok(())
 }

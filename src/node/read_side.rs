@@ -1,6 +1,7 @@
 //! Builds a node's read side, if it has one.
 
 mod catch_up;
+pub(super) mod recorder;
 pub(super) mod runner;
 
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::{Feed, Streams};
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::timeline::Timeline;
 use phalanx_erasure::UnusedViews;
 use phalanx_journal::Journal;
 use phalanx_projection::{
-    ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress, discard_if_ahead,
+    NodeOptions, ProjectionDeps, ProjectionOptions, Projections, StartError, StoreAddress,
+    discard_if_ahead,
 };
 
 use super::NodeError;
@@ -100,7 +101,7 @@ async fn start(
     settings: &Settings,
     registry: &ProjectionRegistry,
     journal: &Journal,
-    timeline: &Timeline,
+    node: NodeOptions,
     missing_shards: Arc<AtomicUsize>,
     deps: ProjectionDeps,
 ) -> Result<Option<Projections>, StartError> {
@@ -130,8 +131,7 @@ async fn start(
         check_at_start: settings.projections.check_at_start,
         check_interval: Duration::from_secs(settings.projections.check_interval_s),
     };
-    let check_wait = Duration::from_millis(settings.projections.check_wait_ms);
-    let passwords = StoreAddress::password_file(&settings.projections.store.0);
-    let starting = Projections::start_on(timeline, check_wait, passwords, registry, options, deps);
-    Ok(Some(starting.await?))
+    Ok(Some(
+        Projections::start_on(node, registry, options, deps).await?,
+    ))
 }

@@ -2,16 +2,16 @@
 //! committed events. It knows nothing of actors or of how commands are decided.
 //!
 //! ```text
-//! journal --feed--> projector (one per build and shard) --batch--> writer --transaction--> tables
-//!                        ^                                           |                       |
-//!                        '------------- stored, next ----------------'        views <--------'
+//! journal --feed--> projector (runs the handlers) --changed rows--> writer --transaction--> tables
+//!                        ^                                            |                       |
+//!                        '------------- stored, next -----------------'        views <--------'
 //! ```
 //!
 //! Invariant: rows and offsets change together, so the rows equal the fold of the events up to the
 //! offset.
 //!
-//! Where to look: `projector` turns journal records into batches, `writer` turns batches into rows,
-//! `views` serves queries, `operate` handles rebuilds and dead letters, `purge` removes erased
+//! Where to look: `projector` turns journal records into changed rows, `writer` stores those,
+//! `views` serves queries, `operate` handles rebuilds, `letters` dead letters, `purge` removes erased
 //! aggregates, and `store` holds the metadata. The tables are in a per-node SQLite file (`file`) or
 //! in a shared PostgreSQL database (`server`, with `writer_election` choosing the writer);
 //! `database` abstracts over the two.
@@ -32,12 +32,13 @@ mod store;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use phalanx_actors::projection::ProjectionRegistry;
+use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::replay::ports::{Clock, Feed, Journal, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
@@ -47,9 +48,9 @@ use sqlx::sqlite::SqlitePoolOptions;
 use tokio::task::JoinHandle;
 
 pub use self::control::bulk_retry::RetryCursor;
-pub use self::control::operate::DeadLetter;
+pub use self::control::letters::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
-pub use self::pipeline::retry::Retried;
+pub use self::pipeline::retry::{Retried, RetryRecorder};
 pub use self::query::handle::ViewsHandle;
 pub use self::query::links::LinkGrants;
 pub use self::query::page::{Access, MAX_TOTAL};
@@ -72,16 +73,19 @@ use phalanx_base::settings::values::store_address::password_file::PasswordFile;
 use phalanx_base::timeline::Timeline;
 
 use self::control::corruption_recovery::CorruptionRecovery;
+use self::control::redefinition::Definitions;
 use self::control::writer_election::WriterElection;
 use self::pipeline::plan::{Planned, plan};
 use self::pipeline::projector::ProjectorContext;
 use self::pipeline::supervisor::Supervisor;
 use self::pipeline::work::{Control, WriterHandle};
+use self::pipeline::workers::Workers;
 use self::pipeline::writer::{Writer, WriterOptions};
+use self::query::on_demand::OnDemand;
 use self::query::views::Shared;
 use self::state::build::Build;
 use self::state::demand::Wanted;
-use self::state::entry::Entry;
+use self::state::entry::{Entries, Entry};
 use self::state::metrics;
 use self::state::reader_activity::ReaderActivity;
 use self::state::store_status::StoreStatusCell;
@@ -138,6 +142,35 @@ pub struct ProjectionOptions {
     pub check_interval: Duration,
 }
 
+/// What a node adds to [`ProjectionOptions`], which can get no further field.
+#[derive(Debug, Clone)]
+pub struct NodeOptions {
+    /// A shared database of another one is refused.
+    pub timeline: Timeline,
+    /// How long views wait for the check at start.
+    pub check_wait: Duration,
+    pub password_file: Option<PasswordFile>,
+    /// Projectors whose handlers run at once; 0 for one per core.
+    pub workers: usize,
+    /// The engines that run modules.
+    pub engines: usize,
+    /// Without one, a retry or a skip holds only for one build.
+    pub recorder: Option<Arc<dyn RetryRecorder>>,
+}
+
+impl Default for NodeOptions {
+    fn default() -> Self {
+        Self {
+            timeline: Timeline::default(),
+            check_wait: Duration::MAX,
+            password_file: None,
+            workers: 0,
+            engines: usize::MAX,
+            recorder: None,
+        }
+    }
+}
+
 /// What the read side stands on.
 #[derive(Debug, Clone)]
 #[doc(hidden)]
@@ -176,39 +209,32 @@ impl Projections {
         options: ProjectionOptions,
         deps: ProjectionDeps,
     ) -> Result<Self, StartError> {
-        let timeline = Timeline::default();
-        // Views wait for the whole check.
-        let check_wait = Duration::MAX;
-        Self::start_on(&timeline, check_wait, None, registry, options, deps).await
+        Self::start_on(NodeOptions::default(), registry, options, deps).await
     }
 
-    /// [`Self::start`] for a node that refuses a shared database of another timeline, and whose views wait
-    /// at most `check_wait` for the check at start.
+    /// [`Self::start`] for a node.
     ///
     /// The box keeps the read side's tasks in this crate, which is optimised for speed.
     #[inline(never)]
     #[must_use]
-    pub fn start_on<'a>(
-        timeline: &'a Timeline,
-        check_wait: Duration,
-        password_file: Option<PasswordFile>,
-        registry: &'a ProjectionRegistry,
+    pub fn start_on(
+        node: NodeOptions,
+        registry: &ProjectionRegistry,
         options: ProjectionOptions,
         deps: ProjectionDeps,
-    ) -> BoxFuture<'a, Result<Self, StartError>> {
-        let opening = Self::open(timeline, check_wait, password_file, registry, options, deps);
-        Box::pin(opening)
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(Self::open(node, registry, options, deps))
     }
 
     async fn open(
-        timeline: &Timeline,
-        check_wait: Duration,
-        password_file: Option<PasswordFile>,
+        node: NodeOptions,
         registry: &ProjectionRegistry,
         options: ProjectionOptions,
         deps: ProjectionDeps,
     ) -> Result<Self, StartError> {
-        let owner = Owner::new(&options.cluster, options.shards, timeline.clone());
+        let owner = Owner::new(&options.cluster, options.shards, node.timeline);
+        let program = deps.journal.builds().history().pop().unwrap_or_default();
+        let Definitions { stored, on_demand } = Definitions::of(registry, program);
         let was_there = options.path.exists();
         let Opened {
             store,
@@ -221,9 +247,9 @@ impl Projections {
             relay,
             alarm,
         } = match &options.address {
-            StoreAddress::Sqlite => Box::pin(open_file(registry, &options)).await?,
+            StoreAddress::Sqlite => Box::pin(open_file(&stored, &options)).await?,
             StoreAddress::Postgres(server) => {
-                open_server(registry, &options, server, password_file, &owner)?
+                open_server(&stored, &options, server, node.password_file, &owner)?
             }
         };
         let wanted = server.as_ref().map(|_| Arc::<Wanted>::default());
@@ -231,16 +257,24 @@ impl Projections {
         let writing = WriterOptions {
             interval: options.commit_interval,
             reader_activity: reader_activity.clone(),
-            cache_rows: options.cache_rows,
         };
-        let clock = Arc::clone(&deps.clock);
-        let (writer, handle) = Writer::new(store, writing, deps.streams, clock);
+        let (writer, handle) = Writer::new(store, writing);
+        let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
+        let workers = Workers::new(
+            NonZero::new(node.workers).map_or_else(cores, NonZero::get),
+            node.engines,
+        );
         let tasks = Tasks::current();
         let writing_task = tasks.spawn("view-writer", writer.run());
         let room = Arc::new(DiskQuota::new(deps.journal, &options.path));
         let context = ProjectorContext {
             feed: Arc::clone(&deps.feed),
+            streams: Arc::clone(&deps.streams),
+            recorder: node.recorder,
             clock: Arc::clone(&deps.clock),
+            workers: workers.clone(),
+            cache_rows: options.cache_rows,
+            missing_shards: Arc::clone(&options.missing_shards),
             room: Arc::clone(&room),
             writer: handle.clone(),
             batch_bytes: options.batch_bytes,
@@ -256,6 +290,10 @@ impl Projections {
             .map_err(|error| StartError::Actor(error.to_string()))?;
         let views = Views(Arc::new(Shared {
             entries,
+            on_demand: OnDemand::new(deps.streams, workers),
+            planning: tokio::sync::Mutex::default(),
+            tracks_coverage: AtomicBool::new(false),
+            program,
             feed: deps.feed,
             clock: deps.clock,
             writer: handle.clone(),
@@ -272,10 +310,11 @@ impl Projections {
             tasks: tasks.clone(),
         }));
         let shared = &views.0;
+        shared.on_demand.replace(on_demand);
         let mut caretaker = None;
         if let Some(alarm) = alarm {
             let checks = options.check_at_start && was_there;
-            let recovery = corruption_recovery(shared, alarm, &options, checks, check_wait);
+            let recovery = corruption_recovery(shared, alarm, &options, checks, node.check_wait);
             // Nobody has asked anything yet.
             caretaker = Some(tasks.spawn("view-scrub", recovery.begin()));
         }
@@ -312,7 +351,7 @@ impl Projections {
         let _ended = supervisor
             .stop_and_wait(None, Some(Duration::from_secs(5)))
             .await;
-        let entries = self.views.0.entries.values();
+        let entries = self.views.0.entries.all().into_iter();
         let builds = entries.flat_map(|entry| entry.builds()).collect();
         let closed = self.writer.ask(|reply| Control::Close { builds, reply });
         if closed.await.is_none() {
@@ -331,7 +370,7 @@ struct Opened {
     readers: Readers,
     list_slots: Option<ListSlots>,
     standing: StoreStatusCell,
-    entries: BTreeMap<&'static str, Arc<Entry>>,
+    entries: Entries,
     /// What is to be filled at once.
     planned: Vec<Planned>,
     /// How to reach a database that nodes share.
@@ -343,7 +382,7 @@ struct Opened {
 
 /// Opens the file and decides what to fill.
 async fn open_file(
-    registry: &ProjectionRegistry,
+    registry: &[Arc<ProjectionDefinition>],
     options: &ProjectionOptions,
 ) -> Result<Opened, StartError> {
     let open_error = |source| StartError::Open {
@@ -364,10 +403,9 @@ async fn open_file(
         Place::File(place) => Some(place.alarm.clone()),
         Place::Server(_) => None,
     };
-    let views = registry.iter().map(|definition| definition.name);
-    let list_slots = ListSlots::new(views, options.read_connections);
+    let list_slots = ListSlots::new(options.read_connections);
     let readers = SqlitePoolOptions::new()
-        .max_connections(list_slots.connections())
+        .max_connections(list_slots.connections(registry.len()))
         .acquire_timeout(ACQUIRE_TIMEOUT)
         .test_before_acquire(false)
         .idle_timeout(None)
@@ -375,15 +413,14 @@ async fn open_file(
         .connect_lazy_with(connect_options(&options.path).pragma("query_only", "ON"));
     let entry = |planned: &Planned| {
         let definition = Arc::clone(&planned.definition);
-        let entry = Entry::new(definition, Arc::clone(&planned.live), planned.paused);
-        (planned.definition.name, Arc::new(entry))
+        Entry::new(definition, Arc::clone(&planned.live), planned.paused)
     };
     Ok(Opened {
         store,
         readers: Readers::of_file(readers),
         list_slots: Some(list_slots),
         standing: StoreStatusCell::new(StoreRole::Writing),
-        entries: planned.iter().map(entry).collect(),
+        entries: Entries::new(planned.iter().map(entry)),
         planned,
         server: None,
         relay: None,
@@ -392,7 +429,7 @@ async fn open_file(
 }
 
 async fn try_file(
-    registry: &ProjectionRegistry,
+    registry: &[Arc<ProjectionDefinition>],
     options: &ProjectionOptions,
 ) -> Result<(Store, Vec<Planned>), StoreError> {
     let mut store = Store::open(&options.path, &options.journal, options.shards).await?;
@@ -407,7 +444,7 @@ async fn try_file(
 
 /// Prepares for a database that may not be there yet: the node does not wait for it.
 fn open_server(
-    registry: &ProjectionRegistry,
+    registry: &[Arc<ProjectionDefinition>],
     options: &ProjectionOptions,
     server: &PgConnectOptions,
     password_file: Option<PasswordFile>,
@@ -417,7 +454,7 @@ fn open_server(
         path: "PostgreSQL".to_owned(),
         source: error.into(),
     };
-    for definition in registry.iter() {
+    for definition in registry {
         let checked = postgres::check_tables(definition);
         checked.map_err(|error| open_error(sqlx::Error::Configuration(error.into())))?;
     }
@@ -427,8 +464,7 @@ fn open_server(
     let shards = options.shards;
     let entry = |definition: &Arc<_>| {
         let unknown = Arc::new(Build::unknown(definition, shards));
-        let entry = Entry::new(Arc::clone(definition), unknown, false);
-        (definition.name, Arc::new(entry))
+        Entry::new(Arc::clone(definition), unknown, false)
     };
     let readers = ReaderPool::new(server.clone(), options.read_connections, ACQUIRE_TIMEOUT);
     let node = options.node.clone();
@@ -438,7 +474,7 @@ fn open_server(
         readers: Readers::Postgres(Box::new(readers)),
         list_slots: None,
         standing,
-        entries: registry.iter().map(entry).collect(),
+        entries: Entries::new(registry.iter().map(entry)),
         planned: Vec::new(),
         server: Some(server),
         relay,
@@ -475,7 +511,7 @@ fn corruption_recovery(
     }
 }
 
-/// Sets the gauges until the task is aborted.
+/// Sets the gauges and begins the upkeep that is due, until the task is aborted.
 async fn gauges(views: Views) {
     let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
     let mut last = tokio::time::Instant::now();
@@ -484,9 +520,11 @@ async fn gauges(views: Views) {
         rounds.tick().await;
         let seconds = last.elapsed().as_secs_f64().max(0.001);
         last = tokio::time::Instant::now();
-        for (name, entry) in &views.0.entries {
+        views.0.begin_upkeep();
+        for entry in views.0.entries.all() {
             let handled = entry.handled();
-            let since = handled.saturating_sub(before.insert(name, handled).unwrap_or(handled));
+            let since =
+                handled.saturating_sub(before.insert(entry.name, handled).unwrap_or(handled));
             #[expect(
                 clippy::cast_precision_loss,
                 reason = "a rate needs no more than a float holds"

@@ -5,6 +5,7 @@ pub(super) mod handle;
 mod json;
 pub(super) mod links;
 pub(super) mod lookup_batcher;
+pub(super) mod on_demand;
 pub(super) mod page;
 pub(super) mod row_filter;
 pub(super) mod selection;

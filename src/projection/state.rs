@@ -8,6 +8,7 @@ pub(super) mod entry;
 pub(super) mod error;
 pub(super) mod lag;
 pub(super) mod metrics;
+pub(super) mod notes;
 pub(super) mod purges;
 pub(super) mod reader_activity;
 pub(super) mod store_status;

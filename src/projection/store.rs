@@ -13,7 +13,6 @@ pub(super) mod sqlite;
 pub(super) mod terms;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use phalanx_actors::projection::{
     ColumnType, Dialect, ProjectionDefinition, Table, Value, create_table, quoted,
@@ -25,9 +24,9 @@ use self::postgres::server::Server;
 use self::sql::{placeholders, shown_columns};
 use self::sqlite::commit_digest::{self, CommitDigest};
 use self::sqlite::file::FilePlace;
-use super::state::build::{Build, BuildId, Progress, ReadBounds, TooNew, stored_as};
-use super::state::changes::Changes;
+use super::state::build::{Build, BuildId, stored_as};
 use super::state::error::StoreError;
+use super::state::notes::BuildNotes;
 use super::state::stored::{BuildState, OffsetMove, StoredBuild};
 
 /// Version of the store's own tables in a database that nodes share; a file has its own.
@@ -259,6 +258,18 @@ impl Store {
             .await
     }
 
+    pub(crate) async fn build_notes(&mut self, build: BuildId) -> Result<BuildNotes, StoreError> {
+        purges::read_json(self.connection()?, &notes_of(build)).await
+    }
+
+    pub(crate) async fn set_build_notes(
+        &mut self,
+        build: BuildId,
+        notes: &BuildNotes,
+    ) -> Result<(), StoreError> {
+        self.set_json(&notes_of(build), notes).await
+    }
+
     pub(super) async fn set_note(&mut self, key: &str, value: &str) -> Result<(), StoreError> {
         let text = "INSERT INTO phalanx_store VALUES (?, ?) \
                     ON CONFLICT (key) DO UPDATE SET value = excluded.value";
@@ -332,22 +343,20 @@ impl Store {
             commit_digest::close(&mut self.connection()?, &[(id, sealed)]).await?;
         }
         self.set_horizon(id).await?;
+        let notes = BuildNotes {
+            code: definition.code(),
+            ..BuildNotes::default()
+        };
+        self.set_build_notes(id, &notes).await?;
         self.newest = self.newest.max(id);
-        let build = Build {
+        let stored = StoredBuild {
             id,
             name: definition.name.to_owned(),
             version: definition.version,
+            state,
             tables: definition.tables.clone(),
-            definition: Some(Arc::clone(definition)),
-            changes: Arc::new(Changes::new((0..self.shards).map(|_| 0).collect(), 0)),
-            shards: (0..self.shards).map(|_| Progress::new(0)).collect(),
-            handled: AtomicU64::new(0),
-            letters: AtomicU64::new(0),
-            too_new: TooNew::default(),
-            bounds: ReadBounds::default(),
-            beside: AtomicBool::new(false),
-            rebuild: AtomicBool::new(false),
         };
+        let build = Build::stored(stored, definition, vec![0; self.shards as usize], 0);
         if state == BuildState::Live {
             self.show(&build).await?;
         }
@@ -398,6 +407,7 @@ impl Store {
             self.run(text, &[id.into()]).await?;
         }
         self.clear_note(&attempts_of(id)).await?;
+        self.clear_note(&notes_of(id)).await?;
         self.clear_note(&purges::horizon_of(id)).await?;
         if self.is_shared() {
             self.mark(id, BuildState::Dropped).await?;
@@ -511,6 +521,10 @@ async fn note(mut connection: Connection<'_>, key: &str) -> Result<Option<String
 /// Under which key is noted how many attempts of dead letters have changed the rows of a build.
 fn attempts_of(build: BuildId) -> String {
     format!("attempts {build}")
+}
+
+fn notes_of(build: BuildId) -> String {
+    format!("notes {build}")
 }
 
 /// Every build, the oldest first.

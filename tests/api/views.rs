@@ -141,7 +141,10 @@ fn a_list_is_filtered_sorted_and_paged() {
         pairs(&page),
         expected(&[(8, "v-07"), (8, "v-17"), (8, "v-27"), (7, "v-06")])
     );
-    assert_eq!(page["lag"], json!({"events": 0, "seconds": 0.0}));
+    assert_eq!(
+        page["lag"],
+        json!({"events": 0, "seconds": 0.0, "dead_letters": 0})
+    );
     let cursor = page["next_cursor"].as_str().expect("there is more");
     let next = read(
         http,

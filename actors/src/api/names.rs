@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::format::{calls, modules, schedule_id};
+use crate::format::{calls, modules, retries, schedule_id};
 
 /// A shard's number, from 0.
 pub type ShardId = u32;
@@ -134,6 +134,7 @@ fn shard_hash(name: &[u8]) -> u64 {
         None => schedule_id::target_hash(name)
             .or_else(|| calls::source_hash(name))
             .or_else(|| modules::code_hash(name))
+            .or_else(|| retries::target_hash(name))
             .unwrap_or_else(|| hash_name(name)),
     }
 }

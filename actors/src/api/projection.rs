@@ -11,11 +11,15 @@ mod columns;
 mod ddl;
 mod encoding;
 mod error;
+mod event;
 mod extras;
 mod matches;
 mod registry;
 mod row;
 mod rows;
+mod scope;
+mod state_rows;
+mod subscriptions;
 mod table;
 mod workspace;
 
@@ -32,19 +36,25 @@ pub use self::ddl::{Dialect, SUM_COLUMN, create_table, index_name, quoted};
 #[doc(hidden)]
 pub use self::encoding::{float_from_stored, float_to_stored};
 pub use self::error::ProjectionError;
+pub use self::event::DecodedEvent;
+pub(crate) use self::event::{Batcher, Body, Handler, Origin};
 #[doc(hidden)]
 pub use self::extras::{
     ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_for_handlers, terms_table,
 };
 #[doc(hidden)]
 pub use self::matches::Scan;
-pub(crate) use self::registry::{Body, Handler, Origin};
-pub use self::registry::{DecodedEvent, ProjectionDefinition, ProjectionRegistry, Subscriptions};
+pub use self::registry::{ProjectionDefinition, ProjectionRegistry};
 pub use self::row::{Key, Row, Value, moment};
 pub use self::rows::Rows;
+pub(crate) use self::scope::Scope;
+#[doc(hidden)]
+pub use self::scope::owner_of;
+pub(crate) use self::state_rows::{RowOfState, StateHandler, missing_field, state_identity};
+pub use self::subscriptions::Subscriptions;
 pub use self::table::{Column, ColumnType, Table};
 #[doc(hidden)]
-pub use self::workspace::{Change, Loaded, Run, Stored, StoredForm, Workspace};
+pub use self::workspace::{Change, Halt, Loaded, Run, Slice, Stored, StoredForm, Workspace};
 
 /// A read model's definition: one view, the tables behind it, and how events change them.
 ///
@@ -144,6 +154,9 @@ enum Stop {
     /// It cannot be done. The event is set aside.
     #[error("{0}")]
     Refused(String),
+    /// Its code could not be run now. The event is not at fault.
+    #[error("{0}")]
+    Unavailable(String),
 }
 
 impl HandlerError {
@@ -152,6 +165,10 @@ impl HandlerError {
     #[must_use]
     pub fn refused(reason: impl Into<String>) -> Self {
         Self(Stop::Refused(reason.into()))
+    }
+
+    pub(crate) fn unavailable(reason: impl Into<String>) -> Self {
+        Self(Stop::Unavailable(reason.into()))
     }
 
     fn missing() -> Self {

@@ -1,4 +1,5 @@
-//! The stored forms of modules: their events, and the hidden streams that hold their code. All are format 3.
+//! The stored forms of modules: their events, and the hidden streams that hold their code. All are format 3,
+//! except a manifest that names a later one.
 //!
 //! ```text
 //! event    0xFE | revision, name (bincode) | data (JSON)
@@ -122,6 +123,11 @@ pub fn content_of(record: &Record) -> Option<Content> {
     let ModuleLogEvent::Stored { revision, text } =
         events.into_iter().next_back()?.into_events().pop()?;
     Some(Content { revision, text })
+}
+
+/// Whether a record holds a manifest with keys that the releases of format 3 would ignore.
+pub(super) fn needs_format_4(record: &Record) -> bool {
+    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":4,"#))
 }
 
 /// The first record of a stream of [`ModuleLog`], for a journal that is written without a node.

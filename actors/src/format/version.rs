@@ -2,7 +2,7 @@
 
 use super::effects::{self, Action, Section, StoredEffect};
 use super::record::{FLAG_EFFECTS, FLAG_LASTING_KEY, Record, RecordView};
-use super::{calls, erasure, group, modules, schedule_id};
+use super::{calls, erasure, group, modules, retries, schedule_id};
 use crate::api::names::PARTITION_END;
 
 /// The hidden type that holds the shapes of a cluster's events.
@@ -20,7 +20,9 @@ pub fn required(record: &Record) -> u32 {
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.command == NEW_SAMPLE_COMMAND.1);
     let has_step_id = record.flags & FLAG_LASTING_KEY != 0
         && RecordView::open(&record.bytes).is_ok_and(|it| matches!(it.step_id(), Ok(Some(_))));
-    if kind == SHAPES_TYPE
+    if kind == retries::RETRIES_TYPE || modules::needs_format_4(record) {
+        4
+    } else if kind == SHAPES_TYPE
         || kind == modules::MODULES_TYPE
         || is_new_sample
         || has_step_id

@@ -14,6 +14,9 @@ use serde_json::Value;
 #[derive(Debug, Default, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {
+    /// The data format that it needs, where that is later than 3.
+    #[serde(default)]
+    pub format: u32,
     pub description: String,
     pub aggregates: Vec<AggregateManifest>,
     pub views: Vec<ViewManifest>,
@@ -140,6 +143,7 @@ impl Source {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ViewManifest {
     #[serde(flatten)]
@@ -147,6 +151,15 @@ pub struct ViewManifest {
     pub key: String,
     pub columns: Vec<ColumnManifest>,
     pub indexes: Vec<Vec<String>>,
+    #[serde(default)]
+    pub is_scoped: bool,
+    #[serde(default)]
+    pub is_on_demand: bool,
+    /// It shows the state of its one source.
+    #[serde(default)]
+    pub is_of_state: bool,
+    #[serde(default)]
+    pub has_row: bool,
 }
 
 #[derive(Debug, Deserialize)]

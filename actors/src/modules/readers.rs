@@ -1,5 +1,6 @@
 //! The views and publications of modules. Both read the events of any type, Rust's included, as JSON.
 
+mod batch;
 mod prefetch;
 pub(super) mod publication;
 mod rows;

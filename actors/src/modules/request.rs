@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::api::aggregate::Context;
-use crate::api::projection::EventMeta;
+use crate::api::projection::{EventMeta, HandlerError};
 use crate::api::request::{Failure, FailureKind};
 use crate::replay::fold::{LoadError, Postponed};
 use crate::replay::history::RecordedEvent;
@@ -73,6 +73,15 @@ impl ScriptError {
     }
 }
 
+impl From<ScriptError> for HandlerError {
+    fn from(error: ScriptError) -> Self {
+        match error {
+            ScriptError::Failed { detail, .. } => Self::refused(detail),
+            ScriptError::Unavailable(reason) => Self::unavailable(reason),
+        }
+    }
+}
+
 impl From<ScriptError> for Failure {
     fn from(error: ScriptError) -> Self {
         match error {
@@ -123,14 +132,18 @@ pub(super) enum Request<'a> {
         name: &'a str,
         data: &'a RawValue,
     },
-    /// No event stands for the aggregate's erasure, here and in `Publish`.
+    /// `rows` are keys with their rows, or with null.
     Project {
         view: &'a str,
-        r#type: &'a str,
-        event: Option<EventRef<'a>>,
-        meta: &'a ScriptMeta<'a>,
-        rows: &'a [(serde_json::Value, serde_json::Value)],
+        events: &'a [ViewInput<'a>],
+        rows: &'a [(serde_json::Value, Option<Box<RawValue>>)],
     },
+    Row {
+        view: &'a str,
+        state: &'a RawValue,
+        meta: &'a ScriptMeta<'a>,
+    },
+    /// No event stands for the aggregate's erasure.
     Publish {
         publication: &'a str,
         r#type: &'a str,
@@ -192,6 +205,15 @@ impl<'a> EventRef<'a> {
             version: None,
         }
     }
+}
+
+/// One stored event on its way to a view.
+#[derive(Debug, Serialize)]
+pub(super) struct ViewInput<'a> {
+    pub(super) r#type: &'a str,
+    /// What it is today; nothing for the aggregate's erasure.
+    pub(super) parts: Vec<EventRef<'a>>,
+    pub(super) meta: ScriptMeta<'a>,
 }
 
 /// An event that a module has made.

@@ -51,6 +51,21 @@ pub enum Conflict {
         /// The type or event.
         missing: String,
     },
+    /// A view of a state has a column that the state's schema lacks.
+    #[error(
+        "the view `{view}` of the module `{module}` has the column `{column}`, but the state of `{kind}` has no \
+         such field; give the view a `row` function"
+    )]
+    NoField {
+        /// The view's module.
+        module: String,
+        /// The view.
+        view: String,
+        /// The column.
+        column: String,
+        /// The aggregate type.
+        kind: String,
+    },
 }
 
 /// What a node serves under one set of active modules, together with the program's own.
@@ -172,6 +187,8 @@ impl Revisions {
                 .iter()
                 .flat_map(|module| missing_sources(module, &types)),
         );
+        let all_views = modules.iter().flat_map(|module| &module.views);
+        conflicts.extend(all_views.filter_map(|view| view.missing_field(&types)));
         if !conflicts.is_empty() {
             return Err(conflicts);
         }
@@ -180,7 +197,7 @@ impl Revisions {
         let mut views = BTreeMap::new();
         for module in modules {
             for view in &module.views {
-                projections.insert(view.definition(Arc::downgrade(self)));
+                projections.insert(view.definition(Arc::downgrade(self), &types));
                 views.insert(view.name(), Arc::clone(view));
             }
             for publication in &module.publications {

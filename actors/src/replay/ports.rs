@@ -162,6 +162,11 @@ pub trait Journal: Debug + Send + Sync + 'static {
         true
     }
 
+    /// Whether every member can read format 4.
+    fn accepts_format_4(&self) -> bool {
+        true
+    }
+
     /// Whether the journal is at format 3 already, so that an optional part of it shuts no release out.
     fn is_at_format_3(&self) -> bool {
         false
@@ -284,6 +289,19 @@ pub struct FeedCursor {
     shard: ShardId,
     position: u64,
     next_index: Option<u64>,
+    selection: Option<Arc<Selection>>,
+}
+
+/// The entries of a log that [`Feed::fetch_types`] has found worth reading.
+#[derive(Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Selection {
+    /// It says nothing of what lies behind this position.
+    pub through: u64,
+    /// The index of the entry that the first bit stands for.
+    pub first_index: u64,
+    /// `None` where all entries are read.
+    pub bitmap: Option<Vec<u64>>,
 }
 
 impl FeedCursor {
@@ -294,6 +312,7 @@ impl FeedCursor {
             shard,
             position,
             next_index: None,
+            selection: None,
         }
     }
 
@@ -316,10 +335,26 @@ impl FeedCursor {
         self.next_index
     }
 
+    /// What a feed has selected behind this place, if that is not used up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn selection(&self) -> Option<Arc<Selection>> {
+        self.selection
+            .clone()
+            .filter(|it| it.through > self.position)
+    }
+
+    /// Keeps a selection for the next reads.
+    #[doc(hidden)]
+    pub fn select(&mut self, selection: Selection) {
+        self.selection = Some(Arc::new(selection));
+    }
+
     /// Moves the place: for feeds.
     pub fn advance(&mut self, position: u64, next_index: u64) {
         self.position = position;
         self.next_index = Some(next_index);
+        self.selection.take_if(|it| it.through <= position);
     }
 }
 
@@ -358,6 +393,18 @@ pub trait Feed: Debug + Send + Sync + 'static {
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
         Box::pin(async move { self.read_committed(cursor, max_bytes) })
+    }
+
+    /// Like [`Feed::fetch_committed`], but it may leave out records that are neither of these aggregate types nor
+    /// purge records. It leaves out no part of a transaction that it shows, and never the last record before the
+    /// cursor. Use one cursor with one list of types.
+    fn fetch_types<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        _types: &'a [&'static str],
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        self.fetch_committed(cursor, max_bytes)
     }
 
     /// Waits until there is something to read behind `beyond`. Costs nothing while it waits.

@@ -161,7 +161,16 @@ impl CommandModel {
     #[must_use]
     pub fn accepted_format(&self) -> u32 {
         let journal = &self.0.services.journal;
-        1 + u32::from(journal.accepts_format_2()) + u32::from(journal.accepts_format_3())
+        let later = [
+            journal.accepts_format_2(),
+            journal.accepts_format_3(),
+            journal.accepts_format_4(),
+        ];
+        1 + later
+            .into_iter()
+            .take_while(|accepts| *accepts)
+            .map(u32::from)
+            .sum::<u32>()
     }
 
     /// This node's id.

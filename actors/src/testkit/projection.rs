@@ -347,9 +347,9 @@ impl<P: Projection> Projecting<P> {
 
 /// The stored rows that a scan finds.
 fn scanned(stored: &Rows, scan: &Scan) -> Vec<Loaded> {
-    let rows = stored.iter().filter(|((table, _), values)| {
-        *table == scan.table && values.get(scan.column) == Some(&scan.value)
-    });
+    let rows = stored
+        .iter()
+        .filter(|((table, key), values)| *table == scan.table && scan.finds(key, values));
     let rows = rows.take(scan.limit).map(|((table, key), values)| Loaded {
         table: *table,
         key: key.clone(),

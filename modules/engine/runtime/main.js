@@ -50,8 +50,9 @@ const NOT_CACHED = { notCached: true };
 /**
  * @param {any} module The default export.
  * @param {number} cacheBytes
+ * @param {() => boolean} nextEvent Starts the CPU limit anew, and says whether the call has time for another event.
  */
-export function start(module, cacheBytes) {
+export function start(module, cacheBytes, nextEvent) {
   const manifest = JSON.stringify(describe(module));
   const runner = new Runner(module);
   const cache = new StateCache(cacheBytes);
@@ -76,7 +77,8 @@ export function start(module, cacheBytes) {
       if (checked.invalid) return checked;
       return kind === "events" ? { data: seal(checked.value, "the event") } : {};
     },
-    project: ({ view, type, event, meta, rows }) => runner.project(view, type, event, meta, rows),
+    project: ({ view, events, rows }) => runner.project(view, events, rows, nextEvent),
+    row: ({ view, state, meta }) => ({ row: runner.row(view, seal(state, "the state"), meta) }),
     publish: ({ publication, type, event, meta, state }) => ({ event: runner.publish(publication, type, event, meta, state) }),
   };
 

@@ -27,6 +27,8 @@ export function describe(definition) {
     type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
   }
   return {
+    // First, because the log tells by this beginning which releases can read the manifest.
+    ...(views.some((it) => it.isScoped) && { format: 4 }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -141,17 +143,53 @@ function event(value, path) {
  * @param {string} path
  */
 function view(value, path) {
-  const it = fields(value, path, ["description", "version", "key", "columns", "indexes", "on", "onErased"]);
+  const keys = ["description", "version", "key", "columns", "indexes", "from", "row", "scope", "onDemand", "on", "onErased"];
+  const it = fields(value, path, keys);
   const indexes = it.indexes ?? [];
   if (!Array.isArray(indexes) || !indexes.every(Array.isArray)) {
     throw new ContractError(`${path}.indexes must be an array of arrays of column names, such as [["guest"]]`);
   }
+  const read = it.from === undefined ? reader(it, path) : stateReader(it, path);
   return {
-    ...reader(it, path),
+    ...read,
+    ...scope(it, path, read.sources.length),
     key: text(it.key, `${path}.key`),
     columns: each(it.columns, `${path}.columns`, SQL, column),
     indexes: indexes.map((index) => index.map((name) => text(name, `a column in ${path}.indexes`))),
   };
+}
+
+/**
+ * Like `reader`, for a view of a state.
+ * @param {Record<string, any>} it
+ * @param {string} path
+ */
+function stateReader(it, path) {
+  const name = text(it.from, `${path}.from`);
+  if (!TYPE.pattern.test(name)) throw new ContractError(`${path}.from must be the name of an aggregate type`);
+  if (it.on !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it has no \`on\`; \`row\` can shape its row`);
+  return {
+    description: description(it, path),
+    version: version(it.version, `${path}.version`),
+    sources: [{ name, events: [], handlesErasure: false }],
+    codeHash: hash(it.row === undefined ? "" : String(callable(it.row, `${path}.row`))),
+  };
+}
+
+/**
+ * How a view's rows belong to aggregates; nothing if they do not.
+ * @param {Record<string, any>} it
+ * @param {string} path
+ * @param {number} sources
+ */
+function scope(it, path, sources) {
+  const [isOfState, isOnDemand] = [it.from !== undefined, flag(it.onDemand, `${path}.onDemand`)];
+  if (it.row !== undefined && !isOfState) throw new ContractError(`${path}.row needs \`from\`, the type whose state it gets`);
+  if (it.scope === undefined && !isOfState && !isOnDemand) return {};
+  if (it.scope !== undefined && it.scope !== "aggregate") throw new ContractError(`${path}.scope must be "aggregate"`);
+  if (it.onErased !== undefined) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`onErased\``);
+  if (sources > 1) throw new ContractError(`each row of ${path} belongs to one aggregate, so \`on\` must name only one type`);
+  return { isScoped: true, isOnDemand, isOfState, hasRow: it.row !== undefined };
 }
 
 /**

@@ -3,16 +3,14 @@
 
 import { readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
+import { Table, nullableColumns, storedRow } from "./rows.js";
 import { conform, validate } from "./schema.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
+/** @typedef {import("./rows.js").Change} Change */
 
 const EVENT_KEYS = ["type", "data"];
-/** For one event. A handler may have to run again for each. */
-export const MAX_ROWS_READ = 250;
-/** Ends a handler that reads a row which it has not been given. */
-const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run again");
 
 /**
  * @param {Record<string, any> | undefined} collection
@@ -21,20 +19,6 @@ const ROW_NEEDED = new Error("the row has yet to be loaded; the handler will run
  */
 function own(collection, name) {
   return collection !== undefined && Object.hasOwn(collection, name) ? collection[name] : undefined;
-}
-
-/**
- * A handler may change what it has read.
- * @param {any} row
- * @returns {Record<string, unknown> | null}
- */
-function copyOfRow(row) {
-  if (row === null) return null;
-  const copy = { ...row };
-  for (const column in copy) {
-    if (typeof copy[column] === "object" && copy[column] !== null) copy[column] = JSON.parse(JSON.stringify(copy[column]));
-  }
-  return copy;
 }
 
 export class Runner {
@@ -214,60 +198,60 @@ export class Runner {
   }
 
   /**
-   * Runs a view's handler over the rows that it has asked for so far.
+   * Runs a view's handlers over the rows that they were given. From the first event that lacks one, the others run
+   * only to tell which they lack. A handler's error is thrown only where there is one event.
    * @param {string} name
-   * @param {string} type
-   * @param {Event | null} event `null` for the aggregate's erasure.
-   * @param {object} meta
+   * @param {{type: string, parts: Event[], meta: {id: string}}[]} events No parts stand for the aggregate's erasure.
    * @param {[unknown, unknown][]} known Keys with their rows, or with `null`.
-   * @returns {{needs: unknown} | {changes: Record<string, any>[]}}
+   * @param {() => boolean} nextEvent
+   * @returns {{done: Change[][], needs: [number, unknown][], failed?: true}}
    */
-  project(name, type, event, meta, known) {
+  project(name, events, known, nextEvent) {
     const view = this.module.views[name];
-    const cache = new Map(known);
-    const read = new Set();
-    /** @type {Record<string, any>[]} */
-    const changes = [];
-    /** @type {{needs: unknown} | undefined} */
-    let aborted;
-    /** @param {unknown} key */
-    const checked = (key) => {
-      if (typeof key === "object" || key === undefined) throw new ContractError(`the key of a row cannot be ${kindOf(key)}`);
-      return seal(key, "the key of a row");
-    };
-    const rows = {
-      /** @param {unknown} key */
-      get(key) {
-        read.add(checked(key));
-        if (cache.has(key)) return copyOfRow(cache.get(key));
-        aborted ??= { needs: key };
-        throw ROW_NEEDED;
-      },
-      /** @param {unknown} given */
-      put(given) {
-        const row = { ...sealObject(given, "a row") };
-        for (const column in view.columns) {
-          if (view.columns[column].nullable) row[column] ??= null;
+    const table = new Table(view, known);
+    const owner = `the view ${name}`;
+    /** @type {Change[][]} */
+    const done = [];
+    /** @type {[number, unknown][]} */
+    const needs = [];
+    for (let index = 0; index < events.length && (index === 0 || nextEvent()); index++) {
+      const { type, parts, meta } = /** @type {(typeof events)[number]} */ (events[index]);
+      table.begin(meta.id);
+      try {
+        for (let at = 0; at === 0 || at < parts.length; at++) {
+          const part = parts[at];
+          if (events.length === 1) this.#enter(owner, "", part ? `on.${type}.${part.type}` : `onErased.${type}`);
+          const result = part ? view.on[type][part.type](part.data, meta, table.rows) : view.onErased[type](meta, table.rows);
+          if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
+          table.endHandler();
         }
-        cache.set(checked(row[view.key]), row);
-        changes.push({ put: row });
-      },
-      /** @param {unknown} key */
-      delete(key) {
-        cache.set(checked(key), null);
-        changes.push({ delete: key });
-      },
-    };
-    this.#enter(`the view ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
-    try {
-      const result = event ? view.on[type][event.type](event.data, meta, rows) : view.onErased[type](meta, rows);
-      if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
-    } catch (error) {
-      if (!aborted) throw error;
+      } catch (error) {
+        if (!table.lacked && events.length === 1) throw error;
+        if (!table.lacked && needs.length === 0) return { done, needs, failed: true };
+        if (table.lacked) needs.push([index, table.lacked.key]);
+        table.undo();
+        continue;
+      }
+      if (needs.length === 0) done.push(table.changes);
     }
-    if (read.size > MAX_ROWS_READ) throw new ContractError(`it reads more than ${MAX_ROWS_READ} rows for one event`);
-    // Also where the handler has caught the abort.
-    return aborted ?? { changes };
+    return { done, needs };
+  }
+
+  /**
+   * The row that a view's `row` makes of a state.
+   * @param {string} name
+   * @param {unknown} state It must be sealed.
+   * @param {{id: string}} meta
+   * @returns {Record<string, unknown> | null}
+   */
+  row(name, state, meta) {
+    const view = this.module.views[name];
+    this.#enter(`the view ${name}`, "", "row");
+    const row = view.row(state, meta);
+    if (row === null) return null;
+    // A forgotten `return` would empty the view silently.
+    if (row === undefined) throw new ContractError("it must return a row or null, but returned undefined");
+    return { [view.key]: meta.id, ...storedRow(row, nullableColumns(view)) };
   }
 
   /**

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rquickjs::convert::Coerced;
 use rquickjs::{
@@ -21,11 +21,12 @@ macro_rules! runtime_files {
     };
 }
 const GLOBALS: [(&str, &str); 1] = runtime_files!("globals.js");
-const RUNTIME: [(&str, &str); 6] = runtime_files!(
+const RUNTIME: [(&str, &str); 7] = runtime_files!(
     "json.js",
     "schema.js",
     "manifest.js",
     "effects.js",
+    "rows.js",
     "runner.js",
     "main.js"
 );
@@ -34,6 +35,8 @@ const RUNTIME: [(&str, &str); 6] = runtime_files!(
 const MAX_STACK_BYTES: usize = 1 << 20;
 /// The share of the heap for cached states. Their size is an estimate.
 const CACHE_SHARE: usize = 4;
+/// A call for a view takes no further event after this time, so that it does not keep commands waiting.
+const BATCH_TIME: Duration = Duration::from_millis(10);
 /// A message may quote a whole state.
 const MAX_MESSAGE_CHARS: usize = 1000;
 
@@ -48,6 +51,8 @@ struct Budget {
     /// Set when QuickJS first asks, after some thousand instructions. Most calls need no clock then.
     deadline: Cell<Option<Duration>>,
     is_exceeded: Cell<bool>,
+    /// When the running call began.
+    began: Cell<Option<Instant>>,
 }
 
 impl Budget {
@@ -55,6 +60,13 @@ impl Budget {
         self.limit.set(limit);
         self.deadline.set(None);
         self.is_exceeded.set(false);
+        self.began.set(Some(Instant::now()));
+    }
+
+    /// Gives the next event of a batch a limit of its own. Returns whether there is time for one.
+    fn next_event(&self) -> bool {
+        self.deadline.set(None);
+        self.began.get().is_some_and(|at| at.elapsed() < BATCH_TIME)
     }
 
     fn check(&self) -> bool {
@@ -99,7 +111,7 @@ impl Instance {
             budget,
         };
         let (exports, manifest) = context.with(|ctx| {
-            let started = start(&ctx, &reporter.file.name, source, limits)
+            let started = start(&ctx, &reporter, source)
                 .and_then(|exports| Ok((exports.get("manifest")?, exports)));
             match started.catch(&ctx) {
                 Ok((manifest, exports)) => Ok((Persistent::save(&ctx, exports), manifest)),
@@ -153,12 +165,8 @@ impl Instance {
 }
 
 /// Evaluates the runtime and the module.
-fn start<'js>(
-    ctx: &Ctx<'js>,
-    file: &str,
-    source: &str,
-    limits: Limits,
-) -> rquickjs::Result<Object<'js>> {
+fn start<'js>(ctx: &Ctx<'js>, reporter: &Reporter, source: &str) -> rquickjs::Result<Object<'js>> {
+    let (file, limits) = (&*reporter.file.name, reporter.limits);
     let host = Object::new(ctx.clone())?;
     host.set("parseUrl", Function::new(ctx.clone(), parse_url)?)?;
     if limits.is_development {
@@ -171,7 +179,9 @@ fn start<'js>(
     install.call::<_, ()>((host,))?;
     let start: Function<'_> = evaluate(ctx, &RUNTIME)?.get("start")?;
     let module: Value<'_> = evaluate(ctx, &[(file, source)])?.get("default")?;
-    let exports = start.call((module, limits.heap_bytes / CACHE_SHARE))?;
+    let budget = Rc::clone(&reporter.budget);
+    let next_event = Function::new(ctx.clone(), move || budget.next_event())?;
+    let exports = start.call((module, limits.heap_bytes / CACHE_SHARE, next_event))?;
     // Only now, because libraries keep their registries there.
     ctx.eval::<(), _>("Object.freeze(globalThis), undefined")?;
     Ok(exports)

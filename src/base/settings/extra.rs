@@ -8,8 +8,8 @@ use figment::value::{Dict, Value};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, InboxSettings, ModuleSettings,
-    Settings,
+    AppSettings, CallSettings, ErasureSettings, ExtraHttpSettings, ExtraProjectionSettings,
+    InboxSettings, ModuleSettings, Settings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -28,6 +28,8 @@ pub struct ExtraSettings {
     pub app: AppSettings,
     /// Further keys of `[http]`.
     pub http: ExtraHttpSettings,
+    /// Further keys of `[projections]`.
+    pub projections: ExtraProjectionSettings,
     /// `[inboxes.NAME]`: the secrets of inboxes, by name.
     pub inboxes: BTreeMap<String, InboxSettings>,
     /// `[calls.NAME]`: the limits of calls, by name.

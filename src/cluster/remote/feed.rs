@@ -359,6 +359,19 @@ impl Feed for ClusterFeed {
         Box::pin(async move { Ok(self.0.read_pages(cursor, max_bytes)) })
     }
 
+    /// Other members send all types.
+    fn fetch_types<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        types: &'a [&'static str],
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        if self.0.is_local(cursor) {
+            return self.0.local.fetch_types(cursor, types, max_bytes);
+        }
+        Box::pin(async move { Ok(self.0.read_pages(cursor, max_bytes)) })
+    }
+
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(remote) = self.0.remote(shard) else {

@@ -20,15 +20,21 @@ use crate::protocol::OperationRef;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Router {
-    /// Whether every member is known to read data format 3. A new cluster, which knows of no format yet, is
-    /// given a moment to find out.
+    /// [`Self::accepts_format`] 3.
     #[doc(hidden)]
     pub async fn accepts_format_3(&self) -> bool {
+        self.accepts_format(3).await
+    }
+
+    /// Whether every member is known to read a data format. A new cluster, which knows of no format yet, is
+    /// given a moment to find out.
+    #[doc(hidden)]
+    pub async fn accepts_format(&self, format: u32) -> bool {
         let deadline = Instant::now() + FORMAT_GATE_WAIT;
         while self.0.model.accepted_format() < 2 && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.0.model.accepted_format() >= 3
+        self.0.model.accepted_format() >= format
     }
 
     /// # Errors

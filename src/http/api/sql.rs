@@ -9,7 +9,7 @@ use http::StatusCode;
 use phalanx_actors::names::Position;
 use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
 use phalanx_cluster::remote::queries::Query;
-use phalanx_projection::{Freshness, SqlQuery, SqlRows, Views};
+use phalanx_projection::{Freshness, SqlQuery, SqlRows, ViewError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
@@ -108,9 +108,11 @@ async fn run_here(
         after: fresh.after.clone(),
         wait: HandedOn::until(deadline).left_of(fresh.wait),
     };
-    let fresh = &fresh;
-    let run = |views: Views| async move { views.sql(query, fresh).await };
-    let found = timeout_at(deadline, Box::pin(app.views.query(run))).await;
+    let run = async {
+        let views = app.views.running().await.ok_or(ViewError::Unknown)?;
+        views.sql(query, &fresh).await
+    };
+    let found = timeout_at(deadline, Box::pin(run)).await;
     Ok(found.map_err(|_| timed_out(false, app.limits.answer_within()))??)
 }
 

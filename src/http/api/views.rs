@@ -123,16 +123,15 @@ async fn list(
     let (fresh, rest, applied) = freshness(&app, &parts)?;
     check_positions(&app, &fresh).await?;
     let limit = app.limits.request_timeout();
-    let (view, rest, fresh, parts) = (&view, &rest, &fresh, &parts);
-    let page = Box::pin(app.views.query(|views| async move {
-        let access = Access {
-            rows: row_filter(parts).map(|filter| &**filter),
-            links: link_grants(parts),
-        };
-        views.page(view, rest, fresh, access).await
-    }));
+    let views = running(&app).await?.ok_or(ViewError::Unknown)?;
+    let access = Access {
+        rows: row_filter(&parts).map(|filter| &**filter),
+        links: link_grants(&parts),
+    };
+    let page = Box::pin(views.page(&view, &rest, &fresh, access));
     let listed = tokio::time::timeout(limit, page).await;
-    let page = listed.map_err(|_| crate::response::answers::timed_out(false, limit))??;
+    let listed = listed.map_err(|_| crate::response::answers::timed_out(false, limit))?;
+    let page = listed.map_err(|error| problem(error, views.count_letters(&view)))?;
     Ok(rendered(page.to_json(), applied))
 }
 
@@ -152,17 +151,16 @@ async fn row(
     let no_text = || Problem::new(Code::RowNotFound, "the key is not UTF-8");
     let key = decode(&key).ok_or_else(no_text)?;
     let limit = app.limits.request_timeout();
-    let (view, key, fresh) = (&view, &key, &fresh);
-    let found = app
-        .views
-        .query(|views| async move { views.look_up(view, key, fresh).await });
-    let found = tokio::time::timeout(limit, found).await;
-    let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))??;
+    let views = running(&app).await?.ok_or(ViewError::Unknown)?;
+    let found = tokio::time::timeout(limit, views.look_up(&view, &key, &fresh)).await;
+    let found = found.map_err(|_| crate::response::answers::timed_out(false, limit))?;
+    let letters = views.count_letters(&view);
+    let found = found.map_err(|error| problem(error, letters))?;
     let mut body = Vec::with_capacity(found.members.len() + 64);
     body.push(b'{');
     body.extend_from_slice(&found.members);
     body.extend_from_slice(b",\"lag\":");
-    body.extend_from_slice(json!(found.lag).to_string().as_bytes());
+    body.extend_from_slice(found.lag.to_json(letters).to_string().as_bytes());
     body.push(b'}');
     Ok(rendered(body, applied))
 }
@@ -173,7 +171,7 @@ fn name<'v>(app: &App, view: &'v str) -> Result<Cow<'v, str>, Problem> {
     (decode(view).filter(|_| has_views)).ok_or_else(|| ViewError::Unknown.into())
 }
 
-/// The node's views, once a deployment is no longer restarting them.
+/// The node's views, once a deployment is no longer starting them.
 pub(crate) async fn running(app: &App) -> Result<Option<Views>, Problem> {
     let limit = app.limits.answer_within();
     let views = tokio::time::timeout(limit, app.views.running()).await;
@@ -263,23 +261,29 @@ fn rendered(body: Vec<u8>, applied: Option<u64>) -> Reply {
     reply
 }
 
+/// The answer for a view that has so many dead letters.
+fn problem(error: ViewError, letters: u64) -> Problem {
+    let detail = error.to_string();
+    let with_lag =
+        |code, lag: Lag| Problem::new(code, detail.clone()).with("lag", lag.to_json(letters));
+    match error {
+        ViewError::Unknown => Problem::new(Code::UnknownView, detail),
+        ViewError::Query { parameter, .. } => Problem::query(&parameter, detail),
+        ViewError::Behind { position, lag } | ViewError::SetAside { position, lag, .. } => {
+            with_lag(Code::ViewBehind, lag).with("position", position.to_string())
+        }
+        ViewError::NoRow { lag } => with_lag(Code::RowNotFound, lag),
+        ViewError::Incomplete { .. } | ViewError::Away { .. } | ViewError::Elsewhere { .. } => {
+            Problem::new(Code::NotReady, detail)
+        }
+        ViewError::Busy => Problem::new(Code::Overloaded, detail),
+        ViewError::Store(_) => Problem::new(Code::Internal, detail),
+    }
+}
+
 impl From<ViewError> for Problem {
     fn from(error: ViewError) -> Self {
-        let detail = error.to_string();
-        let with_lag = |code, lag: Lag| Self::new(code, detail.clone()).with("lag", json!(lag));
-        match error {
-            ViewError::Unknown => Self::new(Code::UnknownView, detail),
-            ViewError::Query { parameter, .. } => Self::query(&parameter, detail),
-            ViewError::Behind { position, lag } | ViewError::SetAside { position, lag, .. } => {
-                with_lag(Code::ViewBehind, lag).with("position", position.to_string())
-            }
-            ViewError::NoRow { lag } => with_lag(Code::RowNotFound, lag),
-            ViewError::Incomplete { .. } | ViewError::Away { .. } | ViewError::Elsewhere { .. } => {
-                Self::new(Code::NotReady, detail)
-            }
-            ViewError::Busy => Self::new(Code::Overloaded, detail),
-            ViewError::Store(_) => Self::new(Code::Internal, detail),
-        }
+        problem(error, 0)
     }
 }
 

@@ -211,6 +211,9 @@ fn add_view(
         let Some(suffix) = rendered.suffix("view") else {
             continue;
         };
+        if definition.is_on_demand() && suffix != "row" {
+            continue;
+        }
         let operation = rendered.specialize(&[("view", definition.name)], &slots, paths);
         let details = rendered.0.operation.details.unwrap_or_default();
         operation["operationId"] = format!("views.{}.{suffix}", definition.name).into();

@@ -210,7 +210,7 @@ impl Route {
         };
         if rules.permission == Permission::ViewRow {
             // Whichever member has read the row, this one knows the caller.
-            answered = answered.and_then(|reply| access::hide_foreign_row(rules, parts, reply));
+            answered = access::hide_foreign_row(rules, parts, answered);
             if is_stale {
                 answered = source::refuse_absence(&view, answered);
             }

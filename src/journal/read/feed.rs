@@ -63,6 +63,25 @@ impl Feed for Journal {
         self.fetch_feed(cursor, max_bytes, Shared::read_hidden)
     }
 
+    fn fetch_types<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        types: &'a [&'static str],
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        Box::pin(async move {
+            if self.0.shared.is_far_behind(cursor) {
+                let (start, types) = (cursor.clone(), types.to_vec());
+                let selection = self.read_blocking(move |it| it.0.shared.select(&start, &types));
+                cursor.select(Box::pin(selection).await?);
+            }
+            let read: ReadPage = |shared, cursor, max_bytes| {
+                shared.read_hiding(cursor, max_bytes, Shared::read_selected)
+            };
+            self.fetch_feed(cursor, max_bytes, read).await
+        })
+    }
+
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(shard) = self.0.shared.shard(shard) else {
@@ -160,16 +179,25 @@ impl Shared {
         cursor: &mut FeedCursor,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
+        self.read_hiding(cursor, max_bytes, Self::read_committed)
+    }
+
+    fn read_hiding(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+        read: ReadPage,
+    ) -> Result<Vec<Record>, JournalError> {
         let mut moved = cursor.clone();
         let records = self.hiding(cursor.shard(), || {
             moved = cursor.clone();
-            self.read_committed(&mut moved, max_bytes)
+            read(self, &mut moved, max_bytes)
         })?;
         *cursor = moved;
         Ok(records)
     }
 
-    fn read_committed(
+    pub(super) fn read_committed(
         &self,
         cursor: &mut FeedCursor,
         max_bytes: usize,
@@ -218,7 +246,7 @@ impl Shared {
     }
 
     /// The first entry of `first..=applied` that reaches beyond `position`.
-    fn find_position(
+    pub(super) fn find_position(
         &self,
         shard: &Shard,
         first: u64,

@@ -121,6 +121,10 @@ impl ports::Journal for Journal {
         self.0.format.accepts(3)
     }
 
+    fn accepts_format_4(&self) -> bool {
+        self.0.format.accepts(4)
+    }
+
     fn is_at_format_3(&self) -> bool {
         self.format_version() >= 3
     }

@@ -28,7 +28,7 @@ use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::otlp;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_outbox::Sinks;
-use phalanx_projection::ProjectionDeps;
+use phalanx_projection::{NodeOptions, ProjectionDeps, StoreAddress};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -259,7 +259,16 @@ impl<'a> Launch<'a> {
         let read_side = ReadSide::new(ReadSideDeps {
             settings: self.settings.clone(),
             journal: self.journal.clone(),
-            timeline: self.timeline.clone(),
+            node: NodeOptions {
+                timeline: self.timeline.clone(),
+                check_wait: Duration::from_millis(self.settings.projections.check_wait_ms),
+                password_file: StoreAddress::password_file(&self.settings.projections.store.0),
+                workers: self.extra.projections.workers,
+                engines: self.extra.modules.engine_count(),
+                recorder: Some(Arc::new(read_side::recorder::Recorder(
+                    self.core.router.clone(),
+                ))),
+            },
             router: self.core.router.clone(),
             cluster_feed: self.core.feed.clone(),
             projections: ProjectionDeps {

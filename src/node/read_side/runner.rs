@@ -1,19 +1,20 @@
-//! Runs a node's views with their background tasks, and restarts them when a deployment changes their definitions.
+//! Runs a node's views with their background tasks, and tells them of deployments.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::timeline::Timeline;
 use phalanx_cluster::remote::feed::ClusterFeed;
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
 use phalanx_modules::ViewRunner;
-use phalanx_projection::{ProjectionDeps, Projections, StartError, Views, ViewsHandle};
+use phalanx_projection::{
+    NodeOptions, ProjectionDeps, Projections, StartError, Views, ViewsHandle,
+};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
@@ -24,7 +25,7 @@ use super::catch_up;
 pub(crate) struct ReadSideDeps {
     pub(crate) settings: Settings,
     pub(crate) journal: Journal,
-    pub(crate) timeline: Timeline,
+    pub(crate) node: NodeOptions,
     pub(crate) router: Router,
     pub(crate) cluster_feed: ClusterFeed,
     pub(crate) projections: ProjectionDeps,
@@ -32,8 +33,8 @@ pub(crate) struct ReadSideDeps {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The names and versions of the views that were started; `None` before that, and during a restart.
-    started: Option<Vec<(&'static str, u32)>>,
+    /// Whether the views are those of the installed revision.
+    is_current: bool,
     projections: Option<Projections>,
     tasks: Vec<JoinHandle<()>>,
     /// Follows other members' shards. The flag says whether it follows all of them.
@@ -47,12 +48,7 @@ pub(crate) struct ReadSide {
     deps: ReadSideDeps,
     handle: ViewsHandle,
     state: Mutex<State>,
-    /// Those that [`Self::lend`] has handed out.
-    lent: boxcar::Vec<Views>,
-}
-
-fn versions(views: &ProjectionRegistry) -> Vec<(&'static str, u32)> {
-    views.iter().map(|it| (it.name, it.version)).collect()
+    views: OnceLock<Views>,
 }
 
 impl ReadSide {
@@ -61,7 +57,7 @@ impl ReadSide {
             deps,
             handle: ViewsHandle::default(),
             state: Mutex::default(),
-            lent: boxcar::Vec::new(),
+            views: OnceLock::new(),
         })
     }
 
@@ -69,45 +65,47 @@ impl ReadSide {
         &self.handle
     }
 
-    /// The current views, for as long as the node lives.
-    pub(crate) fn lend(&self) -> Option<&Views> {
-        let views = self.handle.get()?;
-        let lent = self
-            .lent
-            .iter()
-            .map(|(_, it)| it)
-            .find(|it| it.is_same(&views));
-        lent.or_else(|| self.lent.get(self.lent.push(views)))
+    pub(crate) fn views(&self) -> Option<&Views> {
+        self.views.get()
     }
 
     async fn run(&self, registry: &ProjectionRegistry) -> Result<(), StartError> {
         let mut state = self.state.lock().await;
-        if state.started.is_some() || state.is_closed {
+        if state.is_current || state.is_closed {
             return Ok(());
         }
         let ReadSideDeps {
             settings,
             journal,
-            timeline,
+            node,
             router,
             cluster_feed,
             projections: deps,
         } = &self.deps;
-        let mut settings = settings.clone();
-        // This process has had the file open all along.
-        settings.projections.check_at_start &= self.handle.get().is_none();
+        if let Some(views) = self.views.get() {
+            let redefined = Box::pin(views.redefine(registry)).await;
+            let path = settings
+                .node
+                .data_dir
+                .join(super::FILE)
+                .display()
+                .to_string();
+            redefined.map_err(|source| StartError::Open { path, source })?;
+            state.is_current = true;
+            return Ok(());
+        }
         let missing_shards = Arc::new(AtomicUsize::new(deps.feed.unreadable_shards().len()));
         let missing = Arc::clone(&missing_shards);
         state.projections = super::start(
-            &settings,
+            settings,
             registry,
             journal,
-            timeline,
+            node.clone(),
             missing,
             deps.clone(),
         )
         .await?;
-        state.started = Some(versions(registry));
+        state.is_current = true;
         let (tasks, views) = (
             Tasks::current(),
             state.projections.as_ref().map(|it| it.views().clone()),
@@ -115,6 +113,7 @@ impl ReadSide {
         if let Some(views) = &views {
             let catch_up = catch_up::begin(views.clone(), router.clone(), Arc::clone(&deps.feed));
             let watch = super::watch_copies(Arc::clone(&deps.feed), missing_shards);
+            self.views.get_or_init(|| views.clone());
             state.tasks = vec![
                 tasks.spawn("view-catch-up", catch_up),
                 tasks.spawn("view-replicas", watch),
@@ -138,7 +137,7 @@ impl ReadSide {
         Ok(())
     }
 
-    /// Ends the background tasks, and any further restart. The views still answer.
+    /// Ends the background tasks, and any further change. The views still answer.
     pub(crate) async fn close(&self) {
         let mut state = self.state.lock().await;
         state.is_closed = true;
@@ -158,22 +157,16 @@ impl ReadSide {
 }
 
 impl ViewRunner for ReadSide {
-    fn stop_unless<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()> {
+    fn withdraw<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let mut state = self.state.lock().await;
-            if state.is_closed
-                || state
-                    .started
-                    .as_ref()
-                    .is_none_or(|it| *it == versions(next))
-            {
+            if state.is_closed {
                 return;
             }
-            self.handle.pause().await;
-            state.started = None;
-            state.tasks.drain(..).for_each(|task| task.abort());
-            if let Some(projections) = state.projections.take() {
-                projections.stop().await;
+            state.is_current = false;
+            match self.views.get() {
+                Some(views) => views.withdraw(next).await,
+                None => self.handle.pause().await,
             }
         })
     }

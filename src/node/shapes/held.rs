@@ -57,9 +57,11 @@ impl Held<dyn Feed> {
         true
     }
 
+    /// Without `types`, all of them.
     async fn fetch(
         &self,
         cursor: &mut FeedCursor,
+        types: Option<&[&'static str]>,
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
         if self.shapes().check().is_err()
@@ -68,7 +70,10 @@ impl Held<dyn Feed> {
             return Ok(Vec::new());
         }
         let (before, revision) = (cursor.position(), self.model.revisions().number());
-        let mut records = self.source.fetch_committed(cursor, max_bytes).await?;
+        let mut records = match types {
+            Some(types) => self.source.fetch_types(cursor, types, max_bytes).await?,
+            None => self.source.fetch_committed(cursor, max_bytes).await?,
+        };
         if self.withhold(&mut records, cursor, before) && records.is_empty() {
             // The feed has records, so the caller's own wait would end at once.
             let _late = timeout(REVISION_WAIT, self.model.revisions().passed(revision)).await;
@@ -105,7 +110,16 @@ impl Feed for Held<dyn Feed> {
         cursor: &'a mut FeedCursor,
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
-        Box::pin(self.fetch(cursor, max_bytes))
+        Box::pin(self.fetch(cursor, None, max_bytes))
+    }
+
+    fn fetch_types<'a>(
+        &'a self,
+        cursor: &'a mut FeedCursor,
+        types: &'a [&'static str],
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<Vec<Record>, JournalError>> {
+        Box::pin(self.fetch(cursor, Some(types), max_bytes))
     }
 
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()> {

@@ -4,6 +4,7 @@
 //! with higher offsets, is whole once it has reached what was committed then. From there on it only lags.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -22,7 +23,9 @@ impl Views {
     /// are known already, answer at once.
     #[doc(hidden)]
     pub fn hold_back(&self, ends: Option<&[u64]>) {
-        for entry in self.0.entries.values() {
+        self.0.tracks_coverage.store(true, Ordering::Relaxed);
+        self.0.on_demand.require(ends);
+        for entry in self.0.entries.all() {
             entry.track_coverage();
             let live = entry.live();
             let has_reached = |ends: &[u64]| {
@@ -39,16 +42,26 @@ impl Views {
     #[doc(hidden)]
     pub fn mark_stale(&self) {
         if !self.is_shared() {
-            self.0.entries.values().for_each(|entry| entry.mark_stale());
+            self.0
+                .entries
+                .all()
+                .iter()
+                .for_each(|entry| entry.mark_stale());
         }
     }
 
     /// Releases each build that reaches `ends`, given by shard, until the future is dropped.
     #[doc(hidden)]
     pub async fn catch_up_with(&self, ends: &[u64]) {
-        let entries = self.0.entries.values();
-        join_all(entries.map(|entry| self.release_builds(entry, ends))).await;
-        std::future::pending().await
+        self.0.on_demand.require(Some(ends));
+        loop {
+            let (changed, entries) = (self.0.entries.changed(), self.0.entries.all());
+            let releases = join_all(entries.iter().map(|entry| self.release_builds(entry, ends)));
+            tokio::select! {
+                () = changed => {}
+                _never = releases, if !entries.is_empty() => {}
+            }
+        }
     }
 
     async fn release_builds(&self, entry: &Entry, ends: &[u64]) {

@@ -10,6 +10,7 @@
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::replay::ports::Feed;
@@ -21,10 +22,8 @@ use super::purge;
 use super::scrubber::{LOG_BYTES, scrub};
 use super::wal_truncation::keep_short;
 use crate::pipeline::plan::Planned;
-use crate::pipeline::supervisor::SupervisorMessage;
 use crate::pipeline::work::Control;
 use crate::query::views::Shared;
-use crate::state::build::Build;
 use crate::state::entry::{Entry, Withheld};
 use crate::state::error::StoreError;
 use crate::state::metrics;
@@ -154,8 +153,8 @@ impl CorruptionRecovery {
 
     /// Lets the views answer, unless damage was found.
     fn release_all(&self) {
-        for entry in self.shared.entries.values() {
-            self.alarm.release(entry, &entry.live());
+        for entry in self.shared.entries.all() {
+            self.alarm.release(&entry, &entry.live());
         }
     }
 
@@ -203,29 +202,20 @@ impl CorruptionRecovery {
     }
 
     fn withhold(&self, why: Withheld) {
-        for entry in self.shared.entries.values() {
+        for entry in self.shared.entries.all() {
             entry.withhold(why);
         }
     }
 
     /// Throws the file away and begins to fill a new one.
     async fn start_over(&self) -> Result<(), StoreError> {
-        let (reply, left) = tokio::sync::oneshot::channel();
-        let leave = SupervisorMessage::LeaveAll { reply };
-        let told = self.shared.supervisor.send_message(leave);
-        for entry in self.shared.entries.values() {
-            let rebuild = entry.rebuild.lock().take();
-            if let Some(task) = rebuild.and_then(|rebuild| rebuild.task) {
-                task.abort();
-            }
-        }
-        if told.is_err() || left.await.is_err() {
+        let _alone = self.shared.planning.lock().await;
+        if !self.shared.leave_all().await {
             return Err(StoreError::Stopping);
         }
         // No query is under way from here on, and none begins before the new file is there.
         let readers = self.shared.readers.replace().await;
-        let entries = self.shared.entries.values();
-        let definitions = entries.map(|e| Arc::clone(&e.definition)).collect();
+        let definitions = self.shared.entries.definitions();
         let planned = self
             .shared
             .writer
@@ -241,7 +231,7 @@ impl CorruptionRecovery {
             };
             entry.swap(Arc::clone(&live));
             if *entry.paused.borrow() {
-                let name = entry.definition.name;
+                let name = entry.name;
                 let paused = self.shared.writer.ask(|reply| Control::Pause {
                     name,
                     paused: true,
@@ -249,7 +239,7 @@ impl CorruptionRecovery {
                 });
                 paused.await.unwrap_or(Err(StoreError::Stopping))?;
             }
-            self.shared.fill(entry, &live);
+            self.shared.fill(&entry, &live);
         }
         drop(readers);
         Ok(())
@@ -257,13 +247,9 @@ impl CorruptionRecovery {
 
     /// Lets each view answer when its rows show what was committed until now.
     fn release_in_time(&self) {
-        for entry in self.shared.entries.values() {
-            let (entry, feed) = (Arc::clone(entry), Arc::clone(&self.shared.feed));
-            let build: Arc<Build> = entry.live();
-            Tasks::current().spawn(
-                "view-release",
-                release(self.alarm.clone(), entry, build, feed),
-            );
+        for entry in self.shared.entries.all() {
+            let (alarm, feed) = (self.alarm.clone(), Arc::clone(&self.shared.feed));
+            Tasks::current().spawn("view-release", release(alarm, entry, feed));
         }
     }
 }
@@ -274,14 +260,19 @@ fn is_check_held() -> bool {
     false
 }
 
-async fn release(
-    alarm: CorruptionAlarm,
-    entry: Arc<Entry>,
-    build: Arc<Build>,
-    feed: Arc<dyn Feed>,
-) {
-    build.catch_up(&*feed).await;
-    if alarm.release(&entry, &build) {
-        phalanx_base::info!(projection = build.name, "the rows are whole again");
+async fn release(alarm: CorruptionAlarm, entry: Arc<Entry>, feed: Arc<dyn Feed>) {
+    let mut swaps = entry.swaps();
+    // A deployment may replace the build meanwhile.
+    while entry.withheld().is_some() && !entry.is_removed.load(Ordering::Relaxed) {
+        let build = Arc::clone(&swaps.borrow_and_update());
+        tokio::select! {
+            _swapped = swaps.changed() => continue,
+            () = build.catch_up(&*feed) => {}
+        }
+        if alarm.release(&entry, &build) {
+            phalanx_base::info!(projection = build.name, "the rows are whole again");
+        } else if alarm.has_rung() {
+            return;
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Operator actions on projections: pausing, rebuilding and handling dead letters.
+//! Operator actions on projections: pausing and rebuilding.
 //!
 //! With a file per node they affect only this node. With a shared database they affect all nodes:
 //! pauses and rebuilds are recorded there, and the current writer acts on them.
@@ -7,15 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use jiff::Timestamp;
-use phalanx_actors::names::Position;
 use phalanx_base::util::Backoff;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::status::offsets;
 use crate::pipeline::plan::Planned;
-use crate::pipeline::retry::Retried;
 use crate::pipeline::supervisor::SupervisorMessage;
 use crate::pipeline::work::Control;
 use crate::query::views::{Shared, Views};
@@ -23,7 +19,6 @@ use crate::state::build::{Build, BuildId};
 use crate::state::entry::{Entry, Rebuild};
 use crate::state::error::{OperationError, StoreError};
 use crate::state::store_status::{StoreRole, StoreStatus};
-use crate::store::dead_letters::{self, StoredDeadLetter};
 
 /// How long nodes that share a database may go on asking a build that answers no more.
 const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -34,62 +29,13 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// How often a rebuild checks whether it has reached the rows of a paused projection.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// An event that was set aside, and with it all later ones of its aggregate.
-#[derive(Debug, Clone, Serialize)]
-pub struct DeadLetter {
-    /// Its number.
-    pub id: i64,
-    /// The type of the aggregate.
-    pub aggregate_type: String,
-    /// The id of the aggregate.
-    pub aggregate_id: String,
-    /// The event's place in its stream.
-    pub sequence_number: u64,
-    /// Its place in the shard.
-    pub position: String,
-    /// Its name; nothing when it could not be read.
-    pub event_type: Option<String>,
-    /// When it was decided.
-    pub time: Timestamp,
-    /// Why it was set aside.
-    pub reason: String,
-    /// How often it was attempted.
-    pub attempts: u32,
-    /// When the first event of this aggregate was set aside.
-    pub parked_at: Timestamp,
-}
-
-impl From<StoredDeadLetter> for DeadLetter {
-    fn from(letter: StoredDeadLetter) -> Self {
-        let time = |us| Timestamp::from_microsecond(us).unwrap_or_default();
-        let name = letter.stream_name();
-        let name = name.as_ref();
-        let position = Position {
-            shard: letter.shard,
-            number: letter.position,
-        };
-        Self {
-            id: letter.id,
-            aggregate_type: name.map_or("", |name| name.aggregate_type()).to_owned(),
-            aggregate_id: name.map_or("", |name| name.id()).to_owned(),
-            sequence_number: letter.sequence_number,
-            position: position.to_string(),
-            event_type: letter.event_type,
-            time: time(letter.time_us),
-            reason: letter.reason,
-            attempts: letter.attempts,
-            parked_at: time(letter.parked_us),
-        }
-    }
-}
-
 impl Views {
-    fn operated(&self, name: &str) -> Result<&Arc<Entry>, OperationError> {
+    pub(super) fn operated(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         self.0.entries.get(name).ok_or(OperationError::Unknown)
     }
 
     /// The same for an operation that changes the store, which may be another cluster's while it is refused.
-    fn changed(&self, name: &str) -> Result<&Arc<Entry>, OperationError> {
+    fn changed(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         let entry = self.operated(name)?;
         match self.standing() {
             StoreStatus {
@@ -107,7 +53,7 @@ impl Views {
     /// See [`OperationError`].
     pub async fn set_paused(&self, name: &str, paused: bool) -> Result<(), OperationError> {
         let entry = self.changed(name)?;
-        let name = entry.definition.name;
+        let name = entry.name;
         let stored = self.0.writer.ask(|reply| Control::Pause {
             name,
             paused,
@@ -125,15 +71,27 @@ impl Views {
     /// # Errors
     /// See [`OperationError`].
     pub async fn rebuild(&self, name: &str) -> Result<(), OperationError> {
-        let entry = self.changed(name)?;
-        if entry.rebuild.lock().is_some() {
+        self.replace(&self.changed(name)?, false).await
+    }
+
+    /// Begins a build that is to answer next: an empty one, or a copy of the live one.
+    pub(super) async fn replace(
+        &self,
+        entry: &Arc<Entry>,
+        is_copy: bool,
+    ) -> Result<(), OperationError> {
+        let _alone = self.0.planning.lock().await;
+        if entry.rebuild.lock().is_some() || entry.is_withdrawn.load(Ordering::Relaxed) {
             return Err(OperationError::Rebuilding);
         }
-        let definition = Arc::clone(&entry.definition);
-        let made = self
-            .0
-            .writer
-            .ask(|reply| Control::Create { definition, reply });
+        let definition = entry.definition();
+        let original =
+            Some(entry.live()).filter(|live| is_copy && live.tables == definition.tables);
+        let made = self.0.writer.ask(|reply| Control::Create {
+            definition,
+            original,
+            reply,
+        });
         let made = made.await.unwrap_or(Err(StoreError::Stopping));
         let build = Arc::new(made.map_err(|error| self.operation_error(error))?);
         if !self.0.standing.is(StoreRole::Writing) {
@@ -149,72 +107,25 @@ impl Views {
         Ok(())
     }
 
-    /// Dead letters of the build that answers, with numbers beyond `after`.
-    ///
-    /// # Errors
-    /// See [`OperationError`].
-    pub async fn dead_letters(
-        &self,
-        name: &str,
-        after: i64,
-        limit: u32,
-    ) -> Result<Vec<DeadLetter>, OperationError> {
-        let build = self.readable(name)?;
-        let letters = async {
-            let mut reader = self.0.readers.acquire(&build).await?;
-            dead_letters::list(reader.connection(), build.id, after, limit).await
-        };
-        let letters = letters.await.map_err(|error| self.operation_error(error))?;
-        Ok(letters.into_iter().map(DeadLetter::from).collect())
-    }
-
-    /// The highest number among them, or 0.
-    pub(super) async fn last_letter(&self, name: &str) -> Result<i64, OperationError> {
-        let build = self.readable(name)?;
-        let last = async {
-            let mut reader = self.0.readers.acquire(&build).await?;
-            dead_letters::last_id(reader.connection(), build.id).await
-        };
-        last.await.map_err(|error| self.operation_error(error))
-    }
-
     /// The build that answers, if its store may be read.
     pub(super) fn readable(&self, name: &str) -> Result<Arc<Build>, OperationError> {
         let entry = self.operated(name)?;
+        self.require_store()?;
+        Ok(entry.live())
+    }
+
+    pub(super) fn require_store(&self) -> Result<(), OperationError> {
         // No reader connects before the server is known to be usable: see `Connector::connect`.
         let StoreStatus { state, reason, .. } = self.standing();
         if matches!(state, StoreRole::Starting | StoreRole::Away) {
             let reason = reason.unwrap_or_else(|| "this node has not connected yet".to_owned());
             return Err(OperationError::Away { reason });
         }
-        Ok(entry.live())
-    }
-
-    /// Attempts a dead letter and what waits behind it; with `skip`, without the event that failed.
-    ///
-    /// # Errors
-    /// See [`OperationError`].
-    pub async fn retry(&self, name: &str, id: i64, skip: bool) -> Result<Retried, OperationError> {
-        let entry = self.operated(name)?;
-        self.0.begin_to_write().await?;
-        let build = entry.live();
-        let tried = self.0.writer.ask(|reply| Control::Retry {
-            build,
-            letter: id,
-            skip,
-            reply,
-        });
-        tried
-            .await
-            .unwrap_or(Err(OperationError::Store(StoreError::Stopping)))
-            .map_err(|error| match error {
-                OperationError::Store(error) => self.operation_error(error),
-                error => error,
-            })
+        Ok(())
     }
 
     /// What a failed operation means to whoever asked for it.
-    fn operation_error(&self, error: StoreError) -> OperationError {
+    pub(super) fn operation_error(&self, error: StoreError) -> OperationError {
         if self.is_shared() {
             return OperationError::Away {
                 reason: error.to_string(),
@@ -239,11 +150,10 @@ impl Shared {
     pub(crate) fn fill_all(self: &Arc<Self>, planned: Vec<Planned>) {
         for planned in planned {
             if let Some(entry) = self.entries.get(planned.definition.name) {
-                self.fill(entry, &planned.live);
+                self.fill(&entry, &planned.live);
                 if let Some(next) = planned.next {
-                    self.raise(entry, next);
+                    self.raise(&entry, next);
                 }
-                self.retry_too_new(entry);
             }
         }
     }
@@ -317,15 +227,30 @@ impl Shared {
 
     /// Has projectors fill a build, unless its code is gone.
     pub(crate) fn fill(&self, entry: &Entry, build: &Arc<Build>) {
-        if build.definition.is_none() {
-            return;
-        }
         let fill = SupervisorMessage::Fill {
             build: Arc::clone(build),
             paused: entry.paused.subscribe(),
         };
         // A supervisor that is gone means that the node stops.
         let _gone = self.supervisor.send_message(fill);
+    }
+
+    /// Stops the projectors of a build. `false` if the node is stopping.
+    pub(super) async fn leave(&self, build: BuildId) -> bool {
+        let (reply, left) = tokio::sync::oneshot::channel();
+        let told = (self.supervisor).send_message(SupervisorMessage::Leave { build, reply });
+        told.is_ok() && left.await.is_ok()
+    }
+
+    /// Stops all projectors and rebuilds. `false` if the node is stopping.
+    pub(super) async fn leave_all(&self) -> bool {
+        let (reply, left) = tokio::sync::oneshot::channel();
+        self.entries
+            .all()
+            .iter()
+            .for_each(|entry| entry.abandon_rebuild());
+        let told = (self.supervisor).send_message(SupervisorMessage::LeaveAll { reply });
+        told.is_ok() && left.await.is_ok()
     }
 
     /// Puts a build that has caught up in the place of the one that answers. The old one stands
@@ -335,13 +260,7 @@ impl Shared {
         // From now on the view waits for it.
         new.beside.store(false, Ordering::Relaxed);
         new.rebuild.store(false, Ordering::Relaxed);
-        let (reply, left) = tokio::sync::oneshot::channel();
-        let leave = SupervisorMessage::Leave {
-            build: old.id,
-            reply,
-        };
-        let told = self.supervisor.send_message(leave).is_ok();
-        if !told || left.await.is_err() {
+        if !self.leave(old.id).await {
             return true;
         }
         for (new, old) in new.shards.iter().zip(&old.shards) {

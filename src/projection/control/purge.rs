@@ -5,7 +5,8 @@
 //!                         -> drop the old builds -> compact -> truncate the write-ahead log -> note it as done
 //! ```
 //!
-//! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. What is left to do follows
+//! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. A scoped view needs none: its
+//! projectors delete the rows of the listed aggregates, and in PostgreSQL a copy then takes its place. What is left to do follows
 //! from the stored purges and horizons, so a round starts again after a crash or with another writer. A round keeps
 //! the purges that it began with, or frequent ones would never let it end.
 //!
@@ -16,7 +17,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_actors::names::ShardId;
+use phalanx_actors::format::erasure;
+use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::replay::ports::FeedCursor;
 use phalanx_base::util::Backoff;
 use phalanx_base::util::failpoints::crash_point;
@@ -24,9 +26,10 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use super::wal_truncation::begin_anew;
+use crate::pipeline::projector::{ProjectorError, ProjectorMessage};
 use crate::pipeline::work::PurgeWork;
 use crate::query::views::{Shared, Views};
-use crate::state::build::BuildId;
+use crate::state::build::{Build, BuildId};
 use crate::state::entry::Entry;
 use crate::state::error::{OperationError, StoreError};
 use crate::state::purges::{Positions, Purges};
@@ -48,6 +51,9 @@ const UNUSED_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const SCAN_TIME: Duration = Duration::from_millis(200);
 const SCAN_BYTES: usize = 256 << 10;
 
+/// How long one step waits for a projector, which may be busy. What it was asked is done anyway.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(2);
+
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 /// Why a purge does not advance.
@@ -57,6 +63,8 @@ enum PurgeError {
     Store(#[from] StoreError),
     #[error("failed to start a rebuild: {0}")]
     Rebuild(#[source] OperationError),
+    #[error("failed to delete the rows of purged aggregates: {0}")]
+    Erase(#[from] ProjectorError),
     #[error("the disk is short of space: {bytes} more bytes must be free to rewrite the file")]
     NoRoom { bytes: u64 },
     #[error("a read transaction on the file keeps its write-ahead log from being truncated")]
@@ -146,7 +154,7 @@ impl Purger {
     /// Projectors note the purge records that they pass. While none runs, this reads the feed in their place.
     async fn scan(&mut self, shared: &Shared) -> Result<(), StoreError> {
         let is_halted = |entry: &Arc<Entry>| entry.is_paused() || entry.live().has_stopped();
-        if !shared.entries.values().all(is_halted) {
+        if !shared.entries.all().iter().all(is_halted) {
             return Ok(());
         }
         let deadline = Instant::now() + SCAN_TIME;
@@ -155,7 +163,10 @@ impl Purger {
             let end = shared.feed.committed_position(shard);
             // Each shard gets one read, however long the others took.
             while cursor.position() < end {
-                let records = shared.feed.fetch_committed(&mut cursor, SCAN_BYTES).await?;
+                let records = shared
+                    .feed
+                    .fetch_types(&mut cursor, &[], SCAN_BYTES)
+                    .await?;
                 shared.writer.note_purges(shard, &records).await?;
                 self.scanned.raise(shard, cursor.position());
                 if records.is_empty() || Instant::now() >= deadline {
@@ -168,7 +179,11 @@ impl Purger {
 
     /// The position up to which a shard's purge records are noted.
     fn searched(&self, shared: &Shared, shard: ShardId) -> u64 {
-        let builds = shared.entries.values().flat_map(|entry| entry.builds());
+        let builds = shared
+            .entries
+            .all()
+            .into_iter()
+            .flat_map(|entry| entry.builds());
         let reached = builds.filter_map(|build| Some(build.progress(shard)?.reached()));
         reached.fold(self.scanned.get(shard), u64::max)
     }
@@ -252,17 +267,29 @@ impl Round {
         let (mut is_clean, mut is_rebuilding) = (true, false);
         for (build, horizon) in builds {
             let entry = shared.entries.get(build.name.as_str());
-            let definition = entry.map(|entry| &*entry.definition);
-            let definition = definition.filter(|definition| build.is_filled_by(definition));
+            let definition = entry.as_ref().map(|entry| entry.definition());
+            let definition = definition.as_deref().filter(|it| build.is_filled_by(it));
             if !self.purges.concern(&horizon, definition) {
                 continue;
             }
+            let is_scoped = definition.is_some_and(|it| it.is_scoped());
+            let mut used = entry.iter().flat_map(|entry| entry.builds());
+            if let Some(scoped) = used.find(|it| is_scoped && it.id == build.id) {
+                if !erase(shared, &scoped, &self.purges.noted).await? {
+                    is_clean = false;
+                    continue;
+                }
+                // The file is rewritten as a whole.
+                if shared.wanted.is_none() {
+                    continue;
+                }
+            }
             is_clean = false;
-            match entry {
+            match &entry {
                 Some(entry) if entry.uses(build.id) => {
                     // One at a time, for the sake of the disk and of commands.
                     if !std::mem::replace(&mut is_rebuilding, true) {
-                        rebuild(shared, entry).await?;
+                        rebuild(shared, entry, is_scoped).await?;
                     }
                 }
                 Some(_) if self.unused_for(build.id) < UNUSED_GRACE_PERIOD => {}
@@ -311,10 +338,57 @@ impl Round {
     }
 }
 
-/// Has a view rebuilt, unless it is already. A rebuild that began too early ends first, and another follows it.
-async fn rebuild(shared: &Arc<Shared>, entry: &Entry) -> Result<(), PurgeError> {
-    let views = Views(Arc::clone(shared));
-    match views.rebuild(entry.definition.name).await {
+/// Has a scoped build delete the rows of the aggregates that are purged up to `through`, for as long as a step may
+/// take. Returns whether it has.
+async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bool, PurgeError> {
+    let (horizon, deadline) = (build.horizon(), Instant::now() + SCAN_TIME);
+    for (shard, progress) in build
+        .by_shard()
+        .filter(|(it, _)| horizon.get(*it) < through.get(*it))
+    {
+        // It has met the erasures before its offset, and a purge record follows those that it lists.
+        let mut cursor = FeedCursor::after(shard, progress.reached().max(horizon.get(shard)));
+        let (mut streams, mut has_read) = (Vec::new(), false);
+        while cursor.position() < through.get(shard) && !(has_read && Instant::now() >= deadline) {
+            let records = shared.feed.fetch_types(&mut cursor, &[], SCAN_BYTES).await;
+            let records = records.map_err(StoreError::from)?;
+            if records.is_empty() {
+                break;
+            }
+            streams.extend(
+                records
+                    .iter()
+                    .filter_map(erasure::purge)
+                    .flat_map(|it| it.streams),
+            );
+            has_read = true;
+        }
+        let reached = Position {
+            shard,
+            number: cursor.position().min(through.get(shard)),
+        };
+        let erase = |reply| ProjectorMessage::Erase {
+            streams,
+            through: reached,
+            reply,
+        };
+        let erased = tokio::time::timeout(ERASE_TIMEOUT, shared.ask_projector(build, shard, erase));
+        erased.await.unwrap_or(Ok(()))?;
+        if Instant::now() >= deadline {
+            break;
+        }
+    }
+    Ok(build.horizon().covers(through))
+}
+
+/// Has a view rebuilt or copied, unless it is already. A rebuild that began too early ends first, and another
+/// follows it.
+async fn rebuild(
+    shared: &Arc<Shared>,
+    entry: &Arc<Entry>,
+    is_copy: bool,
+) -> Result<(), PurgeError> {
+    match Views(Arc::clone(shared)).replace(entry, is_copy).await {
         Ok(()) => {
             crash_point!("projection::purge_rebuilding");
         }
@@ -342,9 +416,9 @@ impl Views {
     }
 
     async fn purges_done(&self) -> Result<Positions, OperationError> {
-        let name = self.0.entries.keys().next().copied();
-        let build = self.readable(name.ok_or(OperationError::Unknown)?)?;
-        let mut reader = self.0.readers.acquire(&build).await?;
+        self.require_store()?;
+        let build = self.0.entries.all().first().map(|entry| entry.live());
+        let mut reader = self.0.readers.acquire_for(build.as_deref()).await?;
         let purges = purges::read(reader.connection()).await?;
         Ok(purges.done)
     }

@@ -166,8 +166,8 @@ impl Seen {
 
     /// Lets queries see it.
     pub(crate) async fn show(&self, shared: &Shared) {
-        for entry in shared.entries.values() {
-            let definition = &entry.definition;
+        for entry in &shared.entries.all() {
+            let definition = &entry.definition();
             let paused = self.paused.iter().any(|name| name == definition.name);
             if *entry.paused.borrow() != paused {
                 entry.paused.send_replace(paused);
@@ -185,7 +185,7 @@ impl Seen {
     }
 
     async fn show_live(&self, shared: &Shared, entry: &Entry) {
-        let Some(stored) = self.find(&entry.definition, BuildState::Live) else {
+        let Some(stored) = self.find(&entry.definition(), BuildState::Live) else {
             return;
         };
         let offsets = self.offsets_of(stored.id);
@@ -207,7 +207,7 @@ impl Seen {
         let letters = self.letters.iter().find(|(build, _)| *build == stored.id);
         let letters = letters.map_or(0, |(_, letters)| *letters);
         if live.id != stored.id || went_back() {
-            live = Arc::new(self.load(stored, &entry.definition));
+            live = Arc::new(self.load(stored, &entry.definition()));
             live.letters.store(letters, Ordering::Relaxed);
             entry.show(Arc::clone(&live));
         } else {

@@ -98,13 +98,18 @@ impl Views {
     /// Every projection.
     #[must_use]
     pub fn statuses(&self) -> Vec<ProjectionStatus> {
-        self.0.entries.values().map(|e| self.status_of(e)).collect()
+        self.0
+            .entries
+            .all()
+            .iter()
+            .map(|e| self.status_of(e))
+            .collect()
     }
 
     /// One projection.
     #[must_use]
     pub fn status(&self, name: &str) -> Option<ProjectionStatus> {
-        self.0.entries.get(name).map(|entry| self.status_of(entry))
+        self.0.entries.get(name).map(|entry| self.status_of(&entry))
     }
 
     fn status_of(&self, entry: &Entry) -> ProjectionStatus {
@@ -145,12 +150,12 @@ impl Views {
             Activity::Running
         };
         ProjectionStatus {
-            name: entry.definition.name,
-            description: entry.definition.description,
+            name: entry.name,
+            description: entry.definition().description,
             version: live.version,
             build: live.id,
             state,
-            aggregate_types: entry.definition.aggregate_types().collect(),
+            aggregate_types: entry.definition().aggregate_types().collect(),
             lag: self.lag(&live, &reached),
             events_handled: live.handled.load(std::sync::atomic::Ordering::Relaxed),
             events_per_second: f64::from_bits(

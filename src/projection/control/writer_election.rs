@@ -29,7 +29,6 @@ use super::history_check::HistoryCheck;
 use super::purge::Purger;
 use super::standby::{Seen, look};
 use crate::pipeline::plan::Planned;
-use crate::pipeline::supervisor::SupervisorMessage;
 use crate::pipeline::work::Control;
 use crate::query::views::Shared;
 use crate::state::demand::Wanting;
@@ -264,7 +263,12 @@ impl WriterElection {
             .writer
             .ask(|reply| Control::Ping { ends, reply });
         good.await.unwrap_or(Err(StoreError::Stopping))?;
-        let builds = self.shared.entries.values().map(|entry| entry.live());
+        let builds = self
+            .shared
+            .entries
+            .all()
+            .into_iter()
+            .map(|entry| entry.live());
         let written: Vec<_> = builds.map(|live| (live.id, Reached::now(&live))).collect();
         let seen = self.look().await?;
         // Otherwise only the next commit would notice.
@@ -273,7 +277,7 @@ impl WriterElection {
             return Err(StoreError::Away(reason.to_owned()));
         }
         self.history.trust(&seen.sources());
-        self.obey(&seen);
+        self.obey(&seen).await;
         let wished = seen.wish.as_ref().is_some_and(|wish| *wish != self.node);
         let incomplete = self.shared.missing.load(Ordering::Relaxed) > 0;
         if wished || incomplete {
@@ -287,18 +291,19 @@ impl WriterElection {
     }
 
     /// What others have asked of whoever writes.
-    fn obey(&self, seen: &Seen) {
-        for entry in self.shared.entries.values() {
-            let name = entry.definition.name;
+    async fn obey(&self, seen: &Seen) {
+        let _alone = self.shared.planning.lock().await;
+        for entry in &self.shared.entries.all() {
+            let name = entry.name;
             let paused = seen.paused.iter().any(|paused| paused == name);
             if *entry.paused.borrow() != paused {
                 entry.paused.send_replace(paused);
             }
-            if entry.rebuild.lock().is_some() {
+            if entry.rebuild.lock().is_some() || entry.is_withdrawn.load(Ordering::Relaxed) {
                 continue;
             }
             let live = entry.live().id;
-            let next = seen.building(&entry.definition, self.shared.shards);
+            let next = seen.building(&entry.definition(), self.shared.shards);
             if let Some(next) = next.filter(|next| next.id > live) {
                 self.shared.raise(entry, Arc::new(next));
             }
@@ -372,8 +377,10 @@ impl WriterElection {
                 .ask(|reply| Control::RequestLock { reply });
             wished.await.unwrap_or(Err(StoreError::Stopping))?;
         }
-        let definitions = self.shared.entries.values();
-        let definitions = definitions.map(|e| Arc::clone(&e.definition)).collect();
+        // A deployment does not wait for a database that is slow to answer.
+        let shared = Arc::clone(&self.shared);
+        let generation = *shared.planning.lock().await;
+        let definitions = shared.entries.definitions();
         let ends = self.ends().await;
         let patient = self
             .free_since
@@ -389,7 +396,17 @@ impl WriterElection {
         match taken.await.unwrap_or(Err(StoreError::Stopping))? {
             (WriterLock::Held, planned) => {
                 self.free_since = None;
-                self.write(planned);
+                let current = shared.planning.lock().await;
+                if *current == generation {
+                    self.write(planned);
+                } else {
+                    // The next round plans the views as they are now.
+                    self.next_reach = Instant::now();
+                    shared
+                        .writer
+                        .ask(|reply| Control::LayPenDown { reply })
+                        .await;
+                }
             }
             (WriterLock::Elsewhere, _) => {
                 self.free_since = None;
@@ -418,7 +435,7 @@ impl WriterElection {
             entry.paused.send_replace(planned.paused);
             entry.swap(Arc::clone(&planned.live));
             if let Some(next) = &planned.next {
-                Shared::reserve(entry, next);
+                Shared::reserve(&entry, next);
             }
             begun.push((entry, planned));
         }
@@ -426,32 +443,18 @@ impl WriterElection {
         self.shared.standing.set_writer(Some(self.node.clone()));
         phalanx_base::info!("this node now writes the read models");
         for (entry, planned) in begun {
-            self.shared.fill(entry, &planned.live);
+            self.shared.fill(&entry, &planned.live);
             if let Some(next) = planned.next {
-                self.shared.lift(entry, next);
+                self.shared.lift(&entry, next);
             }
-            self.shared.retry_too_new(entry);
         }
     }
 
     /// Stops to write, whether this node still holds the writer lock or not.
     async fn step_down(&mut self) {
         self.fills = false;
-        let (reply, left) = tokio::sync::oneshot::channel();
-        let told = self
-            .shared
-            .supervisor
-            .send_message(SupervisorMessage::LeaveAll { reply });
-        for entry in self.shared.entries.values() {
-            let rebuild = entry.rebuild.lock().take();
-            if let Some(task) = rebuild.and_then(|rebuild| rebuild.task) {
-                task.abort();
-            }
-        }
-        if told.is_ok() {
-            // Without an answer the supervisor is gone, and its projectors with it.
-            let _gone = left.await;
-        }
+        let _alone = self.shared.planning.lock().await;
+        self.shared.leave_all().await;
         if self.shared.standing.is(StoreRole::Writing) {
             let laid = self
                 .shared

@@ -23,6 +23,8 @@ pub(super) struct Input {
     units: VecDeque<Unit>,
     /// The merge ends at this position. Later records may have causes that other shards do not show yet.
     pub(super) goal: u64,
+    /// Records behind this position are taken only where they are older than one that is due in another shard.
+    pub(super) due: u64,
     /// The newest record that was read, wanted or not.
     pub(super) last: Option<RecordMark>,
 }
@@ -44,6 +46,7 @@ impl Input {
             records: VecDeque::new(),
             units: VecDeque::new(),
             goal: position,
+            due: u64::MAX,
             last: None,
         }
     }
@@ -72,9 +75,20 @@ impl Input {
         }
     }
 
+    /// Takes the next record or group unseen.
+    pub(super) fn pass(&mut self) {
+        let count = self.units.pop_front().map_or(0, |next| next.records);
+        self.records.drain(..count);
+    }
+
     /// Whether the shard must be read before the merge can go on.
     pub(super) fn needs_read(&self) -> bool {
         self.units.is_empty() && self.reader.position() < self.goal
+    }
+
+    /// Whether the merge cannot end yet.
+    pub(super) fn is_due(&self) -> bool {
+        self.taken() < self.due.min(self.goal)
     }
 
     /// The position up to which all wanted records are taken.
@@ -106,7 +120,7 @@ impl Input {
     }
 }
 
-/// Takes records, oldest first, until a shard must be read or all have reached their goals. `take` gets one record,
+/// Takes records, oldest first, until a shard must be read or none is due. `take` gets one record,
 /// or all wanted ones of a group. What it refuses stays the next of its shard.
 pub(super) fn take_oldest<E>(
     inputs: &mut [Input],
@@ -118,14 +132,17 @@ pub(super) fn take_oldest<E>(
     let head = |at: usize, input: &Input| Some(Reverse((input.next_time_us()?, at)));
     let heads = inputs.iter().enumerate();
     let mut heads: BinaryHeap<_> = heads.filter_map(|(at, input)| head(at, input)).collect();
-    while let Some(Reverse((_, at))) = heads.pop()
+    let mut due = inputs.iter().filter(|input| input.is_due()).count();
+    while due > 0
+        && let Some(Reverse((_, at))) = heads.pop()
         && let Some(input) = inputs.get_mut(at)
         && let Some(count) = input.units.front().map(|next| next.records)
         && let Some(records) = input.records.make_contiguous().get(..count)
     {
         take(input.reader.shard(), records)?;
-        input.records.drain(..count);
-        input.units.pop_front();
+        let was_due = input.is_due();
+        input.pass();
+        due -= usize::from(was_due && !input.is_due());
         if input.needs_read() {
             break;
         }

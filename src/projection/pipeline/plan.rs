@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use phalanx_actors::projection::ProjectionDefinition;
 
-use super::parked::Parked;
+use super::writer::parked::Parked;
 use crate::state::build::Build;
 use crate::state::error::StoreError;
-use crate::state::stored::BuildState;
+use crate::state::stored::{BuildState, StoredBuild};
 use crate::store::Store;
 
 /// What there is of one projection.
@@ -27,7 +27,42 @@ pub(crate) async fn plan<'d>(
     store: &mut Store,
     definitions: impl IntoIterator<Item = &'d Arc<ProjectionDefinition>>,
 ) -> Result<Vec<Planned>, StoreError> {
+    let stored = store.builds().await?;
+    plan_builds(store, stored, definitions).await
+}
+
+/// The same for some views, while queries may be using any build of the others. `served` names those among them that
+/// have answered until now.
+pub(crate) async fn plan_some(
+    store: &mut Store,
+    definitions: &[Arc<ProjectionDefinition>],
+    served: &[String],
+) -> Result<Vec<Planned>, StoreError> {
+    store.may_write()?;
     let mut stored = store.builds().await?;
+    stored.retain(|build| definitions.iter().any(|it| it.name == build.name));
+    for definition in definitions
+        .iter()
+        .filter(|it| !served.iter().any(|name| name == it.name))
+    {
+        // The rows of a view that was removed are of that moment, and cannot be continued in another version.
+        let is_own = |build: &StoredBuild| build.name == definition.name;
+        if !stored
+            .iter()
+            .any(|it| is_own(it) && it.version == definition.version)
+        {
+            let own = stored.iter_mut().filter(|build| is_own(build));
+            own.for_each(|build| build.state = BuildState::Dropped);
+        }
+    }
+    plan_builds(store, stored, definitions).await
+}
+
+async fn plan_builds<'d>(
+    store: &mut Store,
+    mut stored: Vec<StoredBuild>,
+    definitions: impl IntoIterator<Item = &'d Arc<ProjectionDefinition>>,
+) -> Result<Vec<Planned>, StoreError> {
     for build in &mut stored {
         if build.state != BuildState::Dropped && !store.is_whole(build).await? {
             phalanx_base::warn!(

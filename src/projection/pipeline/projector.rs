@@ -1,33 +1,41 @@
-//! The projector: an actor that feeds one shard's committed events into one build.
+//! The projector: an actor that feeds committed events into one build. A scoped build has one for each shard, and
+//! any other has one that merges all shards by time.
 //!
-//! It pulls a bounded batch from the journal, decodes the events that the projection wants, passes
-//! them to the writer and continues once they are stored, so it holds at most one batch in memory.
-//! When caught up it sleeps until the next commit. After a small batch it also pauses briefly,
-//! unless a query is waiting: many small batches cost far more than a few large ones, above all for
-//! projections that want none of the events. The pause is longer while views have no readers.
+//! It runs the handlers of a bounded batch, passes the changes to the writer, and continues once they are stored.
+//! When caught up it sleeps until the next commit, and pauses briefly unless a query is waiting: many small batches
+//! cost far more than a few large ones. The pause is longer while views have no readers.
 //!
-//! On failure it exits with the error, and the supervisor restarts it from the stored offset.
-//! Invariant: one batch at a time, in order.
+//! On failure it exits with the error, and the supervisor restarts it from the stored offsets. Invariant: between
+//! two messages it has nothing to store.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::DecodedEvent;
-use phalanx_actors::replay::ports::{Clock, Feed, JournalError};
+use phalanx_actors::evolution::needs_newer_build;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::format::retries::Retry;
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
+use phalanx_actors::replay::ports::{Clock, Feed, Streams};
+use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::tasks::Tasks;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::reader::ShardReader;
-use super::work::WriterHandle;
-use crate::state::build::{Build, Progress};
+use super::inputs::{Inputs, RETRY_INTERVAL, any};
+use super::retry::{Attempt, Retried, RetryRecorder};
+use super::supervisor::Job;
+use super::work::{WriterHandle, max_rows};
+use super::workers::Workers;
+use super::working_set::WorkingSet;
+use crate::state::build::Progress;
 use crate::state::error::StoreError;
+use crate::state::notes::Note;
 use crate::state::reader_activity::ReaderActivity;
 use crate::state::store_status::StoreStatusCell;
-use crate::state::stored::{OffsetMove, RecordMark};
 use crate::store::sqlite::disk_quota::DiskQuota;
 
 /// Events that are not wanted may go by until the offset is stored. They are read again after a crash;
@@ -35,28 +43,76 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 const UNSTORED: u64 = 2_000;
 
 /// How often it is looked whether there is room again.
-pub(super) const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A batch takes no further events after this time, or after one read of each of so many shards.
+const BATCH_TIME: Duration = Duration::from_millis(50);
+const MAX_BATCH_READS: usize = 32;
+
+/// The events that are decoded and handled at once. Slow handlers get fewer, so that a batch can end in time.
+const FIRST_CHUNK_EVENTS: usize = 16;
+const MAX_CHUNK_EVENTS: usize = 1024;
 
 /// What a projector hears.
 #[derive(Debug)]
 pub(crate) enum ProjectorMessage {
     /// There may be something to do.
     Wake,
+    /// Attempts the letter of this number, which an aggregate has; `None` if it is gone.
+    Retry {
+        stream: StreamName,
+        letter: i64,
+        skip: bool,
+        reply: Reply<Option<Retried>>,
+    },
+    /// Deletes the rows of purged aggregates, which are all that the shard lists up to `through`.
+    Erase {
+        streams: Vec<StreamName>,
+        through: Position,
+        reply: Reply<()>,
+    },
+    /// Answers once the batch that it is at is stored.
+    Flush { reply: Reply<()> },
+}
+
+pub(crate) type Reply<T> = oneshot::Sender<Result<T, ProjectorError>>;
+
+/// Why a projector cannot go on.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProjectorError {
+    #[error(transparent)]
+    Store(#[from] Arc<StoreError>),
+    #[error("the view's code cannot be run now: {0}")]
+    Unavailable(String),
+    /// The events behind a dead letter cannot be read, after so many were handled.
+    #[error("{reason}; nothing more was changed")]
+    Unreachable { reason: String, handled: u64 },
+    #[error("failed to record it for the cluster: {0}")]
+    Unrecorded(Failure),
+    #[error("its projector is not running; `phalanx projections list` says why")]
+    NotRunning,
 }
 
 /// What all projectors of a node share.
 #[derive(Debug, Clone)]
 pub(crate) struct ProjectorContext {
     pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) streams: Arc<dyn Streams>,
+    pub(crate) recorder: Option<Arc<dyn RetryRecorder>>,
     pub(crate) clock: Arc<dyn Clock>,
     /// How much a file may grow.
     pub(crate) room: Arc<DiskQuota>,
     pub(crate) writer: WriterHandle,
+    pub(crate) workers: Workers,
     pub(crate) batch_bytes: usize,
+    /// Rows of each build that are kept in memory.
+    pub(crate) cache_rows: usize,
+    /// Shards whose events can be had from nowhere at the moment.
+    pub(crate) missing_shards: Arc<AtomicUsize>,
     pub(crate) standing: StoreStatusCell,
     /// Whether the rows lie on a server, which other nodes read as well.
     pub(crate) is_shared: bool,
-    /// The least time between two batches that are not full while nobody waits for the view.
+    /// The least time between two turns while nobody waits for the view.
     pub(crate) interval: Duration,
     /// The same while nobody reads any view.
     pub(crate) unread_interval: Duration,
@@ -65,50 +121,60 @@ pub(crate) struct ProjectorContext {
     pub(crate) tasks: Tasks,
 }
 
-/// What a projector starts with.
-#[derive(Debug)]
-pub(crate) struct ProjectorStart {
-    pub(crate) context: ProjectorContext,
-    pub(crate) build: Arc<Build>,
-    pub(crate) shard: ShardId,
-    /// The stored offset.
-    pub(crate) offset: u64,
-    pub(crate) paused: watch::Receiver<bool>,
-}
-
 #[derive(Debug)]
 pub(crate) struct Projector;
 
 #[derive(Debug)]
 pub(crate) struct ProjectorState {
-    start: ProjectorStart,
-    reader: ShardReader,
-    stored: u64,
-    /// What was committed when this turn began.
-    goal: u64,
-    /// When the last batch was pulled.
-    pulled: Instant,
+    /// `None` for all.
+    shard: Option<ShardId>,
+    paused: watch::Receiver<bool>,
+    inputs: Inputs,
+    set: WorkingSet,
+    chunk_events: usize,
     waker: Option<JoinHandle<()>>,
+}
+
+/// What the actor does next.
+enum Next {
+    Continue,
+    /// Waits for the shards that hold up the turn.
+    AwaitShards,
+    /// Waits for more events; the last turn began at this time.
+    AwaitEvents(Instant),
+    AwaitRoom,
+    /// Nothing: this process will never read the next event.
+    Stop,
+}
+
+/// Why no further record joins a chunk.
+enum Cut {
+    Full,
+    /// The next one, at this position, is a retry of this view.
+    Retry(Retry, Position),
+    /// It needs a newer build, and would come out of order later.
+    TooNew(Position, String),
 }
 
 impl Actor for Projector {
     type Msg = ProjectorMessage;
     type State = ProjectorState;
-    type Arguments = ProjectorStart;
+    /// With the stored offsets of all shards.
+    type Arguments = (ProjectorContext, Job, Vec<u64>);
 
     async fn pre_start(
         &self,
         myself: ActorRef<ProjectorMessage>,
-        start: ProjectorStart,
+        (context, job, offsets): Self::Arguments,
     ) -> Result<ProjectorState, ActorProcessingErr> {
-        let offset = start.offset;
         myself.send_message(ProjectorMessage::Wake)?;
+        let (build, shards) = (Arc::clone(&job.build), job.shards());
         Ok(ProjectorState {
-            reader: ShardReader::after(start.shard, offset, start.build.horizon(start.shard)),
-            stored: offset,
-            goal: 0,
-            pulled: Instant::now(),
-            start,
+            inputs: Inputs::new(context.clone(), build, &job.definition, shards, &offsets),
+            set: WorkingSet::new(context, job.build, job.definition, job.share),
+            shard: job.shard,
+            paused: job.paused,
+            chunk_events: FIRST_CHUNK_EVENTS,
             waker: None,
         })
     }
@@ -116,213 +182,276 @@ impl Actor for Projector {
     async fn handle(
         &self,
         myself: ActorRef<ProjectorMessage>,
-        _wake: ProjectorMessage,
+        message: ProjectorMessage,
         state: &mut ProjectorState,
     ) -> Result<(), ActorProcessingErr> {
-        let done = Box::pin(state.advance()).await;
-        match done.inspect_err(|error| state.failed(&error.to_string())) {
-            Ok(Pulled::More) => myself.send_message(ProjectorMessage::Wake)?,
-            Ok(Pulled::Nothing) => state.sleep(myself, None),
-            Ok(Pulled::NoRoom) => state.sleep(myself, Some(QUOTA_POLL_INTERVAL)),
-            Err(error) => return Err(error.into()),
-        }
-        Ok(())
-    }
-
-    async fn post_stop(
-        &self,
-        _myself: ActorRef<ProjectorMessage>,
-        state: &mut ProjectorState,
-    ) -> Result<(), ActorProcessingErr> {
-        if let Some(waker) = state.waker.take() {
-            waker.abort();
+        // Whoever asked may be gone.
+        match message {
+            ProjectorMessage::Wake => {
+                let next = Box::pin(state.advance()).await?;
+                state.wake_for(next, myself);
+            }
+            ProjectorMessage::Retry {
+                stream,
+                letter,
+                skip,
+                reply,
+            } => {
+                let retried = Box::pin(state.retry(stream, letter, skip)).await;
+                let _gone = reply.send(retried.inspect_err(|_| state.set.discard()));
+            }
+            ProjectorMessage::Erase {
+                streams,
+                through,
+                reply,
+            } => {
+                Box::pin(state.erase(streams, through)).await?;
+                let _gone = reply.send(Ok(()));
+                state.wake_for(Next::Continue, myself);
+            }
+            ProjectorMessage::Flush { reply } => drop(reply.send(Ok(()))),
         }
         Ok(())
     }
 }
 
-/// Why a projector exits.
-#[derive(Debug, thiserror::Error)]
-enum ProjectorError {
-    #[error("there is no shard {0}")]
-    NoShard(ShardId),
-    #[error(transparent)]
-    Journal(#[from] JournalError),
-    #[error(transparent)]
-    Store(#[from] Arc<StoreError>),
-}
-
-/// What one pull came to.
-enum Pulled {
-    /// A full batch: there is more.
-    More,
-    /// Nothing is left, or next to nothing.
-    Nothing,
-    /// There is more, and no room for it.
-    NoRoom,
+impl Drop for ProjectorState {
+    fn drop(&mut self) {
+        self.waker.take().inspect(JoinHandle::abort);
+    }
 }
 
 impl ProjectorState {
-    fn progress(&self) -> Result<&Progress, ProjectorError> {
-        let ProjectorStart { build, shard, .. } = &self.start;
-        let progress = build.progress(*shard);
-        progress.ok_or(ProjectorError::NoShard(*shard))
-    }
-
-    fn failed(&self, reason: &str) {
-        if let Ok(progress) = self.progress() {
-            progress.set_failure(Some(reason.to_owned()));
-        }
-    }
-
-    /// The position up to which it may read now; `None` if a pause holds it up.
-    fn limit(&self) -> Option<u64> {
-        let ProjectorStart { build, shard, .. } = &self.start;
-        if !*self.start.paused.borrow() {
-            return Some(u64::MAX);
-        }
-        let limits = build.paused_limits()?;
-        build
-            .is_below(&limits, Some(*shard))
-            .then(|| limits.get(*shard))
-    }
-
     /// Takes in one batch.
-    async fn advance(&mut self) -> Result<Pulled, ProjectorError> {
-        let Some(limit) = self.limit() else {
-            return Ok(Pulled::Nothing);
-        };
-        let ProjectorStart {
-            context,
-            build,
-            shard,
-            ..
-        } = &self.start;
-        let is_behind = context.feed.committed_position(*shard) > self.reader.position();
-        if is_behind
-            && !context.is_shared
-            && let Some(reason) = context.room.lack(build)
+    async fn advance(&mut self) -> Result<Next, ProjectorError> {
+        let (build, is_paused) = (&self.set.build, *self.paused.borrow());
+        let limits = is_paused.then(|| build.paused_limits().unwrap_or_default());
+        if limits
+            .as_ref()
+            .is_some_and(|it| !build.is_below(it, self.shard))
         {
-            self.failed(&reason);
-            return Ok(Pulled::NoRoom);
+            return Ok(Next::Continue);
         }
-        self.pulled = Instant::now();
-        if self.reader.position() >= self.goal {
-            self.goal = context.feed.committed_position(self.start.shard);
+        if self.inputs.lacks_room() {
+            return Ok(Next::AwaitRoom);
         }
-        let read = self.reader.read(&*context.feed, context.batch_bytes);
-        let mut records = read.await?;
-        self.reader.rewind(&mut records, limit);
-        let noted = context.writer.note_purges(*shard, &records);
-        noted.await.map_err(Arc::new)?;
-        let Some(first) = records.first() else {
-            self.progress()?.set_oldest_us(0);
-            return Ok(Pulled::Nothing);
-        };
-        self.progress()?.set_oldest_us(first.time_us);
-        let mut events: Vec<DecodedEvent> = Vec::new();
-        if let Some(definition) = &build.definition {
-            for record in &records {
-                definition.decode(self.start.shard, record, 1, &mut events);
+        let (began, until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
+        let max_rows = max_rows(&self.set.context.reader_activity);
+        let mut bytes_left =
+            self.set.context.batch_bytes * self.inputs.count().min(MAX_BATCH_READS);
+        let next = loop {
+            let Some(bytes) = self.inputs.fill(limits.as_ref()).await.map_err(Arc::new)? else {
+                break Next::AwaitShards;
+            };
+            bytes_left = bytes_left.saturating_sub(bytes);
+            let cut = self.handle_chunk().await?;
+            let has_more_read = cut.is_some();
+            match cut {
+                Some(Cut::TooNew(position, reason)) => {
+                    self.commit(false).await?;
+                    self.stop_before(position, reason);
+                    return Ok(Next::Stop);
+                }
+                Some(Cut::Retry(retry, position)) => Box::pin(self.repeat(retry, position)).await?,
+                Some(Cut::Full) | None => {}
             }
-        }
-        let bytes: usize = records.iter().map(|record| record.bytes.len()).sum();
-        let last = records.last().map(RecordMark::of);
-        drop(records);
-        let to = self.reader.position();
-        if events.is_empty() && !context.must_store(to - self.stored) {
-            self.progress()?.advance(to);
-        } else {
-            self.store(to, last, events).await?;
-        }
-        let progress = self.progress()?;
-        progress.set_failure(None);
-        let ProjectorStart { context, shard, .. } = &self.start;
-        if context.feed.committed_position(*shard) <= to {
-            progress.set_oldest_us(0);
-        }
-        // A batch ends with whole entries, so a full one may be somewhat short of the bound.
-        let is_full = bytes >= context.batch_bytes / 2;
-        // What has come since the turn began would make a small transaction of its own.
-        Ok(if is_full && to < self.goal {
-            Pulled::More
-        } else {
-            Pulled::Nothing
-        })
+            if self.inputs.end_turn() {
+                break Next::AwaitEvents(began);
+            }
+            if (bytes_left == 0 && !has_more_read)
+                || self.set.changed() >= max_rows
+                || Instant::now() >= until
+            {
+                break Next::Continue;
+            }
+            tokio::task::yield_now().await;
+        };
+        self.commit(matches!(next, Next::Continue)).await?;
+        Ok(next)
     }
 
-    async fn store(
-        &mut self,
-        to: u64,
-        last: Option<RecordMark>,
-        events: Vec<DecodedEvent>,
-    ) -> Result<(), ProjectorError> {
-        let ProjectorStart { context, build, .. } = &self.start;
-        let moved = OffsetMove {
-            build: build.id,
-            shard: self.start.shard,
-            from: self.stored,
-            to,
-            last,
+    /// Decodes and handles the oldest events that are read.
+    async fn handle_chunk(&mut self) -> Result<Option<Cut>, ProjectorError> {
+        let (mut events, most, definition) = (Vec::new(), self.chunk_events, &*self.set.definition);
+        let taken = self
+            .inputs
+            .take(|shard, records| match events.len() < most {
+                true => decode(definition, shard, records, &mut events),
+                false => Err(Cut::Full),
+            });
+        let count = events.len();
+        self.set.take_in(events).await?;
+        if count > 0 && self.set.busy > BATCH_TIME / 2 {
+            self.chunk_events = (count / 2).max(1);
+        } else if count >= most {
+            self.chunk_events = (most * 2).min(MAX_CHUNK_EVENTS);
+        }
+        Ok(taken.err())
+    }
+
+    /// Stores what is handled, and moves each shard's offset past what is taken.
+    async fn commit(&mut self, is_urgent: bool) -> Result<(), ProjectorError> {
+        let moves = self.inputs.moves();
+        // Other nodes see nothing but what is stored.
+        let most_unstored = if self.set.context.is_shared {
+            1
+        } else {
+            UNSTORED
         };
-        context.writer.store(build, vec![moved], events).await?;
-        self.stored = to;
+        if self.set.update.events > 0 || moves.iter().any(|it| it.to - it.from >= most_unstored) {
+            let update = &mut self.set.update;
+            (update.moves, update.notes, update.is_urgent) =
+                (moves, self.inputs.storing(), is_urgent);
+            self.set.commit().await?;
+        }
+        self.inputs.publish();
         Ok(())
     }
 
-    /// Has the actor woken when there is more to do.
-    fn sleep(&mut self, myself: ActorRef<ProjectorMessage>, poll: Option<Duration>) {
-        let ProjectorStart {
-            context,
-            build,
-            shard,
-            ..
-        } = &self.start;
-        let (context, build, shard) = (context.clone(), Arc::clone(build), *shard);
-        let (fetched, pulled) = (self.reader.fetched(), self.pulled);
-        // What comes from another node comes in pages; a turn is over when all of them are taken in.
-        let rests = self.reader.position() >= self.goal;
-        let mut paused = self.start.paused.clone();
-        let waker = self
-            .start
-            .context
-            .tasks
-            .spawn("projector-waker", async move {
-                if let Some(poll) = poll {
-                    tokio::time::sleep(poll).await;
-                }
-                context.feed.wait_committed(shard, fetched).await;
-                if let Some(progress) = build.progress(shard).filter(|_| rests) {
-                    context.gather(progress, pulled).await;
-                }
-                build.resumed(&mut paused, Some(shard)).await;
-                // An actor that has stopped needs no waking.
-                let _stopped = myself.send_message(ProjectorMessage::Wake);
-            });
-        if let Some(before) = self.waker.replace(waker) {
-            before.abort();
+    /// Does what the retry at this position has done, if this build has its letter.
+    async fn repeat(
+        &mut self,
+        retry: Retry,
+        Position { shard, number }: Position,
+    ) -> Result<(), ProjectorError> {
+        let stream = retry.stream;
+        if (self.set.parked_among(std::iter::once(&stream)).await?).contains(&stream) {
+            self.commit(true).await?;
+            // One without attempts is what a crash has left of this very retry.
+            let letter = self.set.letter_of(&stream).await?;
+            if let Some(letter) =
+                letter.filter(|it| it.sequence_number == retry.sequence || it.attempts == 0)
+            {
+                let attempt =
+                    Attempt::new(&mut self.set, (stream, letter), retry.is_skip, number - 1);
+                attempt.recorded().run().await?;
+            }
         }
+        if let Some(input) = self.inputs.of(shard) {
+            input.pass();
+        }
+        Ok(())
+    }
+
+    async fn retry(
+        &mut self,
+        stream: StreamName,
+        id: i64,
+        skip: bool,
+    ) -> Result<Option<Retried>, ProjectorError> {
+        let letter = self.set.letter_of(&stream).await?.filter(|it| it.id == id);
+        let input = letter.as_ref().and_then(|it| self.inputs.of(it.shard));
+        let Some((until, letter)) = input.map(|it| it.taken()).zip(letter) else {
+            return Ok(None);
+        };
+        Attempt::new(&mut self.set, (stream, letter), skip, until)
+            .run()
+            .await
+            .map(Some)
+    }
+
+    async fn erase(
+        &mut self,
+        streams: Vec<StreamName>,
+        through: Position,
+    ) -> Result<(), ProjectorError> {
+        let definition = &self.set.definition;
+        let erasures = streams
+            .into_iter()
+            .filter_map(|it| definition.erasure_of(it, through));
+        self.set.take_in(erasures.collect()).await?;
+        let has_changes = self.set.changed() > 0;
+        let update = &mut self.set.update;
+        update.notes.push(Note::Erased(through));
+        (update.events, update.is_out_of_turn, update.is_urgent) = (0, has_changes, true);
+        self.set.commit().await?;
+        self.inputs.read_again();
+        Ok(())
+    }
+
+    fn stop_before(&self, position: Position, reason: String) {
+        let build = &self.set.build;
+        phalanx_base::warn!(projection = build.name, %position, reason, "a view waits for a newer build");
+        *build.too_new.stop.lock() = Some(position);
+        if let Some(progress) = build.progress(position.shard) {
+            progress.set_failure(Some(reason));
+        }
+    }
+
+    /// Has the actor woken when it can go on.
+    fn wake_for(&mut self, next: Next, myself: ActorRef<ProjectorMessage>) {
+        let (context, build) = (self.set.context.clone(), Arc::clone(&self.set.build));
+        let (mut paused, shard, readable) =
+            (self.paused.clone(), self.shard, self.inputs.readable());
+        let waker = self.set.context.tasks.spawn("projector-waker", async move {
+            match next {
+                Next::Continue => {}
+                Next::Stop => return,
+                Next::AwaitRoom => tokio::time::sleep(QUOTA_POLL_INTERVAL).await,
+                Next::AwaitShards => drop(tokio::time::timeout(RETRY_INTERVAL, readable).await),
+                Next::AwaitEvents(began) => {
+                    readable.await;
+                    let own = build
+                        .by_shard()
+                        .filter(|(at, _)| shard.is_none_or(|own| own == *at));
+                    context
+                        .gather(own.map(|(_, progress)| progress).collect(), began)
+                        .await;
+                }
+            }
+            build.resumed(&mut paused, shard).await;
+            // An actor that has stopped needs no waking.
+            let _stopped = myself.send_message(ProjectorMessage::Wake);
+        });
+        self.waker.replace(waker).inspect(JoinHandle::abort);
     }
 }
 
-impl ProjectorContext {
-    /// Whether an offset is stored that has passed so many events, of which none is wanted.
-    pub(super) fn must_store(&self, passed: u64) -> bool {
-        // Other nodes see nothing but what is stored.
-        self.is_shared || passed >= UNSTORED
-    }
-
-    /// Lets more events come together, unless somebody waits for them.
-    pub(super) async fn gather(&self, progress: &Progress, pulled: Instant) {
-        let mut returned = self.reader_activity.returned();
-        if !self.reader_activity.is_gone() {
-            return progress.pause(pulled + self.interval).await;
+/// Appends the wanted events of one record or group, or none of them.
+fn decode(
+    definition: &ProjectionDefinition,
+    shard: ShardId,
+    records: &[Record],
+    events: &mut Vec<DecodedEvent>,
+) -> Result<(), Cut> {
+    let before = events.len();
+    for record in records {
+        let (number, first) = (record.first_position, events.len());
+        if let Some(retry) = Retry::of(record).filter(|retry| retry.view == definition.name) {
+            return Err(Cut::Retry(retry, Position { shard, number }));
         }
-        let turn = self.reader_activity.next_turn(self.unread_interval);
+        definition.decode(shard, record, 1, events);
+        let error = events.get(first).and_then(DecodedEvent::decode_error);
+        if let Some(error) =
+            error.filter(|error| definition.is_in_time_order() && needs_newer_build(error))
+        {
+            let (stream, sequence) = (&record.stream, record.first_sequence);
+            let reason =
+                format!("it waits for a build that reads event {sequence} of {stream}: {error}");
+            events.truncate(before);
+            return Err(Cut::TooNew(Position { shard, number }, reason));
+        }
+    }
+    Ok(())
+}
+
+impl ProjectorContext {
+    /// Lets more events come together after a turn that began then, unless somebody waits for one of the shards.
+    async fn gather(&self, shards: Vec<&Progress>, began: Instant) {
+        let mut returned = self.reader_activity.returned();
+        let is_gone = self.reader_activity.is_gone();
+        let due = match is_gone {
+            true => self.reader_activity.next_turn(self.unread_interval),
+            false => began + self.interval,
+        };
+        if due <= Instant::now() {
+            return;
+        }
         tokio::select! {
-            () = progress.pause(turn) => {}
+            () = tokio::time::sleep_until(due) => {}
+            () = any(shards.into_iter().map(Progress::awaited)) => {}
             // The sender lives as long as `self`.
-            _returned = returned.changed() => {}
+            _returned = returned.changed(), if is_gone => {}
         }
     }
 }

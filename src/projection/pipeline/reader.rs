@@ -1,4 +1,4 @@
-//! Reads one shard's committed records for a projector or a merger.
+//! Reads one shard's committed records for a projector.
 //!
 //! A feed may end a read anywhere: pages from another node are cut by size. Invariant: what is handed out never ends
 //! inside the group of records that a transaction stored, so neither does a commit of a view.
@@ -49,19 +49,12 @@ impl ShardReader {
         self.cursor.position()
     }
 
-    /// Takes back the records of the last read that lie behind `limit`, which is an offset of some build.
-    pub(super) fn rewind(&mut self, records: &mut Vec<Record>, limit: u64) {
-        if self.position() > limit {
-            records.retain(|record| record.first_position <= limit);
-            *self = Self::after(self.shard(), limit, self.horizon);
-        }
-    }
-
     /// The next records: about `max_bytes`, or one group that is larger. None while they are on their way from
-    /// another node, or might not be hidden yet.
+    /// another node, or might not be hidden yet. Those of other types may be left out.
     pub(super) async fn read(
         &mut self,
         feed: &dyn Feed,
+        types: &[&'static str],
         max_bytes: usize,
     ) -> Result<Vec<Record>, JournalError> {
         loop {
@@ -70,7 +63,7 @@ impl ShardReader {
                 tokio::time::sleep(HORIZON_POLL_INTERVAL).await;
                 return Ok(Vec::new());
             }
-            let mut records = feed.fetch_committed(&mut self.cursor, max_bytes).await?;
+            let mut records = feed.fetch_types(&mut self.cursor, types, max_bytes).await?;
             if records.is_empty() {
                 return Ok(records);
             }

@@ -2,20 +2,24 @@
 //!
 //! A dead letter names the first event of an aggregate that could not be handled; the later ones
 //! are in the journal, on this node or another member. A retry handles them in order up to the
-//! build's offset, after which the aggregate is projected normally again. Invariant: an aggregate's
-//! rows change in event order, however often it is retried.
+//! build's offset, after which the aggregate is projected normally again.
+//!
+//! Invariants: an aggregate's rows change in event order, however often it is retried. A retry that makes progress
+//! is in the log before its rows are stored, so that every other build does the same.
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::fmt::Debug;
 
 use phalanx_actors::format::record::Record;
+use phalanx_actors::format::retries::Retry;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::projection::DecodedEvent;
+use phalanx_actors::replay::ports::{BoxFuture, Streams};
+use phalanx_actors::request::Failure;
 use serde::Serialize;
 
-use super::writer::Writer;
-use crate::state::build::Build;
-use crate::state::error::{OperationError, StoreError};
+use super::projector::ProjectorError;
+use super::working_set::WorkingSet;
+use crate::state::notes::Note;
 use crate::store::dead_letters::StoredDeadLetter;
 
 /// Records that are handled in one transaction, at most.
@@ -23,6 +27,9 @@ const MAX_BATCH_RECORDS: usize = 512;
 
 /// Bytes of them from which on no more are taken.
 const MAX_BATCH_BYTES: usize = 4 << 20;
+
+const CANNOT_SKIP: &str = "a view of a state cannot leave an event out; the letter goes when the state gives a \
+                           valid row, after a later event or with other code";
 
 /// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -36,217 +43,214 @@ pub struct Retried {
     pub reason: Option<String>,
 }
 
-/// Where an attempt stands.
-struct Attempt {
-    stream: StreamName,
+/// Writes retries into the cluster's log.
+pub trait RetryRecorder: Debug + Send + Sync {
+    /// `false` where it records nothing, because a member may run a release that cannot read it.
+    fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<bool, Failure>>;
+}
+
+/// Some records of one aggregate.
+#[derive(Debug)]
+pub(crate) struct StreamPage {
+    pub(crate) records: Vec<Record>,
+    /// The sequence number behind them.
+    pub(crate) behind: u64,
+    /// Whether there is none behind them.
+    pub(crate) is_last: bool,
+}
+
+impl StreamPage {
+    /// Reads from sequence number `from` on, up to position `until`, wherever there is a replica of the shard.
+    pub(crate) async fn read(
+        streams: &dyn Streams,
+        (shard, stream): (ShardId, &StreamName),
+        from: u64,
+        until: u64,
+    ) -> Result<Self, String> {
+        let mut page = Self {
+            records: Vec::new(),
+            behind: from,
+            is_last: false,
+        };
+        let mut bytes = 0;
+        while !page.is_last && page.records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
+            let read = streams.read(shard, stream, page.behind, until).await?;
+            page.is_last = read.is_empty();
+            for record in read {
+                let behind = record.first_sequence + u64::from(record.event_count);
+                if record.first_position > until || behind <= page.behind {
+                    page.is_last = true;
+                    break;
+                }
+                bytes += record.bytes.len();
+                page.behind = behind;
+                page.records.push(record);
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// An attempt of one dead letter.
+pub(super) struct Attempt<'a> {
+    set: &'a mut WorkingSet,
+    retry: Retry,
     letter: StoredDeadLetter,
+    /// The position up to which the aggregate's events were passed over.
+    until: u64,
+    /// Whether the log has it; `None` until that is tried.
+    is_recorded: Option<bool>,
     /// The next event.
     sequence: u64,
     handled: u64,
 }
 
-impl Attempt {
-    /// The letter of an event that could not be handled this time.
-    fn letter_of(&self, event: &DecodedEvent, reason: &str) -> StoredDeadLetter {
-        let attempts = self.letter.attempts.saturating_add(1);
-        StoredDeadLetter::new(event, reason.to_owned(), attempts, self.letter.parked_us)
-    }
-}
-
-/// What is handled in one transaction.
-struct Gathered {
-    records: Vec<Record>,
-    /// The sequence number behind them.
-    behind: u64,
-    /// Whether the build has taken in nothing behind them.
-    complete: bool,
-}
-
-/// What a step of an attempt came to.
-enum Step {
-    More,
-    Resolved,
-    Refused(String),
-}
-
-impl Writer {
-    /// Attempts a letter; with `skip`, without the event that it names.
-    pub(crate) async fn retry(
-        &mut self,
-        build: &Arc<Build>,
-        letter: i64,
+impl<'a> Attempt<'a> {
+    /// With `skip`, without the event that the letter names. The working set must have nothing to store.
+    pub(super) fn new(
+        set: &'a mut WorkingSet,
+        (stream, letter): (StreamName, StoredDeadLetter),
         skip: bool,
-    ) -> Result<Retried, OperationError> {
-        self.store.may_write()?;
-        if build.definition.is_none() {
-            // Its code is gone, and the build with the new one handles the events anyway.
-            return Err(OperationError::Rebuilding);
-        }
-        let letter = self.store.letter(build.id, letter).await?;
-        let letter = letter.ok_or(OperationError::NoLetter)?;
-        let stream = letter.stream_name().ok_or(OperationError::NoLetter)?;
-        self.ready(build).await?;
-        let mut attempt = Attempt {
-            stream,
-            // One that nobody has attempted yet is no reason to leave it out.
-            sequence: letter.sequence_number + u64::from(skip && letter.attempts > 0),
+        until: u64,
+    ) -> Self {
+        // One that nobody has attempted yet is no reason to leave it out.
+        let is_skip = skip && letter.attempts > 0;
+        Self {
+            retry: Retry::new(
+                set.build.name.clone(),
+                stream,
+                letter.sequence_number,
+                is_skip,
+            ),
+            sequence: letter.sequence_number + u64::from(is_skip),
+            set,
             letter,
+            until,
+            is_recorded: None,
             handled: 0,
+        }
+    }
+
+    /// The same attempt for a retry that was read in the log.
+    pub(super) fn recorded(mut self) -> Self {
+        self.is_recorded = Some(true);
+        self
+    }
+
+    /// After an error, the working set must be discarded.
+    pub(super) async fn run(mut self) -> Result<Retried, ProjectorError> {
+        let reason = match self.set.definition.is_of_state() {
+            true if self.retry.is_skip => Some(CANNOT_SKIP.to_owned()),
+            true => self.refold().await?,
+            false => self.replay().await?,
         };
+        Ok(Retried {
+            resolved: reason.is_none(),
+            handled: self.handled,
+            reason,
+        })
+    }
+
+    /// Handles the events that wait, a page in each transaction. Gives the reason if one is refused.
+    async fn replay(&mut self) -> Result<Option<String>, ProjectorError> {
         loop {
-            let step = match Box::pin(self.step(build, &mut attempt)).await {
-                Ok(step) => step,
-                Err(error) => {
-                    self.give_up(std::iter::once(build.id)).await;
-                    return Err(error.into());
-                }
+            let (page, events) = self.next_page().await?;
+            let (done, refused) = self.set.attempt(events).await?;
+            if refused.is_some() || page.is_last {
+                return self.conclude(done, refused).await;
+            }
+            // Should the attempt end here, this is what the letter is about.
+            let mut letter = StoredDeadLetter {
+                sequence_number: page.behind,
+                position: (page.records.last())
+                    .map_or(self.letter.position, |it| it.last_position() + 1),
+                attempts: 0,
+                event_type: None,
+                ..self.letter.clone()
             };
-            let (resolved, reason) = match step {
-                Step::More => {
-                    self.let_others_on().await;
-                    self.store.may_write()?;
-                    self.ready(build).await?;
-                    // The aggregate's erasure may have dropped the letter meanwhile.
-                    let letter = self.store.letter(build.id, attempt.letter.id).await?;
-                    if letter.is_some() {
-                        continue;
-                    }
-                    (true, None)
+            // That reason has the attempt continued without an operator.
+            if !self.letter.is_too_new() {
+                "an attempt ended before this event".clone_into(&mut letter.reason);
+            }
+            self.commit(done, Some(letter)).await?;
+        }
+    }
+
+    /// Brings a state up to date, in one transaction. Only its last row counts.
+    async fn refold(&mut self) -> Result<Option<String>, ProjectorError> {
+        self.sequence = 1;
+        let mut refused = None;
+        loop {
+            let (page, events) = self.next_page().await?;
+            if !events.is_empty() {
+                (_, refused) = self.set.attempt(events).await?;
+            }
+            if page.is_last {
+                return self.conclude(refused.is_none().into(), refused).await;
+            }
+        }
+    }
+
+    async fn next_page(&mut self) -> Result<(StreamPage, Vec<DecodedEvent>), ProjectorError> {
+        let (shard, handled) = (self.letter.shard, self.handled);
+        let streams = &*self.set.context.streams;
+        let page = StreamPage::read(
+            streams,
+            (shard, &self.retry.stream),
+            self.sequence,
+            self.until,
+        );
+        let page =
+            (page.await).map_err(|reason| ProjectorError::Unreachable { reason, handled })?;
+        let mut events = Vec::new();
+        for record in &page.records {
+            (self.set.definition).decode(shard, record, self.sequence, &mut events);
+        }
+        self.sequence = page.behind;
+        Ok((page, events))
+    }
+
+    async fn conclude(
+        &mut self,
+        done: usize,
+        refused: Option<(DecodedEvent, String)>,
+    ) -> Result<Option<String>, ProjectorError> {
+        let (attempts, parked_us) = (
+            self.letter.attempts.saturating_add(1),
+            self.letter.parked_us,
+        );
+        let letter = refused
+            .map(|(event, reason)| StoredDeadLetter::new(&event, reason, attempts, parked_us));
+        let reason = letter.as_ref().map(|letter| letter.reason.clone());
+        self.commit(done, letter).await?;
+        Ok(reason)
+    }
+
+    /// Stores the changes of so many events, and what is left of the letter.
+    async fn commit(
+        &mut self,
+        done: usize,
+        letter: Option<StoredDeadLetter>,
+    ) -> Result<(), ProjectorError> {
+        let has_moved = done > 0 || self.retry.is_skip || letter.is_none();
+        if has_moved && self.is_recorded.is_none() {
+            self.is_recorded = Some(match &self.set.context.recorder {
+                Some(recorder) => {
+                    (recorder.record(&self.retry).await).map_err(ProjectorError::Unrecorded)?
                 }
-                Step::Resolved => (true, None),
-                Step::Refused(reason) => (false, Some(reason)),
-            };
-            return Ok(Retried {
-                resolved,
-                handled: attempt.handled,
-                reason,
+                None => false,
             });
         }
-    }
-
-    /// The records that are handled next, from wherever there is a copy of the shard.
-    async fn next_records(
-        &self,
-        shard: ShardId,
-        attempt: &Attempt,
-        until: u64,
-    ) -> Result<Gathered, String> {
-        let mut gathered = Gathered {
-            records: Vec::new(),
-            behind: attempt.sequence,
-            complete: false,
-        };
-        let mut bytes = 0;
-        while !gathered.complete
-            && gathered.records.len() < MAX_BATCH_RECORDS
-            && bytes < MAX_BATCH_BYTES
-        {
-            let read = self
-                .streams
-                .read(shard, &attempt.stream, gathered.behind, until);
-            let read = read.await?;
-            gathered.complete = read.is_empty();
-            for record in read {
-                let behind = record.first_sequence + u64::from(record.event_count);
-                if record.first_position > until || behind <= gathered.behind {
-                    gathered.complete = true;
-                    break;
-                }
-                bytes += record.bytes.len();
-                gathered.behind = behind;
-                gathered.records.push(record);
-            }
+        // The order of a scoped view's events is the same as without a letter.
+        let differs = self.retry.is_skip || !self.set.definition.is_scoped();
+        let update = &mut self.set.update;
+        if has_moved && differs && self.is_recorded == Some(true) {
+            update.notes.push(Note::HasRetries);
         }
-        Ok(gathered)
-    }
-
-    /// Handles some of the events in one transaction.
-    async fn step(&mut self, build: &Build, attempt: &mut Attempt) -> Result<Step, StoreError> {
-        let shard = attempt.letter.shard;
-        let space = self.spaces.get(&build.id);
-        let until = space.and_then(|space| space.offset(shard)).unwrap_or(0);
-        let gathered = match self.next_records(shard, attempt, until).await {
-            Ok(gathered) => gathered,
-            Err(reason) => {
-                let reason = format!("{reason}; nothing more was changed");
-                return Ok(Step::Refused(reason));
-            }
-        };
-        let Gathered {
-            records,
-            behind,
-            complete,
-        } = gathered;
-        let mut events: Vec<DecodedEvent> = Vec::new();
-        for record in &records {
-            if let Some(definition) = &build.definition {
-                definition.decode(shard, record, attempt.sequence, &mut events);
-            }
-        }
-
-        self.store.begin().await?;
-        let Some(space) = self.spaces.get_mut(&build.id) else {
-            return Err(StoreError::Stopping);
-        };
-        let stored = attempt.letter.clone();
-        let refused = space.run(&mut self.store, &events, &HashSet::new()).await?;
-        let done = refused.as_ref().map_or(events.len(), |(at, _)| *at);
-        // Whether the stream is still set aside, by which letter, and what came of this step.
-        let (letter, step) = match refused {
-            None if complete => {
-                self.store.delete_letter(attempt.letter.id).await?;
-                space.parked.remove(&stored);
-                (None, Step::Resolved)
-            }
-            None => {
-                attempt.sequence = behind;
-                attempt.letter.sequence_number = behind;
-                if let Some(last) = records.last() {
-                    attempt.letter.position = last.last_position() + 1;
-                }
-                // Should the attempt end here, this is what the letter is about.
-                attempt.letter.attempts = 0;
-                attempt.letter.event_type = None;
-                // That reason has the attempt continued without an operator.
-                if !stored.is_too_new() {
-                    "an attempt ended before this event".clone_into(&mut attempt.letter.reason);
-                }
-                (Some(attempt.letter.clone()), Step::More)
-            }
-            Some((at, reason)) => {
-                let letter = events
-                    .get(at)
-                    .map(|event| attempt.letter_of(event, &reason));
-                (letter, Step::Refused(reason))
-            }
-        };
-        if let Some(letter) = letter {
-            space.parked.remove(&stored);
-            space.parked.add(&attempt.stream, &letter);
-            self.store.put_letter(build.id, &letter).await?;
-        }
-        if let Some(space) = self.spaces.get_mut(&build.id) {
-            space.flush(&mut self.store).await?;
-        }
-        if done > 0 {
-            let attempts = build.changes.attempts() + 1;
-            self.store.note_attempts(build.id, attempts).await?;
-        }
-        self.seal(std::iter::once(build.id)).await?;
-        self.store.commit().await?;
-        attempt.handled += done as u64;
-        self.stored_step(build, done);
-        Ok(step)
-    }
-
-    /// After a step was committed in which so many events were handled.
-    fn stored_step(&mut self, build: &Build, done: usize) {
-        if done > 0 {
-            build.changes.attempted();
-        }
-        if let Some(space) = self.spaces.get_mut(&build.id) {
-            space.workspace.stored();
-            space.parked.publish(build);
-        }
+        update.letters.push((self.retry.stream.clone(), letter));
+        (update.is_out_of_turn, update.is_urgent) = (done > 0, true);
+        self.set.commit().await?;
+        self.handled += done as u64;
+        Ok(())
     }
 }

@@ -1,21 +1,22 @@
-//! Supervises the projectors of a node, one actor per build and shard, or one merger for a build that takes
-//! its events in time order.
+//! Supervises the projectors of a node, one actor for each build, or for each shard of a scoped one.
 //!
 //! A failed projector is restarted from the stored offset with exponential backoff. The supervisor
 //! never gives up, since the cause (a full disk, a corrupt shard) may be fixed while the node runs.
 //! Invariant: no build has two projectors for one shard.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use phalanx_actors::names::ShardId;
+use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_base::util::Backoff;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
-use super::merger::{Merger, MergerStart};
-use super::projector::{Projector, ProjectorContext, ProjectorMessage, ProjectorStart};
+use super::projector::{Projector, ProjectorContext, ProjectorMessage};
 use super::work::Control;
 use crate::state::build::{Build, BuildId, Progress};
 use crate::state::store_status::StoreRole;
@@ -33,6 +34,12 @@ pub(crate) enum SupervisorMessage {
         build: Arc<Build>,
         paused: watch::Receiver<bool>,
     },
+    /// Pass a message to the projector of a shard. It is dropped if none runs.
+    Forward {
+        build: BuildId,
+        shard: ShardId,
+        message: ProjectorMessage,
+    },
     /// Start the projector of a shard again.
     Again { job: Job, failures: u32 },
     /// Fill a build no more; the reply says that no projector of it runs.
@@ -47,13 +54,21 @@ pub(crate) enum SupervisorMessage {
 /// What a projector is for.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
-    build: Arc<Build>,
-    /// `None` for a merger, which reads all shards.
-    shard: Option<ShardId>,
-    paused: watch::Receiver<bool>,
+    pub(super) build: Arc<Build>,
+    pub(super) definition: Arc<ProjectionDefinition>,
+    /// `None` for all.
+    pub(super) shard: Option<ShardId>,
+    pub(super) paused: watch::Receiver<bool>,
+    /// The workers that the build's projectors share.
+    pub(super) share: Arc<Semaphore>,
 }
 
 impl Job {
+    pub(super) fn shards(&self) -> Range<ShardId> {
+        let all = 0..ShardId::try_from(self.build.shards.len()).unwrap_or(ShardId::MAX);
+        self.shard.map_or(all, |shard| shard..shard + 1)
+    }
+
     fn progress(&self) -> impl Iterator<Item = &Progress> {
         let is_own = |shard| self.shard.is_none_or(|own| own == shard);
         let shards = self.build.by_shard();
@@ -134,45 +149,55 @@ impl SupervisorState {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             SupervisorMessage::Fill { build, paused } => {
-                self.filled.push(Arc::clone(&build));
-                let shards = match &build.definition {
-                    Some(definition) if definition.is_in_time_order() => vec![None],
-                    _ => build.by_shard().map(|(shard, _)| Some(shard)).collect(),
+                // Without one, its code is gone.
+                let Some(definition) = build.definition.clone() else {
+                    return Ok(());
                 };
+                self.filled.push(Arc::clone(&build));
+                let shards = match definition.is_scoped() {
+                    true => build.by_shard().map(|(shard, _)| Some(shard)).collect(),
+                    false => vec![None],
+                };
+                let job = Job {
+                    build,
+                    definition,
+                    shard: None,
+                    paused,
+                    share: self.context.workers.share(),
+                };
+                let offsets = self.offsets(&job.build).await;
                 for shard in shards {
-                    let job = Job {
-                        build: Arc::clone(&build),
-                        shard,
-                        paused: paused.clone(),
-                    };
-                    myself.send_message(SupervisorMessage::Again { job, failures: 0 })?;
+                    let mut job = job.clone();
+                    job.shard = shard;
+                    self.start(&myself, job, &offsets, 0).await?;
                 }
             }
             SupervisorMessage::Again { job, failures } => {
-                if !self.fills(&job.build) || self.runs(&job) {
-                    return Ok(());
+                if self.fills(&job.build) {
+                    let offsets = self.offsets(&job.build).await;
+                    self.start(&myself, job, &offsets, failures).await?;
                 }
-                let offsets = self.offsets(&job.build).await;
-                if offsets.len() >= job.build.shards.len() {
-                    self.start(&myself, job, offsets, failures).await?;
-                } else {
-                    // The store cannot be read now.
-                    let failures = failures + 1;
-                    myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Again {
-                        job,
-                        failures,
-                    });
+            }
+            SupervisorMessage::Forward {
+                build,
+                shard,
+                message,
+            } => {
+                let mut running = self.running.values();
+                if let Some(running) =
+                    running.find(|it| it.job.build.id == build && it.job.shards().contains(&shard))
+                {
+                    // The sender notices that its reply is dropped.
+                    let _failed = running.actor.send_message(message);
                 }
             }
             SupervisorMessage::Leave { build, reply } => {
-                self.leave(build).await;
+                self.leave(|it| it == build).await;
                 // Whoever asked may be gone.
                 let _gone = reply.send(());
             }
             SupervisorMessage::LeaveAll { reply } => {
-                for build in std::mem::take(&mut self.filled) {
-                    self.leave(build.id).await;
-                }
+                self.leave(|_| true).await;
                 let _gone = reply.send(());
             }
         }
@@ -239,35 +264,24 @@ impl SupervisorState {
         &mut self,
         myself: &ActorRef<SupervisorMessage>,
         job: Job,
-        offsets: Vec<u64>,
+        offsets: &[u64],
         failures: u32,
     ) -> Result<(), ActorProcessingErr> {
-        let (context, paused) = (self.context.clone(), job.paused.clone());
-        let build = Arc::clone(&job.build);
-        let (actor, _joined) = match (job.shard, build.definition.clone()) {
-            (Some(shard), _) => {
-                let at = usize::try_from(shard)?;
-                let start = ProjectorStart {
-                    context,
-                    build,
-                    shard,
-                    offset: offsets.get(at).copied().unwrap_or_default(),
-                    paused,
-                };
-                Actor::spawn_linked(None, Projector, start, myself.get_cell()).await?
-            }
-            (None, Some(definition)) => {
-                let start = MergerStart {
-                    context,
-                    build,
-                    definition,
-                    offsets,
-                    paused,
-                };
-                Actor::spawn_linked(None, Merger, start, myself.get_cell()).await?
-            }
-            (None, None) => return Ok(()),
-        };
+        if self.runs(&job) {
+            return Ok(());
+        }
+        if offsets.len() < job.build.shards.len() {
+            // The store cannot be read now.
+            let failures = failures + 1;
+            myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Again {
+                job,
+                failures,
+            });
+            return Ok(());
+        }
+        let start = (self.context.clone(), job.clone(), offsets.to_vec());
+        let (actor, _joined) =
+            Actor::spawn_linked(None, Projector, start, myself.get_cell()).await?;
         let running = Running {
             started_at: job.reached(),
             job,
@@ -278,21 +292,18 @@ impl SupervisorState {
         Ok(())
     }
 
-    /// Stops the projectors of a build and waits until they have.
-    async fn leave(&mut self, build: BuildId) {
-        self.filled.retain(|filled| filled.id != build);
-        let of_build = |running: &Running| running.job.build.id == build;
-        let ids: Vec<ActorId> = self
+    /// Stops the projectors of some builds and waits until they have.
+    async fn leave(&mut self, is_left: impl Fn(BuildId) -> bool) {
+        self.filled.retain(|filled| !is_left(filled.id));
+        let left: Vec<_> = self
             .running
-            .iter()
-            .filter(|(_, running)| of_build(running))
-            .map(|(id, _)| *id)
+            .extract_if(|_, it| is_left(it.job.build.id))
             .collect();
-        for id in ids {
-            if let Some(running) = self.running.remove(&id) {
-                // It finishes the batch that it is at. An error means that it has ended already.
-                let _ended = running.actor.stop_and_wait(None, None).await;
-            }
-        }
+        // Each finishes the batch that it is at. An error means that it has ended already.
+        let _ended = join_all(
+            left.iter()
+                .map(|(_, it)| it.actor.stop_and_wait(None, None)),
+        )
+        .await;
     }
 }

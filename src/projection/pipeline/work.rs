@@ -1,38 +1,100 @@
 //! The requests that the writer accepts, and the channel that carries them.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use phalanx_actors::format::record::Record;
-use phalanx_actors::names::ShardId;
-use phalanx_actors::projection::{DecodedEvent, ProjectionDefinition};
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::projection::{Key, Loaded, ProjectionDefinition, Scan, Workspace};
 use phalanx_actors::replay::ports::Feed;
 use phalanx_base::util::failpoints::crash_point;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::plan::Planned;
-use super::retry::Retried;
 use crate::state::build::{Build, Waiting};
-use crate::state::error::{OperationError, StoreError};
+use crate::state::error::StoreError;
+use crate::state::notes::Note;
 use crate::state::purges::Purges;
+use crate::state::reader_activity::ReaderActivity;
 use crate::state::stored::{OffsetMove, StoredBuild};
+use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
 use crate::store::purges::Inventory;
 
-/// Events for one build, in the order in which they are handled.
+/// A projector ends a batch at this many changed rows, and the writer a transaction: a query may be waiting for
+/// the next one. Without readers, larger ones write a hot row less often.
+pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
+    if reader_activity.is_gone() {
+        16_384
+    } else {
+        4096
+    }
+}
+
+/// What is stored together for one build.
+#[derive(Debug, Default)]
+pub(crate) struct Update {
+    /// For each shard of its events, the stored offset that they begin at and the one that they lead to.
+    pub(crate) moves: Vec<OffsetMove>,
+    /// With the changed rows. The reply gives it back.
+    pub(crate) workspace: Option<Box<Workspace>>,
+    /// The dead letters of these aggregates are stored or deleted, in this order.
+    pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
+    pub(crate) notes: Vec<Note>,
+    /// The events that were handled.
+    pub(crate) events: u64,
+    /// Rows change without an offset, as in the retry of a dead letter.
+    pub(crate) is_out_of_turn: bool,
+    /// Its sender has more to do, so it does not wait for other batches.
+    pub(crate) is_urgent: bool,
+}
+
+/// All requests of a failed transaction share its error.
+pub(crate) type Outcome<T> = Result<T, Arc<StoreError>>;
+
+/// An update on its way.
 pub(crate) struct Batch {
     pub(crate) build: Arc<Build>,
-    /// For each of their shards, the stored offset that they begin at and the one that they lead to.
-    pub(crate) moves: Vec<OffsetMove>,
-    pub(crate) events: Vec<DecodedEvent>,
-    /// All batches of a failed transaction share its error.
-    pub(crate) reply: oneshot::Sender<Result<(), Arc<StoreError>>>,
+    pub(crate) update: Update,
+    pub(crate) reply: oneshot::Sender<Outcome<Option<Box<Workspace>>>>,
+}
+
+impl Batch {
+    pub(crate) fn rows(&self) -> usize {
+        let changed = self.update.workspace.as_ref().map_or(0, |it| it.changed());
+        changed + self.update.letters.len()
+    }
+}
+
+/// The rows of keys, and those of each scan.
+pub(crate) type Found = (Vec<Loaded>, Vec<Vec<Loaded>>);
+
+/// What a projector reads. The writer's own connection is the only one that is sure to see the last commit.
+pub(crate) enum Read {
+    /// The rows of these keys, and those of the first scans.
+    Rows {
+        keys: Vec<(usize, Key)>,
+        scans: Vec<Scan>,
+        reply: oneshot::Sender<Outcome<Found>>,
+    },
+    /// Those of the aggregates that have a dead letter.
+    Parked {
+        streams: HashSet<StreamName>,
+        reply: oneshot::Sender<Outcome<HashSet<StreamName>>>,
+    },
+    Letter {
+        stream: StreamName,
+        reply: oneshot::Sender<Outcome<Option<StoredDeadLetter>>>,
+    },
 }
 
 /// What else the writer does, each in a transaction of its own.
 pub(crate) enum Control {
+    /// Makes a build that is to answer next: an empty one, or in PostgreSQL a copy.
     Create {
         definition: Arc<ProjectionDefinition>,
+        original: Option<Arc<Build>>,
         reply: oneshot::Sender<Result<Build, StoreError>>,
     },
     /// Puts a build in the place of another unless it is behind it; says whether it did.
@@ -44,7 +106,7 @@ pub(crate) enum Control {
     Drop {
         build: Arc<Build>,
     },
-    /// How far each shard of a build is, as it is stored. Also loads its horizon.
+    /// How far each shard of a build is, as it is stored. Also loads its horizon and notes.
     Offsets {
         build: Arc<Build>,
         reply: oneshot::Sender<Result<Vec<u64>, StoreError>>,
@@ -54,11 +116,11 @@ pub(crate) enum Control {
         paused: bool,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-    Retry {
-        build: Arc<Build>,
-        letter: i64,
-        skip: bool,
-        reply: oneshot::Sender<Result<Retried, OperationError>>,
+    /// Plans the builds of views that a deployment has added or changed. `stopped` are filled no further.
+    Plan {
+        stopped: Vec<Arc<Build>>,
+        definitions: Vec<Arc<ProjectionDefinition>>,
+        reply: oneshot::Sender<Result<Vec<Planned>, StoreError>>,
     },
     /// Puts the file's write-ahead log into the file; with `anew`, says whether it is empty afterwards.
     Checkpoint {
@@ -125,6 +187,7 @@ pub(crate) enum PurgeWork {
 /// A piece of work.
 pub(crate) enum Work {
     Batch(Batch),
+    Read(Arc<Build>, Read),
     Control(Control),
 }
 
@@ -152,24 +215,43 @@ impl WriterHandle {
         (handle, receiver, waiting_seen)
     }
 
-    /// Hands over a batch and waits until it is stored.
+    /// Hands over an update and waits until it is stored.
     pub(crate) async fn store(
         &self,
         build: &Arc<Build>,
-        moves: Vec<OffsetMove>,
-        events: Vec<DecodedEvent>,
-    ) -> Result<(), Arc<StoreError>> {
-        let (reply, stored) = oneshot::channel();
-        let batch = Batch {
-            build: Arc::clone(build),
-            moves,
-            events,
-            reply,
-        };
+        update: Update,
+    ) -> Outcome<Option<Box<Workspace>>> {
+        let build = Arc::clone(build);
+        self.request(|reply| {
+            Work::Batch(Batch {
+                build,
+                update,
+                reply,
+            })
+        })
+        .await
+    }
+
+    pub(crate) async fn read<T>(
+        &self,
+        build: &Arc<Build>,
+        read: impl FnOnce(oneshot::Sender<Outcome<T>>) -> Read,
+    ) -> Outcome<T> {
+        self.request(|reply| Work::Read(Arc::clone(build), read(reply)))
+            .await
+    }
+
+    async fn request<T>(
+        &self,
+        work: impl FnOnce(oneshot::Sender<Outcome<T>>) -> Work,
+    ) -> Outcome<T> {
+        let (reply, answer) = oneshot::channel();
         let stopping = || Arc::new(StoreError::Stopping);
-        let sent = self.sender.send(Work::Batch(batch)).await;
-        sent.map_err(|_| stopping())?;
-        stored.await.unwrap_or_else(|_| Err(stopping()))
+        self.sender
+            .send(work(reply))
+            .await
+            .map_err(|_| stopping())?;
+        answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// Hands over something else and waits for the answer; `None` when the writer is gone.
@@ -220,6 +302,10 @@ impl WriterHandle {
             .sender
             .send(Work::Control(Control::Drop { build }))
             .await;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
     }
 
     /// Returns when somebody waits for a view.

@@ -1,196 +1,242 @@
-//! The writer's in-memory state of a build: cached rows, offsets, dead-lettered aggregates and
-//! their digests.
+//! A projector's cached rows, and the changes and dead letters that it has not stored yet.
 //!
-//! It runs handlers over rows loaded on demand and writes the rows that changed. Invariant: it
-//! equals the stored state plus the changes of the open transaction, and is discarded if that
-//! transaction fails.
+//! It runs handlers over rows that it loads on demand. Invariant: it equals the stored state plus those changes, and
+//! its cache is dropped with them if they are not stored.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::names::StreamName;
 use phalanx_actors::projection::{
-    Change, DecodedEvent, Dialect, Key, Loaded, Run, Scan, StoredForm, Workspace,
+    DecodedEvent, Halt, Key, ProjectionDefinition, Scan, StoredForm, Workspace,
 };
+use tokio::sync::Semaphore;
 
-use super::parked::Parked;
+use super::projector::{ProjectorContext, ProjectorError};
+use super::work::{Outcome, Read, Update};
+use super::workers::{Job, Turn};
 use crate::state::build::Build;
 use crate::state::error::StoreError;
-use crate::store::Store;
+use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::as_stored;
 use crate::store::postgres::indexes::MAX_BYTES;
-use crate::store::sql::TableSql;
-use crate::store::sqlite::checksums::TableDigest;
-use crate::store::sqlite::commit_digest::CommitDigest;
-use crate::store::terms::Terms;
 
-/// Scanned rows after which the scans of later events are left until those events are reached.
-const MAX_PREFETCHED_ROWS: usize = 10_000;
+/// So few events are handled on the spot, for this long, which is how live views go first.
+const QUICK_EVENTS: usize = 64;
+const QUICK_TIME: Duration = Duration::from_millis(1);
 
-/// What the writer knows of a build.
-pub(crate) struct WorkingSet {
-    pub(crate) workspace: Workspace,
-    sql: Vec<TableSql>,
-    terms: Vec<Terms>,
-    pub(crate) parked: Parked,
-    pub(crate) offsets: Vec<u64>,
-    /// In a file, the rows that are stored.
-    tally: TableDigest,
-    /// In a file, the sum of what the build is.
-    what: u64,
+#[derive(Debug)]
+pub(super) struct WorkingSet {
+    pub(super) context: ProjectorContext,
+    pub(super) build: Arc<Build>,
+    pub(super) definition: Arc<ProjectionDefinition>,
+    /// The workers that the build's projectors share.
+    share: Arc<Semaphore>,
+    cache_rows: usize,
+    /// What is not stored yet. Its workspace is missing while that is empty or in use.
+    pub(super) update: Update,
+    /// The time that the handlers of the last events have taken.
+    pub(super) busy: Duration,
 }
 
 impl WorkingSet {
-    pub(crate) async fn load(
-        store: &mut Store,
-        build: &Build,
-        cache_rows: usize,
-    ) -> Result<Self, StoreError> {
-        let parked = Parked::load(store, build.id).await?;
-        let sealed = store.sealed(build.id).await?;
-        if !store.is_shared() && sealed.letters != parked.digest.sum {
-            return Err(StoreError::Build {
-                build: build.id,
-                reason: "its dead letters do not match their digest".to_owned(),
-            });
+    pub(super) fn new(
+        context: ProjectorContext,
+        build: Arc<Build>,
+        definition: Arc<ProjectionDefinition>,
+        share: Arc<Semaphore>,
+    ) -> Self {
+        let projectors = if definition.is_scoped() {
+            build.shards.len()
+        } else {
+            1
+        };
+        Self {
+            cache_rows: context.cache_rows.div_ceil(projectors.max(1)),
+            context,
+            build,
+            definition,
+            share,
+            update: Update::default(),
+            busy: Duration::ZERO,
         }
-        let dialect = store.dialect();
-        let table = |table| TableSql::new(table, dialect, &build.stored_as(&table.name));
-        let workspace = Workspace::new(build.tables.clone(), cache_rows);
-        Ok(Self {
-            workspace: match dialect {
-                Dialect::Sqlite => workspace,
-                Dialect::Postgres => workspace.with_stored_form(StoredForm {
+    }
+
+    /// An upper bound on the rows and letters that are not stored.
+    pub(super) fn changed(&self) -> usize {
+        let rows = self.update.workspace.as_ref().map_or(0, |it| it.changed());
+        rows + self.update.letters.len()
+    }
+
+    fn job(&mut self, mut events: Vec<DecodedEvent>) -> Job {
+        let workspace = self.update.workspace.take().unwrap_or_else(|| {
+            let workspace = Workspace::new(self.build.tables.clone(), self.cache_rows);
+            Box::new(match self.context.is_shared {
+                true => workspace.with_stored_form(StoredForm {
                     most_key_bytes: MAX_BYTES,
                     of: as_stored,
                 }),
-            },
-            sql: build.tables.iter().map(table).collect(),
-            terms: Terms::of(build, dialect),
-            parked,
-            offsets: sealed.offsets,
-            tally: sealed.rows,
-            what: sealed.what,
-        })
+                false => workspace,
+            })
+        });
+        self.definition.coalesce(&mut events);
+        Job::new(workspace, events)
     }
 
-    /// What is to be sealed in a file.
-    pub(crate) fn sealed(&self) -> CommitDigest {
-        CommitDigest {
-            rows: self.tally,
-            letters: self.parked.digest.sum,
-            offsets: self.offsets.clone(),
-            what: self.what,
-        }
-    }
-
-    pub(crate) fn offset(&self, shard: ShardId) -> Option<u64> {
-        self.offsets.get(usize::try_from(shard).ok()?).copied()
-    }
-
-    /// Runs handlers over events, reading the rows that they want, until the end or the first event
-    /// that is refused. Events of the `parked` aggregates are passed over, but not their erasure.
-    pub(crate) async fn run(
+    /// Handles events. One that is refused becomes a dead letter, behind which its aggregate's later ones wait.
+    pub(super) async fn take_in(
         &mut self,
-        store: &mut Store,
-        events: &[DecodedEvent],
-        parked: &HashSet<StreamName>,
-    ) -> Result<Option<(usize, String)>, StoreError> {
-        let mut from = 0;
+        events: Vec<DecodedEvent>,
+    ) -> Result<(), ProjectorError> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        self.update.events += events.len() as u64;
+        let mut job = self.job(events);
+        job.parked = self
+            .parked_among(job.events.iter().map(|it| &it.stream))
+            .await?;
+        while job.left() > 0 {
+            let (from, refusal);
+            from = job.next;
+            (job, refusal) = self.run(job).await?;
+            let applied = job
+                .events
+                .get(from..job.next)
+                .filter(|_| !job.parked.is_empty());
+            for event in applied.unwrap_or_default() {
+                if event.supersedes_letter() && job.parked.remove(&event.stream) {
+                    self.update.letters.push((event.stream.clone(), None));
+                }
+            }
+            if let Some((event, reason)) = job.events.get(job.next).zip(refusal) {
+                // The letter of an erasure is a new one.
+                if !job.parked.insert(event.stream.clone()) && event.is_erasure() {
+                    self.update.letters.push((event.stream.clone(), None));
+                }
+                let letter = StoredDeadLetter::new(
+                    event,
+                    reason,
+                    1,
+                    self.context.clock.now().as_microsecond(),
+                );
+                self.update
+                    .letters
+                    .push((event.stream.clone(), Some(letter)));
+                job.next += 1;
+            }
+        }
+        self.busy = job.busy;
+        self.update.workspace = Some(job.workspace);
+        Ok(())
+    }
+
+    /// Handles events whatever letters there are, up to one that is refused. Gives how many came before it.
+    pub(super) async fn attempt(
+        &mut self,
+        events: Vec<DecodedEvent>,
+    ) -> Result<(usize, Option<(DecodedEvent, String)>), ProjectorError> {
+        let (count, job) = (events.len(), self.job(events));
+        let (job, refusal) = self.run(job).await?;
+        self.update.workspace = Some(job.workspace);
+        let refused = job.events.into_iter().nth(job.next).zip(refusal);
+        Ok((if refused.is_some() { job.next } else { count }, refused))
+    }
+
+    /// Runs a job to its end, or to an event that is refused for the reason given.
+    async fn run(&self, mut job: Job) -> Result<(Job, Option<String>), ProjectorError> {
+        let is_slow = self.busy > QUICK_TIME || job.left() > QUICK_EVENTS;
+        let mut turn: Option<Turn> = None;
         let mut wanted: (Vec<(usize, Key)>, Vec<Scan>) = Default::default();
-        loop {
-            let rest = events.get(from..).unwrap_or_default();
-            let skip = |event: &DecodedEvent| {
-                !parked.is_empty() && parked.contains(&event.stream) && !event.is_erasure()
+        while job.left() > 0 {
+            if (is_slow || job.busy > QUICK_TIME) && turn.as_ref().is_none_or(Turn::is_over) {
+                drop(turn.take());
+                turn = Some(
+                    (self.context.workers)
+                        .turn(Some(&self.share), self.build.is_rebuild())
+                        .await,
+                );
+            }
+            let slice;
+            match &turn {
+                Some(turn) => (job, slice) = turn.run(job).await,
+                None => slice = job.run(Instant::now() + QUICK_TIME),
+            }
+            let keys = match slice.halt {
+                None => continue,
+                Some(Halt::Refused(reason)) => return Ok((job, Some(reason))),
+                Some(Halt::Unavailable(reason)) => return Err(ProjectorError::Unavailable(reason)),
+                Some(Halt::Wants(keys)) => keys,
             };
-            let ran = self.workspace.run(rest, &skip);
-            let scans = self.workspace.take_scans();
-            match ran {
-                Run::Done => return Ok(None),
-                Run::Refused { at, reason } => return Ok(Some((from + at, reason))),
-                Run::Wants { at: 0, rows } if rows == wanted.0 && scans == wanted.1 => {
-                    return Err(StoreError::Unread {
-                        rows: format!("{rows:?} {scans:?}"),
-                    });
-                }
-                Run::Wants { at, rows } => {
-                    from += at;
-                    let loaded = self.read(store, &rows).await?;
-                    self.workspace.insert(loaded);
-                    self.scan(store, &scans).await?;
-                    wanted = (rows, scans);
-                }
+            let wants = (keys, job.workspace.take_scans());
+            if slice.applied == 0 && wants == wanted {
+                let rows = format!("{wants:?}");
+                return Err(Arc::new(StoreError::Unread { rows }).into());
+            }
+            wanted = wants.clone();
+            let (keys, scans) = wants;
+            let read =
+                self.context
+                    .writer
+                    .read(&self.build, |reply| Read::Rows { keys, scans, reply });
+            let (loaded, scanned) = read.await?;
+            job.workspace.insert(loaded);
+            for (scan, rows) in wanted.1.iter().zip(scanned) {
+                job.workspace.insert_scanned(scan, rows);
             }
         }
+        Ok((job, None))
     }
 
-    /// Loads the rows of the first scan, and of as many more as are worth keeping in memory.
-    async fn scan(&mut self, store: &mut Store, scans: &[Scan]) -> Result<(), StoreError> {
-        let mut loaded = 0;
-        for scan in scans {
-            if let Some(sql) = self.sql.get(scan.table) {
-                let rows = sql.scan(store.connection()?, scan).await?;
-                loaded += rows.len();
-                self.workspace.insert_scanned(scan, rows);
-            }
-            if loaded >= MAX_PREFETCHED_ROWS {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads rows, which come sorted by table.
-    async fn read(
+    /// Those of the aggregates that have a dead letter, stored or not.
+    pub(super) async fn parked_among(
         &self,
-        store: &mut Store,
-        rows: &[(usize, Key)],
-    ) -> Result<Vec<Loaded>, StoreError> {
-        let mut loaded = Vec::with_capacity(rows.len());
-        for of_table in rows.chunk_by(|(one, _), (other, _)| one == other) {
-            let Some((table, _)) = of_table.first() else {
-                continue;
+        streams: impl Iterator<Item = &StreamName>,
+    ) -> Outcome<HashSet<StreamName>> {
+        let mut parked = HashSet::new();
+        if self
+            .build
+            .letters
+            .load(std::sync::atomic::Ordering::Relaxed)
+            > 0
+        {
+            let streams = streams.cloned().collect();
+            parked = (self
+                .context
+                .writer
+                .read(&self.build, |reply| Read::Parked { streams, reply }))
+            .await?;
+        }
+        for (stream, letter) in &self.update.letters {
+            match letter {
+                Some(_) => parked.insert(stream.clone()),
+                None => parked.remove(stream),
             };
-            let keys: Vec<Key> = of_table.iter().map(|(_, key)| key.clone()).collect();
-            if let Some(sql) = self.sql.get(*table) {
-                sql.load(store.connection()?, *table, &keys, &mut loaded)
-                    .await?;
-            }
         }
-        Ok(loaded)
+        Ok(parked)
     }
 
-    /// Reads the stored versions of the rows that handlers wrote without reading them.
-    pub(crate) async fn read_overwritten(&mut self, store: &mut Store) -> Result<(), StoreError> {
-        let blind = self.workspace.blind();
-        let rows = self.read(store, &blind).await?;
-        self.workspace.settle(rows);
+    /// The stored dead letter of an aggregate.
+    pub(super) async fn letter_of(&self, stream: &StreamName) -> Outcome<Option<StoredDeadLetter>> {
+        let stream = stream.clone();
+        (self
+            .context
+            .writer
+            .read(&self.build, |reply| Read::Letter { stream, reply }))
+        .await
+    }
+
+    /// Stores the update, and waits until it is.
+    pub(super) async fn commit(&mut self) -> Outcome<()> {
+        let update = std::mem::take(&mut self.update);
+        self.update.workspace = self.context.writer.store(&self.build, update).await?;
+        self.update.workspace.iter_mut().for_each(|it| it.stored());
         Ok(())
     }
 
-    /// Writes the rows that changed.
-    pub(crate) async fn flush(&mut self, store: &mut Store) -> Result<(), StoreError> {
-        // Checksums and terms are taken out as the old rows had them.
-        if !store.is_shared() || !self.terms.is_empty() {
-            self.read_overwritten(store).await?;
-        }
-        let most = self.workspace.changed();
-        let room = |_: &TableSql| Vec::with_capacity(most);
-        let mut by_table: Vec<Vec<Change<'_>>> = self.sql.iter().map(room).collect();
-        for change in self.workspace.changes() {
-            if let Some(changes) = by_table.get_mut(change.table) {
-                changes.push(change);
-            }
-        }
-        if let Some(of_view) = by_table.first() {
-            for terms in &mut self.terms {
-                let written = terms.write(store.connection()?, of_view, &mut self.tally);
-                Box::pin(written).await?;
-            }
-        }
-        for (sql, changes) in self.sql.iter_mut().zip(by_table) {
-            sql.write(store.connection()?, changes, &mut self.tally)
-                .await?;
-        }
-        Ok(())
+    /// Forgets the update and the cache.
+    pub(super) fn discard(&mut self) {
+        self.update = Update::default();
     }
 }

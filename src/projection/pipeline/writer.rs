@@ -1,40 +1,42 @@
-//! The writer: the only task that changes read models.
+//! The writer: the only task that changes read models. It runs no handler.
 //!
-//! It collects the batches of all projectors, runs the handlers and stores all rows and offsets in
-//! one transaction (group commit). Between commits it waits briefly for more work, unless a query
-//! is waiting for a view.
+//! It stores the batches of many projectors in one transaction (group commit), and reads rows for them in between.
+//! Before a commit it waits briefly for more, unless a query is waiting for a view. Small batches take turns with
+//! large ones, so a view that catches up delays the others by one bounded transaction.
 //!
-//! Each build's state is in a `working_set`. A batch that does not start at the stored offset is
-//! rejected, so no event is applied twice. Invariant: after a failed transaction all in-memory
-//! state is reloaded.
+//! A batch that does not start at the stored offset is rejected, so no event is applied twice. Invariant: after a
+//! failed transaction, the `ledger` of each of its builds is loaded again.
 
 mod control;
+mod ledger;
+pub(super) mod parked;
 mod purge;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use phalanx_actors::replay::ports::{Clock, Streams};
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::work::{Batch, Control, Work, WriterHandle};
-use super::working_set::WorkingSet;
+use self::ledger::Ledger;
+use super::work::{Batch, Control, Outcome, Read, Update, Work, WriterHandle, max_rows};
 use crate::state::build::{Build, BuildId};
 use crate::state::error::StoreError;
 use crate::state::metrics::WriterMetrics;
 use crate::state::reader_activity::ReaderActivity;
 use crate::state::stored::OffsetMove;
 use crate::store::Store;
-use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::sqlite::commit_digest;
 
-/// Pieces of work that share a transaction, at most.
+/// Pieces of work that are taken between two commits, at most.
 const MAX_GROUP: usize = 256;
+/// Rows of a small batch, at most.
+const SMALL_ROWS: usize = 256;
 
 /// How long projectors that have woken at the same moment may take to bring their events, at most.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
@@ -46,50 +48,45 @@ pub(crate) struct WriterOptions {
     pub(crate) interval: Duration,
     /// Whether anybody reads.
     pub(crate) reader_activity: ReaderActivity,
-    /// Rows of each build that are kept in memory.
-    pub(crate) cache_rows: usize,
 }
 
-/// When the last commit was made.
+/// The last commit.
 #[derive(Clone, Copy)]
 struct Commit {
     began: Instant,
     ended: Instant,
+    was_small: bool,
 }
 
 /// Applies the projectors' batches to the store, many in one transaction.
 pub(crate) struct Writer {
-    pub(crate) store: Store,
-    pub(crate) spaces: HashMap<BuildId, WorkingSet>,
+    store: Store,
+    ledgers: HashMap<BuildId, Ledger>,
     receiver: mpsc::Receiver<Work>,
-    /// What somebody has asked for during something long.
-    put_off: VecDeque<Control>,
+    /// The oldest first.
+    pending: Vec<Batch>,
+    /// When they are committed, if there are any.
+    due: Option<Instant>,
+    last: Option<Commit>,
     waiting: watch::Receiver<usize>,
     options: WriterOptions,
-    pub(crate) streams: Arc<dyn Streams>,
-    pub(crate) clock: Arc<dyn Clock>,
     metrics: WriterMetrics,
     /// A handler may fail for millions of aggregates.
     letter_log: LogThrottle,
 }
 
 impl Writer {
-    pub(crate) fn new(
-        store: Store,
-        options: WriterOptions,
-        streams: Arc<dyn Streams>,
-        clock: Arc<dyn Clock>,
-    ) -> (Self, WriterHandle) {
+    pub(crate) fn new(store: Store, options: WriterOptions) -> (Self, WriterHandle) {
         let (handle, receiver, waiting) = WriterHandle::new(MAX_GROUP);
         let writer = Self {
             store,
-            spaces: HashMap::new(),
+            ledgers: HashMap::new(),
             receiver,
-            put_off: VecDeque::new(),
+            pending: Vec::new(),
+            due: None,
+            last: None,
             waiting,
             options,
-            streams,
-            clock,
             metrics: WriterMetrics::default(),
             letter_log: LogThrottle::default(),
         };
@@ -98,104 +95,140 @@ impl Writer {
 
     /// Works until it is told to close or nobody can reach it any more.
     pub(crate) async fn run(mut self) {
-        let mut last: Option<Commit> = None;
-        while let Some(work) = self.next().await {
-            let mut batches = Vec::new();
-            let mut control = None;
-            match work {
-                Work::Batch(batch) => {
-                    self.gather(last).await;
-                    batches.push(batch);
+        let mut arrived = Vec::new();
+        loop {
+            let is_hurried = self.waiting.wait_for(|waiting| *waiting > 0);
+            let is_due = async {
+                match self.due {
+                    Some(due) if due <= Instant::now() => {}
+                    // The time, somebody who waits, or the end of all handles.
+                    Some(due) => drop(tokio::time::timeout_at(due, is_hurried).await),
+                    None => std::future::pending().await,
                 }
-                Work::Control(work) => control = Some(work),
-            }
-            while control.is_none() && batches.len() < MAX_GROUP {
-                match self.receiver.try_recv() {
-                    Ok(Work::Batch(batch)) => batches.push(batch),
-                    Ok(Work::Control(work)) => control = Some(work),
-                    Err(_) => break,
-                }
-            }
-            if !batches.is_empty() {
-                let began = Instant::now();
-                self.commit(batches).await;
-                let ended = Instant::now();
-                last = Some(Commit { began, ended });
-            }
-            match control {
-                Some(Control::Close { builds, reply }) => {
-                    self.note_passed(builds).await;
-                    self.store.close().await;
-                    let _nobody_waits = reply.send(());
+            };
+            tokio::select! {
+                biased;
+                count = self.receiver.recv_many(&mut arrived, MAX_GROUP) => if count == 0 {
                     return;
+                },
+                () = is_due => {}
+            }
+            for work in arrived.drain(..) {
+                match work {
+                    Work::Batch(batch) => self.enqueue(batch),
+                    Work::Read(build, read) => Box::pin(self.read(&build, read)).await,
+                    Work::Control(Control::Close { builds, reply }) => {
+                        Box::pin(self.note_passed(builds)).await;
+                        self.store.close().await;
+                        let _nobody_waits = reply.send(());
+                        return;
+                    }
+                    Work::Control(control) => Box::pin(self.control(control)).await,
                 }
-                Some(control) => Box::pin(self.control(control)).await,
-                None => {}
+            }
+            if (self.due).is_some_and(|due| due <= Instant::now() || *self.waiting.borrow() > 0) {
+                self.commit_next().await;
             }
         }
     }
 
-    /// What is to be done next.
-    async fn next(&mut self) -> Option<Work> {
-        match self.put_off.pop_front() {
-            Some(control) => Some(Work::Control(control)),
-            None => self.receiver.recv().await,
-        }
-    }
-
-    /// Commits what has been brought during something long, and looks after the connection. Whoever asks for
-    /// anything else waits.
-    pub(crate) async fn let_others_on(&mut self) {
-        let mut batches = Vec::new();
-        let mut ping = None;
-        while self.put_off.len() < MAX_GROUP && batches.len() < MAX_GROUP && ping.is_none() {
-            match self.receiver.try_recv() {
-                Ok(Work::Batch(batch)) => batches.push(batch),
-                Ok(Work::Control(control @ Control::Ping { .. })) => ping = Some(control),
-                Ok(Work::Control(control)) => self.put_off.push_back(control),
-                Err(_) => break,
+    fn enqueue(&mut self, batch: Batch) {
+        let (now, together) = (
+            Instant::now(),
+            (2 * self.options.interval).min(BATCH_WINDOW),
+        );
+        let due = match self.last.filter(|_| !batch.update.is_urgent) {
+            None => now,
+            // All projectors have woken at the same moment; the last ones may take as long as that.
+            Some(last) if self.options.reader_activity.is_gone() && now - last.ended > together => {
+                now + together
             }
-        }
-        if !batches.is_empty() {
-            self.commit(batches).await;
-        }
-        if let Some(ping) = ping {
-            Box::pin(self.handle_lock(ping)).await;
-        }
+            Some(last) => last.began + self.options.interval,
+        };
+        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+        self.pending.push(batch);
     }
 
-    /// Stores how far builds have come past events that they do not want, so that the next start
-    /// need not read those again.
+    /// Commits all small batches, or some of the others: first that of the build which has waited longest.
+    async fn commit_next(&mut self) {
+        let is_small = |batch: &Batch| batch.rows() <= SMALL_ROWS;
+        let served = |batch: &Batch| {
+            self.ledgers
+                .get(&batch.build.id)
+                .and_then(|it| it.committed)
+        };
+        let large = self
+            .pending
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !is_small(it));
+        let first = large
+            .min_by_key(|(_, batch)| served(batch))
+            .map(|(at, _)| at);
+        let is_their_turn =
+            self.last.is_some_and(|it| it.was_small) || !self.pending.iter().any(is_small);
+        let first = first
+            .filter(|_| is_their_turn)
+            .map(|at| self.pending.remove(at));
+        let mut room = first
+            .as_ref()
+            .map(|it| max_rows(&self.options.reader_activity).saturating_sub(it.rows()));
+        let fits = |batch: &mut Batch| match &mut room {
+            None => is_small(batch),
+            Some(room) => room
+                .checked_sub(batch.rows())
+                .inspect(|left| *room = *left)
+                .is_some(),
+        };
+        let was_small = first.is_none();
+        let batches = first
+            .into_iter()
+            .chain(self.pending.extract_if(.., fits))
+            .collect();
+        let began = Instant::now();
+        self.commit(batches).await;
+        let ended = Instant::now();
+        self.last = Some(Commit {
+            began,
+            ended,
+            was_small,
+        });
+        self.due = (!self.pending.is_empty()).then_some(ended);
+    }
+
+    /// Stores what is pending, and how far builds have come past events that they do not want, so that their next
+    /// projectors need not read those again.
     async fn note_passed(&mut self, builds: Vec<Arc<Build>>) {
+        while !self.pending.is_empty() {
+            self.commit_next().await;
+        }
         // In a database that nodes share, no offset is ever behind.
         if self.store.is_shared() {
             return;
         }
         let mut batches = Vec::new();
-        for build in builds {
-            if build.is_unknown() || self.ready(&build).await.is_err() {
-                // Then the next start reads them, which costs time and nothing else.
-                continue;
-            }
-            let Some(space) = self.spaces.get(&build.id) else {
+        for build in builds.into_iter().filter(|build| !build.is_unknown()) {
+            // After an error they are read again, which costs time and nothing else.
+            let Ok((ledger, _)) = self.ledger(&build).await else {
                 continue;
             };
-            for (shard, progress) in build.by_shard() {
-                let (from, to) = (space.offset(shard), progress.reached());
-                let Some(from) = from.filter(|from| *from < to) else {
-                    continue;
-                };
-                let (reply, _nobody_waits) = oneshot::channel();
+            let shards = build.by_shard().zip(&ledger.offsets);
+            let moves = shards.map(|((shard, progress), from)| OffsetMove {
+                build: build.id,
+                shard,
+                from: *from,
+                to: progress.reached(),
+                last: None,
+            });
+            let update = Update {
+                moves: moves.filter(|moved| moved.from < moved.to).collect(),
+                ..Update::default()
+            };
+            let (reply, _nobody_waits) = oneshot::channel();
+            if !update.moves.is_empty() {
                 batches.push(Batch {
-                    build: Arc::clone(&build),
-                    moves: vec![OffsetMove {
-                        build: build.id,
-                        shard,
-                        from,
-                        to,
-                        last: None,
-                    }],
-                    events: Vec::new(),
+                    build,
+                    update,
                     reply,
                 });
             }
@@ -205,180 +238,142 @@ impl Writer {
         }
     }
 
-    /// Waits until the next commit is due, or somebody waits for a view.
-    async fn gather(&mut self, last: Option<Commit>) {
-        let Some(last) = last else {
-            return;
-        };
-        let together = (2 * self.options.interval).min(BATCH_WINDOW);
-        let due = if self.options.reader_activity.is_gone() && last.ended.elapsed() > together {
-            // All projectors have woken at the same moment; the last ones may take as long as that.
-            Instant::now() + together
-        } else {
-            last.began + self.options.interval
-        };
-        // Whichever it is that ends it: the time, somebody who waits, or the end of all handles.
-        let _due = tokio::time::timeout_at(due, self.waiting.wait_for(|n| *n > 0)).await;
+    async fn read(&mut self, build: &Build, read: Read) {
+        // A projector that is gone needs no answer.
+        match read {
+            Read::Rows { keys, scans, reply } => {
+                let read = async {
+                    let (ledger, store) = self.ledger(build).await?;
+                    Ok((
+                        ledger.read(store, &keys).await?,
+                        ledger.scan(store, &scans).await?,
+                    ))
+                };
+                let read = read.await;
+                let _gone = reply.send(self.outcome(build, read).await);
+            }
+            Read::Parked { streams, reply } => {
+                let read = async {
+                    let (ledger, store) = self.ledger(build).await?;
+                    ledger.parked.among(store, &streams).await
+                };
+                let read = read.await;
+                let _gone = reply.send(self.outcome(build, read).await);
+            }
+            Read::Letter { stream, reply } => {
+                let read = self.store.letter_of(build.id, &stream).await;
+                let _gone = reply.send(self.outcome(build, read).await);
+            }
+        }
     }
 
-    async fn commit(&mut self, batches: Vec<Batch>) {
+    async fn outcome<T>(&mut self, build: &Build, result: Result<T, StoreError>) -> Outcome<T> {
+        if let Err(error) = &result {
+            self.give_up(&[build.id], error).await;
+        }
+        result.map_err(Arc::new)
+    }
+
+    async fn commit(&mut self, mut batches: Vec<Batch>) {
         let started = Instant::now();
-        match self.try_commit(&batches).await {
-            Ok(()) => {
-                self.metrics.committed(started.elapsed());
-                for batch in batches {
-                    let build = &batch.build;
-                    for moved in &batch.moves {
-                        if let Some(progress) = build.progress(moved.shard) {
-                            progress.advance(moved.to);
-                        }
-                    }
-                    let events = batch.events.len() as u64;
-                    build.handled.fetch_add(events, Ordering::Relaxed);
-                    self.metrics.handled(&build.name, events);
-                    // A projector that is gone will begin where the offset is.
-                    let _gone = batch.reply.send(Ok(()));
-                }
+        let mut builds: Vec<BuildId> = batches.iter().map(|batch| batch.build.id).collect();
+        builds.sort_unstable();
+        builds.dedup();
+        if let Err(error) = Box::pin(self.try_commit(&mut batches, &builds)).await {
+            self.give_up(&builds, &error).await;
+            let errors = std::iter::repeat_n(Arc::new(error), batches.len());
+            for (batch, error) in batches.into_iter().zip(errors) {
+                let _gone = batch.reply.send(Err(error));
             }
-            Err(error) => {
-                self.give_up(batches.iter().map(|batch| batch.build.id))
-                    .await;
-                self.store.failed(&error);
-                let error = Arc::new(error);
-                for batch in batches {
-                    let _gone = batch.reply.send(Err(Arc::clone(&error)));
-                }
+            return;
+        }
+        self.metrics.committed(started.elapsed());
+        for Batch {
+            build,
+            mut update,
+            reply,
+        } in batches
+        {
+            if let Some(ledger) = self.ledgers.get_mut(&build.id) {
+                ledger.publish(&build, &mut update);
             }
+            build.handled.fetch_add(update.events, Ordering::Relaxed);
+            self.metrics.handled(&build.name, update.events);
+            // A projector that is gone will begin where the offset is.
+            let _gone = reply.send(Ok(update.workspace));
         }
     }
 
     /// Ends a failed transaction: what is in memory of these builds is forgotten.
-    pub(crate) async fn give_up(&mut self, builds: impl Iterator<Item = BuildId>) {
+    async fn give_up(&mut self, builds: &[BuildId], error: &StoreError) {
         self.store.roll_back().await;
-        for build in builds {
-            self.spaces.remove(&build);
-        }
+        self.ledgers.retain(|build, _| !builds.contains(build));
+        self.store.failed(error);
     }
 
     /// What is known of a build, read from the store if it is not in memory.
-    pub(crate) async fn ready(&mut self, build: &Build) -> Result<(), StoreError> {
-        if !self.spaces.contains_key(&build.id) {
-            let space = WorkingSet::load(&mut self.store, build, self.options.cache_rows).await?;
-            self.spaces.insert(build.id, space);
-        }
-        Ok(())
+    async fn ledger(&mut self, build: &Build) -> Result<(&mut Ledger, &mut Store), StoreError> {
+        self.store.may_write()?;
+        let ledger = match self.ledgers.entry(build.id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Box::pin(Ledger::load(&mut self.store, build)).await?),
+        };
+        Ok((ledger, &mut self.store))
     }
 
-    async fn try_commit(&mut self, batches: &[Batch]) -> Result<(), StoreError> {
+    async fn try_commit(
+        &mut self,
+        batches: &mut [Batch],
+        builds: &[BuildId],
+    ) -> Result<(), StoreError> {
         self.store.may_write()?;
         self.store.begin().await?;
         let mut moves: Vec<OffsetMove> = Vec::new();
-        let mut touched: Vec<&Arc<Build>> = Vec::new();
-        for batch in batches {
-            self.ready(&batch.build).await?;
-            self.take_in(batch).await?;
-            moves.extend_from_slice(&batch.moves);
-            if !touched.iter().any(|build| build.id == batch.build.id) {
-                touched.push(&batch.build);
-            }
-            // Handlers of other tasks get their turn between two batches.
-            tokio::task::yield_now().await;
-        }
-        for build in &touched {
-            if let Some(space) = self.spaces.get_mut(&build.id) {
-                // A file's checksums need them in any case.
-                if self.store.is_shared() && build.changes.is_tracking() {
-                    space.read_overwritten(&mut self.store).await?;
-                }
-                space.flush(&mut self.store).await?;
+        for of_build in by_build(batches) {
+            let build = Arc::clone(&of_build[0].build);
+            let (ledger, store) = self.ledger(&build).await?;
+            let before = ledger.parked.digest.rows;
+            ledger.write(store, &build, of_build).await?;
+            let letters = ledger.parked.digest.rows;
+            let updates = of_build.iter().map(|batch| &batch.update);
+            moves.extend(updates.clone().flat_map(|update| &update.moves));
+            let mut new = updates
+                .flat_map(|update| &update.letters)
+                .filter(|_| letters > before);
+            // Without the reason: it may quote the event, and no purge reaches a log.
+            if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
+                && self.letter_log.is_news(&build.name)
+            {
+                phalanx_base::error!(
+                    projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,
+                    "set aside as a dead letter, which says why; this is logged at most once a minute"
+                );
             }
         }
         for moves in moves.chunks(32) {
             self.store.move_offsets(moves).await?;
         }
-        self.store.note_marks(&moves).await?;
-        self.seal(touched.iter().map(|build| build.id)).await?;
+        if !moves.is_empty() {
+            self.store.note_marks(&moves).await?;
+        }
+        if !self.store.is_shared() {
+            let sealed = builds
+                .iter()
+                .filter_map(|id| Some((*id, self.ledgers.get(id)?.sealed())));
+            let sealed: Vec<_> = sealed.collect();
+            commit_digest::close(&mut self.store.connection()?, &sealed).await?;
+        }
         crash_point!("projection::before_commit");
         self.store.commit().await?;
         crash_point!("projection::after_commit");
-        for build in touched {
-            if let Some(space) = self.spaces.get_mut(&build.id) {
-                let changes = space.workspace.changes_by_shard();
-                build
-                    .changes
-                    .note(build.id, changes.filter(|c| build.shows(c)), &moves);
-                space.workspace.stored();
-                space.parked.publish(build);
-            }
-        }
         Ok(())
     }
+}
 
-    /// Seals builds in a file, after all else that a transaction does.
-    pub(crate) async fn seal(
-        &mut self,
-        builds: impl Iterator<Item = BuildId>,
-    ) -> Result<(), StoreError> {
-        if self.store.is_shared() {
-            return Ok(());
-        }
-        let sealed = builds.filter_map(|id| Some((id, self.spaces.get(&id)?.sealed())));
-        let sealed: Vec<_> = sealed.collect();
-        commit_digest::close(&mut self.store.connection()?, &sealed).await
-    }
-
-    /// Runs one batch; what is refused is set aside, and the letter of an erased aggregate is dropped.
-    async fn take_in(&mut self, batch: &Batch) -> Result<(), StoreError> {
-        let space = self.spaces.get_mut(&batch.build.id);
-        let offset = |shard| space.as_ref()?.offset(shard);
-        let mut moves = batch.moves.iter();
-        if let Some(moved) = moves.find(|moved| offset(moved.shard) != Some(moved.from)) {
-            return Err(StoreError::Fenced {
-                shard: moved.shard,
-                expected: moved.from,
-            });
-        }
-        let Some(space) = space else {
-            return Ok(());
-        };
-        let mut rest = &batch.events[..];
-        let mut parked = space.parked.among(&mut self.store, rest).await?;
-        while let Some((at, reason)) = space.run(&mut self.store, rest, &parked).await? {
-            let Some(event) = rest.get(at) else {
-                break;
-            };
-            rest = rest.get(at + 1..).unwrap_or_default();
-            // Without the reason: it may quote the event, and no purge reaches a log.
-            if self.letter_log.is_news(&batch.build.name) {
-                phalanx_base::error!(
-                    projection = batch.build.name, stream = %event.stream,
-                    event = event.sequence_number,
-                    dead_letters = space.parked.digest.rows + 1,
-                    "set aside as a dead letter, which says why; this is logged at most once a minute"
-                );
-            }
-            if !event.is_erasure() {
-                parked.insert(event.stream.clone());
-            } else if parked.remove(&event.stream) {
-                space.parked.delete(&mut self.store, &event.stream).await?;
-            }
-            let letter = StoredDeadLetter::new(event, reason, 1, self.clock.now().as_microsecond());
-            self.store.put_letter(batch.build.id, &letter).await?;
-            space.parked.add(&event.stream, &letter);
-        }
-        if !parked.is_empty() {
-            for event in &batch.events {
-                if event.is_erasure() && parked.contains(&event.stream) {
-                    space.parked.delete(&mut self.store, &event.stream).await?;
-                }
-            }
-        }
-        for moved in &batch.moves {
-            let slot = usize::try_from(moved.shard).ok();
-            if let Some(offset) = slot.and_then(|slot| space.offsets.get_mut(slot)) {
-                *offset = moved.to;
-            }
-        }
-        Ok(())
-    }
+/// The batches of one build share statements, which matters where each of its shards has brought a few rows.
+fn by_build(batches: &mut [Batch]) -> Vec<&mut [Batch]> {
+    batches.sort_by_key(|batch| batch.build.id);
+    batches
+        .chunk_by_mut(|one, other| one.build.id == other.build.id)
+        .collect()
 }

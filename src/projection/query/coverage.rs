@@ -17,7 +17,8 @@ impl Views {
     /// `None` if there is no such view.
     #[doc(hidden)]
     pub fn coverage(&self, view: &str) -> Option<Coverage> {
-        self.0.entries.get(view).map(|entry| entry.coverage())
+        let stored = self.0.entries.get(view).map(|entry| entry.coverage());
+        stored.or_else(|| self.0.on_demand.get(view).map(|_| Coverage::Whole))
     }
 
     /// Whether a view is whole and goes on taking events in, so that it can answer in place of another member's.
@@ -25,7 +26,8 @@ impl Views {
     pub fn is_current(&self, view: &str) -> bool {
         let is_current =
             |entry: &Entry| entry.coverage() == Coverage::Whole && !*entry.paused.borrow();
-        self.entry(view).is_ok_and(|entry| is_current(entry))
+        self.entry(view).is_ok_and(|entry| is_current(&entry))
+            || self.0.on_demand.get(view).is_some()
     }
 
     /// Waits while a view is partial. Even a query without a wait gives it a moment, which is all that a view with

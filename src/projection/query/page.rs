@@ -3,6 +3,7 @@
 //! Invariant: all three come from one snapshot of the store, and obey the reader's row filters.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use phalanx_actors::projection::{ColumnType, Dialect, Table, Value};
 use serde_json::json;
@@ -41,12 +42,14 @@ pub struct CountedPage {
     pub(crate) page: Page,
     /// At most one more than [`MAX_TOTAL`].
     counted: Option<i64>,
+    /// Those of its view and of the linked ones.
+    dead_letters: u64,
 }
 
 impl CountedPage {
     /// The body of an answer.
     pub fn to_json(&self) -> Vec<u8> {
-        let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": self.page.lag});
+        let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": self.page.lag.to_json(self.dead_letters)});
         if let Some(counted) = self.counted {
             tail["total"] = counted.min(i64::from(MAX_TOTAL)).into();
             tail["total_capped"] = (counted > i64::from(MAX_TOTAL)).into();
@@ -71,7 +74,7 @@ impl Views {
         fresh: &Freshness,
         access: Access<'_>,
     ) -> Result<CountedPage, ViewError> {
-        let entry = self.entry(view)?;
+        let entry = &self.entry(view)?;
         let grants = access.links.unwrap_or(&LinkGrants::All);
         let patience = self.patience(fresh);
         self.bide(entry, &patience).await;
@@ -118,7 +121,15 @@ impl Views {
             next_cursor,
             lag: builds.lag(self),
         };
-        Ok(CountedPage { page, counted })
+        let dead_letters = builds
+            .iter()
+            .map(|it| it.letters.load(Ordering::Relaxed))
+            .sum();
+        Ok(CountedPage {
+            page,
+            counted,
+            dead_letters,
+        })
     }
 
     /// Validates a query before anything is waited for. Gives its view, and those that it follows links to.
@@ -133,8 +144,8 @@ impl Views {
         let mut entries = vec![Arc::clone(entry)];
         for link in followed(view_table(&build)?, &selection) {
             grants.filter(link.view)?;
-            if entries.iter().all(|it| it.definition.name != link.view) {
-                entries.push(Arc::clone(self.entry(link.view)?));
+            if entries.iter().all(|it| it.name != link.view) {
+                entries.push(self.entry(link.view)?);
             }
         }
         Ok(entries)
@@ -249,8 +260,8 @@ impl Views {
 /// Reads a query for the build that answers, which may still lack a search or a link that the code declares.
 fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, ViewError> {
     Selection::parse(view_table(build)?, build.version, pairs).map_err(|error| {
-        let declared = entry.definition.tables.first();
-        let declared = declared.filter(|_| entry.definition.version == build.version);
+        let definition = entry.definition();
+        let declared = (definition.tables.first()).filter(|_| definition.version == build.version);
         if declared.is_some_and(|table| Selection::parse(table, build.version, pairs).is_ok()) {
             let view = &build.name;
             let reason = format!("the view `{view}` is being rebuilt for this query: {error}");
@@ -346,7 +357,12 @@ mod tests {
                 lag: Lag::default(),
             };
             let counted = Some(counted);
-            let body = CountedPage { page, counted }.to_json();
+            let body = CountedPage {
+                page,
+                counted,
+                dead_letters: 0,
+            }
+            .to_json();
             let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
             assert_eq!(body["total"], 100_000);
             assert_eq!(body["total_capped"], is_capped);

@@ -6,6 +6,7 @@
 //! a row that keeps its place in it.
 
 mod options;
+mod order;
 mod terms;
 mod values;
 
@@ -13,7 +14,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use phalanx_actors::projection::{Column, ColumnType, Dialect, Table, Value, moment, quoted};
+use phalanx_actors::projection::{Column, ColumnType, Table, Value, moment, quoted};
 
 pub use self::options::MAX_OFFSET;
 use self::options::PageOptions;
@@ -23,7 +24,7 @@ pub(super) use self::values::{is_text, parse_key, parse_value};
 use super::row_filter::{Predicate, upper_bound};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::error::ViewError;
-use crate::store::sql::{placeholders, read_columns};
+use crate::store::sql::placeholders;
 
 /// Rows of a page when the query does not say.
 const DEFAULT_LIMIT: u32 = 50;
@@ -295,92 +296,6 @@ impl Selection {
         let (matching, bound) = self.matching(table, build);
         let text = format!("SELECT count(*) FROM (SELECT 1 {matching} LIMIT ?) AS counted");
         (text, bound)
-    }
-
-    /// The statement, and the values that it binds before the limit.
-    pub(crate) fn statement(
-        &self,
-        table: &Table,
-        dialect: Dialect,
-        build: BuildId,
-    ) -> (String, Vec<&Value>) {
-        let name = |column: usize| column_name(table, column);
-        let (matching, mut bound) = self.matching(table, build);
-        let mut text = format!("SELECT {} {matching}", read_columns(table, dialect));
-        if let Some(behind) = &self.behind {
-            text.push_str(" AND ");
-            self.keyset(table, behind, &name, &mut text, &mut bound);
-        }
-        text.push_str(" ORDER BY ");
-        for (at, (column, descends)) in self.sort.iter().enumerate() {
-            let comma = if at == 0 { "" } else { ", " };
-            let nullable = table.columns.get(*column).is_some_and(|c| c.nullable);
-            let order = match (*descends, nullable) {
-                (false, false) => "",
-                (false, true) => " NULLS FIRST",
-                (true, false) => " DESC",
-                (true, true) => " DESC NULLS LAST",
-            };
-            text.push_str(&format!("{comma}{}{order}", name(*column)));
-        }
-        text.push_str(" LIMIT ?");
-        (text, bound)
-    }
-
-    /// The condition that a row comes behind another in the order of the sort. Rows without
-    /// a value come first, or last when the order descends.
-    fn keyset<'a>(
-        &self,
-        table: &Table,
-        behind: &'a [Value],
-        name: &dyn Fn(usize) -> String,
-        text: &mut String,
-        bound: &mut Vec<&'a Value>,
-    ) {
-        let nullable = |column: usize| table.columns.get(column).is_some_and(|c| c.nullable);
-        // A bound on the first column alone, which an index can use.
-        if let (Some((first, descends)), Some(value)) = (self.sort.first(), behind.first())
-            && *value != Value::Null
-            && !(*descends && nullable(*first))
-        {
-            let operator = if *descends { "<=" } else { ">=" };
-            text.push_str(&format!("{} {operator} ? AND ", name(*first)));
-            bound.push(value);
-        }
-        text.push('(');
-        for (at, ((column, descends), value)) in self.sort.iter().zip(behind).enumerate() {
-            if at > 0 {
-                text.push_str(" OR ");
-            }
-            text.push('(');
-            for ((column, _), value) in self.sort.iter().zip(behind).take(at) {
-                if *value == Value::Null {
-                    text.push_str(&format!("{} IS NULL AND ", name(*column)));
-                } else {
-                    text.push_str(&format!("{} = ? AND ", name(*column)));
-                    bound.push(value);
-                }
-            }
-            let column_name = name(*column);
-            match (value, descends) {
-                (Value::Null, false) => text.push_str(&format!("{column_name} IS NOT NULL")),
-                (Value::Null, true) => text.push_str("FALSE"),
-                (value, false) => {
-                    text.push_str(&format!("{column_name} > ?"));
-                    bound.push(value);
-                }
-                (value, true) => {
-                    text.push_str(&format!("({column_name} < ?"));
-                    if nullable(*column) {
-                        text.push_str(&format!(" OR {column_name} IS NULL"));
-                    }
-                    text.push(')');
-                    bound.push(value);
-                }
-            }
-            text.push(')');
-        }
-        text.push(')');
     }
 }
 

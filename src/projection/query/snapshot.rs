@@ -55,12 +55,12 @@ impl Builds {
 impl Views {
     /// Waits until each of these views holds what is asked for, and opens a session on them. It counts as a list of
     /// the first one.
-    pub(super) async fn session(
-        &self,
-        entries: &[Arc<Entry>],
+    pub(super) async fn session<'a>(
+        &'a self,
+        entries: &'a [Arc<Entry>],
         fresh: &Freshness,
         patience: &Patience,
-    ) -> Result<Session<'_>, ViewError> {
+    ) -> Result<Session<'a>, ViewError> {
         let (first, others) = entries.split_first().ok_or(ViewError::Unknown)?;
         for entry in entries {
             self.bide(entry, patience).await;
@@ -68,7 +68,7 @@ impl Views {
             self.reach(entry, fresh, patience).await?;
         }
         let slot = match &self.0.list_slots {
-            Some(slots) => Some(slots.take(first.definition.name).await?),
+            Some(slots) => Some(slots.take(first).await?),
             None => None,
         };
         let mut before = Vec::with_capacity(others.len());

@@ -78,10 +78,10 @@ impl Views {
     /// The views whose tables these words name.
     fn named(&self, words: &BTreeSet<String>) -> Result<Vec<Arc<Entry>>, ViewError> {
         let is_named = |entry: &&Arc<Entry>| !self.sql_tables(&entry.live(), words).is_empty();
-        let entries = self.0.entries.values();
-        let named: Vec<Arc<Entry>> = entries.filter(is_named).cloned().collect();
+        let entries = self.0.entries.all();
+        let named: Vec<Arc<Entry>> = entries.iter().filter(is_named).cloned().collect();
         if named.is_empty() {
-            let known: Vec<&str> = self.0.entries.keys().copied().collect();
+            let known: Vec<&str> = entries.iter().map(|it| it.name).collect();
             let known = known.join(", ");
             return Err(refused(format!(
                 "the statement names none of the views: {known}"
@@ -109,7 +109,7 @@ impl Views {
         };
         let mut sources = Vec::new();
         let mut add = |name: String, columns: &dyn Fn() -> String, table: &str| {
-            let is_taken = name != build.name && self.0.entries.contains_key(name.as_str());
+            let is_taken = name != build.name && self.0.entries.get(&name).is_some();
             if words.contains(&name) && !is_taken {
                 let select = format!(
                     "SELECT {} FROM {}",

@@ -176,7 +176,7 @@ impl Views {
         let entry = self.entry(view)?;
         self.fills()?;
         let swaps = entry.swaps();
-        let (build, _) = self.followed(entry)?;
+        let (build, _) = self.followed(&entry)?;
         let only = parse_key_filter(view_table(&build)?, pairs)?;
         let only = only.into_iter().map(|key| self.as_stored(key)).collect();
         let of = Followed::new(&build, filter.as_deref());
@@ -192,7 +192,7 @@ impl Views {
         };
         Ok(ChangeSubscription {
             views: self.clone(),
-            entry: Arc::clone(entry),
+            entry,
             swaps,
             place: resumed.unwrap_or_else(|| of.changes.now()),
             of,
@@ -226,28 +226,6 @@ impl ChangeSubscription {
     fn id_of(&self, place: &Place) -> String {
         let Followed { version, build, .. } = &self.of;
         format!("{version}.{build}.{}", place.render())
-    }
-
-    /// The views that it follows.
-    #[doc(hidden)]
-    pub fn views(&self) -> &Views {
-        &self.views
-    }
-
-    /// Goes on at the views that have replaced these, with a reset.
-    #[doc(hidden)]
-    pub async fn move_to(
-        &mut self,
-        views: &Views,
-        until: tokio::time::Instant,
-    ) -> Result<(), ViewError> {
-        let view = self.entry.definition.name;
-        views.await_coverage(view, until).await;
-        let mut moved = views.follow_within(view, &[], None, self.filter.clone())?;
-        moved.only = std::mem::take(&mut self.only);
-        moved.reset = self.reset.or(Some(Reset::Rebuilt));
-        *self = moved;
-        Ok(())
     }
 
     /// What it is told next, of about `limit` rows.

@@ -5,9 +5,9 @@
 //! Invariant: the reported lag is never smaller than it was when the rows were read.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::names::Position;
@@ -18,13 +18,14 @@ use tokio::time::Instant;
 
 use super::json::Layout;
 use super::lookup_batcher::{Answer, Asked, Known};
+use super::on_demand::OnDemand;
 use super::page::Access;
 use super::selection::parse_key;
 use crate::pipeline::work::WriterHandle;
 use crate::state::build::Build;
 use crate::state::coverage::Coverage;
 use crate::state::demand::Wanted;
-use crate::state::entry::{Entry, Withheld};
+use crate::state::entry::{Entries, Entry, Withheld};
 use crate::state::error::{StoreError, ViewError};
 use crate::state::lag::{Lag, Reached};
 use crate::state::reader_activity::{CATCH_UP_TIMEOUT, ReaderActivity};
@@ -53,7 +54,14 @@ pub struct Views(pub(crate) Arc<Shared>);
 /// What everybody who asks views shares.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) entries: BTreeMap<&'static str, Arc<Entry>>,
+    pub(crate) entries: Entries,
+    pub(crate) on_demand: OnDemand,
+    /// Held while builds are planned, begun or stopped. It counts the deployments.
+    pub(crate) planning: tokio::sync::Mutex<u64>,
+    /// Whether a view answers only once it has caught up.
+    pub(crate) tracks_coverage: AtomicBool,
+    /// Stands for the code of the views in Rust.
+    pub(crate) program: u64,
     pub(crate) feed: Arc<dyn Feed>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) writer: WriterHandle,
@@ -154,7 +162,10 @@ impl Views {
         key: &str,
         fresh: &Freshness,
     ) -> Result<FoundRow, ViewError> {
-        let entry = self.entry(view)?;
+        if let Some(definition) = self.0.on_demand.get(view) {
+            return Box::pin(self.fold_row(&definition, key, fresh)).await;
+        }
+        let entry = &self.entry(view)?;
         let patience = self.patience(fresh);
         self.bide(entry, &patience).await;
         self.shown(entry)?;
@@ -204,8 +215,14 @@ impl Views {
         Ok(parsed.into_iter().zip(asked).map(answer).collect())
     }
 
-    pub(crate) fn entry(&self, view: &str) -> Result<&Arc<Entry>, ViewError> {
-        self.0.entries.get(view).ok_or(ViewError::Unknown)
+    pub(crate) fn entry(&self, view: &str) -> Result<Arc<Entry>, ViewError> {
+        self.0.entries.get(view).ok_or_else(|| match self.0.on_demand.get(view) {
+            None => ViewError::Unknown,
+            Some(_) => ViewError::Query {
+                parameter: "view".to_owned(),
+                reason: format!("the view `{view}` is computed on demand, so its rows can only be read by their keys"),
+            },
+        })
     }
 
     /// The build that answers now, and how far it is at this moment.
@@ -225,6 +242,9 @@ impl Views {
         entry: &Entry,
         withheld: Option<Withheld>,
     ) -> Result<(Arc<Build>, Reached), ViewError> {
+        if entry.is_removed.load(Ordering::Relaxed) {
+            return Err(ViewError::Unknown);
+        }
         let shards = self.0.missing.load(Ordering::Relaxed);
         if shards > 0 {
             return Err(ViewError::Incomplete { shards });
@@ -372,8 +392,7 @@ impl Views {
             // What comes of it is looked at next.
             let _released = tokio::time::timeout_at(patience.until, entry.released()).await;
         }
-        self.await_coverage(entry.definition.name, patience.until)
-            .await;
+        self.await_coverage(entry.name, patience.until).await;
     }
 
     /// Waits until the view has reached every position, which costs nothing while it waits.
@@ -387,12 +406,7 @@ impl Views {
             self.catch_up(entry, until).await;
         }
         for position in &fresh.after {
-            if position.shard >= self.0.shards {
-                return Err(ViewError::Query {
-                    parameter: "after".to_owned(),
-                    reason: format!("there is no shard {}", position.shard),
-                });
-            }
+            self.check_shard(*position)?;
             if entry.has_reached(*position) {
                 continue;
             }
@@ -413,12 +427,22 @@ impl Views {
         {
             let build = entry.live();
             return Err(ViewError::SetAside {
-                view: entry.definition.name.to_owned(),
+                view: entry.name.to_owned(),
                 position: *position,
                 lag: self.lag(&build, &Reached::now(&build)),
             });
         }
         Ok(())
+    }
+
+    pub(super) fn check_shard(&self, after: Position) -> Result<(), ViewError> {
+        if after.shard < self.0.shards {
+            return Ok(());
+        }
+        Err(ViewError::Query {
+            parameter: "after".to_owned(),
+            reason: format!("there is no shard {}", after.shard),
+        })
     }
 
     /// Waits a moment for what was put off while nobody read. Whatever is missing then shows in the lag.

@@ -14,11 +14,11 @@ use phalanx_actors::names::{Position, ShardId};
 use phalanx_actors::projection::{Change, ProjectionDefinition, Table};
 use phalanx_actors::replay::ports::Feed;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::changes::Changes;
+use super::notes::BuildNotes;
 use super::purges::Positions;
-use super::stored::StoredBuild;
+use super::stored::{BuildState, StoredBuild};
 
 /// Names a build in the store.
 pub(crate) type BuildId = i64;
@@ -49,6 +49,8 @@ pub(crate) struct Build {
     pub(crate) letters: AtomicU64,
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
+    /// As committed. They are loaded with the offsets, before a projector starts.
+    pub(crate) notes: Mutex<Option<BuildNotes>>,
     /// See [`Build::is_beside`].
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
@@ -60,6 +62,8 @@ pub(crate) struct Build {
 pub(crate) struct TooNew {
     /// The dead letters of such events.
     pub(crate) letters: AtomicU64,
+    /// Whether this process has attempted them.
+    pub(crate) is_retried: AtomicBool,
     /// The one before which a build in time order has stopped.
     pub(crate) stop: Mutex<Option<Position>>,
 }
@@ -107,6 +111,7 @@ impl Build {
             letters: AtomicU64::new(0),
             too_new: TooNew::default(),
             bounds: ReadBounds::default(),
+            notes: Mutex::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         }
@@ -114,21 +119,29 @@ impl Build {
 
     /// What stands for the build that answers as long as the store could not be asked which that is.
     pub(crate) fn unknown(definition: &Arc<ProjectionDefinition>, shards: u32) -> Self {
-        Self {
+        let stored = StoredBuild {
             id: UNKNOWN,
             name: definition.name.to_owned(),
             version: definition.version,
+            state: BuildState::Live,
             tables: definition.tables.clone(),
-            definition: Some(Arc::clone(definition)),
-            changes: Arc::new(Changes::new((0..shards).map(|_| 0).collect(), 0)),
-            shards: (0..shards).map(|_| Progress::new(0)).collect(),
-            handled: AtomicU64::new(0),
-            letters: AtomicU64::new(0),
-            too_new: TooNew::default(),
-            bounds: ReadBounds::default(),
-            beside: AtomicBool::new(false),
-            rebuild: AtomicBool::new(false),
-        }
+        };
+        Self::stored(stored, definition, vec![0; shards as usize], 0)
+    }
+
+    /// The same rows under another definition of their view, on a node that does not fill them.
+    pub(crate) fn redefined(&self, definition: &Arc<ProjectionDefinition>) -> Self {
+        let stored = StoredBuild {
+            id: self.id,
+            name: self.name.clone(),
+            version: self.version,
+            state: BuildState::Live,
+            tables: self.tables.clone(),
+        };
+        let offsets = self.shards.iter().map(Progress::reached).collect();
+        let build = Self::stored(stored, definition, offsets, 0);
+        (build.letters).store(self.letters.load(Ordering::Relaxed), Ordering::Relaxed);
+        build
     }
 
     /// Whether it is built beside rows that answer, so that nobody misses it for now.
@@ -189,8 +202,13 @@ impl Build {
         shards.map(|(shard, it)| (shard, it.reached())).collect()
     }
 
-    pub(crate) fn horizon(&self, shard: ShardId) -> u64 {
-        self.bounds.horizon.lock().get(shard)
+    /// Its rows hold nothing of the aggregates that are purged up to here, and its readers must not bring them back.
+    pub(crate) fn horizon(&self) -> Positions {
+        let mut horizon = self.bounds.horizon.lock().clone();
+        if let Some(notes) = &*self.notes.lock() {
+            horizon.merge(&notes.erased);
+        }
+        horizon
     }
 
     /// Lets it read up to these positions although its projection is paused, so that a purge can replace the paused
@@ -288,11 +306,15 @@ impl Progress {
         let _reached = reached.wait_for(|reached| *reached >= position).await;
     }
 
-    /// Returns at `due`, or as soon as somebody waits.
-    pub(crate) async fn pause(&self, due: Instant) {
-        let mut waiting = self.waiting.subscribe();
-        // Time that is up is what usually ends it; the sender lives as long as `self`.
-        let _due = tokio::time::timeout_at(due, waiting.wait_for(|waiting| *waiting > 0)).await;
+    /// Returns as soon as somebody waits.
+    pub(crate) async fn awaited(&self) {
+        // The sender lives as long as `self`.
+        drop(
+            self.waiting
+                .subscribe()
+                .wait_for(|waiting| *waiting > 0)
+                .await,
+        );
     }
 
     pub(crate) fn set_oldest_us(&self, time_us: i64) {

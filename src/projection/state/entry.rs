@@ -1,13 +1,14 @@
 //! One registered projection: its live build, the build that will replace it, and whether it is
 //! paused.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use phalanx_actors::names::Position;
 use phalanx_actors::projection::ProjectionDefinition;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -45,10 +46,61 @@ impl Withheld {
     }
 }
 
+/// The stored views of a node, which a deployment may change.
+#[derive(Debug)]
+pub(crate) struct Entries(watch::Sender<BTreeMap<&'static str, Arc<Entry>>>);
+
+impl Entries {
+    pub(crate) fn new(entries: impl Iterator<Item = Entry>) -> Self {
+        Self(watch::Sender::new(
+            entries.map(|it| (it.name, Arc::new(it))).collect(),
+        ))
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<Entry>> {
+        self.0.borrow().get(name).cloned()
+    }
+
+    /// By name.
+    pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
+        self.0.borrow().values().cloned().collect()
+    }
+
+    pub(crate) fn definitions(&self) -> Vec<Arc<ProjectionDefinition>> {
+        self.0.borrow().values().map(|it| it.definition()).collect()
+    }
+
+    pub(crate) fn insert(&self, entry: Arc<Entry>) {
+        self.0
+            .send_modify(|all| drop(all.insert(entry.name, entry)));
+    }
+
+    /// Also ends its change streams.
+    pub(crate) fn remove(&self, entry: &Entry) {
+        self.0.send_modify(|all| drop(all.remove(entry.name)));
+        entry.is_removed.store(true, Ordering::Relaxed);
+        entry.live.send_modify(|_| {});
+    }
+
+    /// Returns when one is inserted or removed after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut all = self.0.subscribe();
+        async move { drop(all.changed().await) }
+    }
+}
+
 /// A registered projection with its builds and its paused state.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    pub(crate) definition: Arc<ProjectionDefinition>,
+    pub(crate) name: &'static str,
+    definition: RwLock<Arc<ProjectionDefinition>>,
+    /// A deployment has stopped its projectors, and has yet to plan its builds.
+    pub(crate) is_withdrawn: AtomicBool,
+    pub(crate) is_removed: AtomicBool,
+    /// See [`crate::control::upkeep`].
+    pub(crate) is_in_upkeep: AtomicBool,
+    /// Its own slot for a list; see [`crate::store::sqlite::list_slots`].
+    pub(crate) list_slot: Semaphore,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
     /// Of the live build, which changes only under this lock. `None` where no node says where the shards end.
@@ -68,7 +120,12 @@ impl Entry {
         paused: bool,
     ) -> Self {
         Self {
-            definition,
+            name: definition.name,
+            definition: RwLock::new(definition),
+            is_withdrawn: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
+            is_in_upkeep: AtomicBool::new(false),
+            list_slot: Semaphore::new(1),
             live: watch::Sender::new(live),
             withheld: watch::Sender::new(None),
             coverage: watch::Sender::new(None),
@@ -76,6 +133,21 @@ impl Entry {
             paused: watch::Sender::new(paused),
             rate: AtomicU64::new(0),
             rows: LookupBatcher::default(),
+        }
+    }
+
+    pub(crate) fn definition(&self) -> Arc<ProjectionDefinition> {
+        Arc::clone(&self.definition.read())
+    }
+
+    pub(crate) fn redefine(&self, definition: Arc<ProjectionDefinition>) {
+        *self.definition.write() = definition;
+    }
+
+    /// Forgets the build that is to answer next, which stays in the store.
+    pub(crate) fn abandon_rebuild(&self) {
+        if let Some(task) = self.rebuild.lock().take().and_then(|rebuild| rebuild.task) {
+            task.abort();
         }
     }
 

@@ -19,6 +19,15 @@ pub struct Lag {
     pub seconds: f64,
 }
 
+impl Lag {
+    /// As an answer shows it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_json(self, dead_letters: u64) -> serde_json::Value {
+        serde_json::json!({"events": self.events, "seconds": self.seconds, "dead_letters": dead_letters})
+    }
+}
+
 /// How far each shard of a build was at some moment.
 #[derive(Debug, Clone)]
 pub(crate) struct Reached(Vec<u64>);

@@ -36,7 +36,7 @@ impl Positions {
         other.0.iter().all(|(shard, at)| self.get(*shard) >= *at)
     }
 
-    fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         for (shard, position) in &other.0 {
             self.raise(*shard, *position);
         }

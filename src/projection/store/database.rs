@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use parking_lot::Mutex;
 use phalanx_actors::projection::{ColumnType, Value, moment};
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::PgConnection;
@@ -61,61 +62,92 @@ impl Database {
 /// The connections that read.
 #[derive(Debug)]
 pub(crate) enum Readers {
-    /// Behind a lock, so that the file can be replaced while nobody reads it.
-    Sqlite(Arc<RwLock<SqlitePool>>),
+    Sqlite {
+        pool: Mutex<SqlitePool>,
+        /// Read by each reader, so that the file can be replaced while there is none.
+        gate: Arc<RwLock<()>>,
+    },
     Postgres(Box<ReaderPool>),
 }
 
 /// Keeps everybody from reading, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Closed(
-    #[expect(dead_code, reason = "it is held")] OwnedRwLockWriteGuard<SqlitePool>,
-);
+pub(crate) struct Closed(#[expect(dead_code, reason = "it is held")] OwnedRwLockWriteGuard<()>);
+
+/// A new pool for the same file.
+fn resized(pool: &SqlitePool, size: u32) -> SqlitePool {
+    let options = SqliteConnectOptions::clone(&pool.connect_options());
+    pool.options()
+        .clone()
+        .max_connections(size)
+        .connect_lazy_with(options)
+}
 
 impl Readers {
     /// Connections to a file.
     pub(crate) fn of_file(pool: SqlitePool) -> Self {
-        Self::Sqlite(Arc::new(RwLock::new(pool)))
+        Self::Sqlite {
+            pool: Mutex::new(pool),
+            gate: Arc::default(),
+        }
     }
 
     /// A connection to read a build with. What a query says of the file holds as long as it has one.
     pub(crate) async fn acquire(&self, build: &Build) -> Result<Reader, StoreError> {
+        self.acquire_for(Some(build)).await
+    }
+
+    /// The same, or without a build one for the store's own tables.
+    pub(crate) async fn acquire_for(&self, build: Option<&Build>) -> Result<Reader, StoreError> {
         Ok(match self {
-            Self::Sqlite(pool) => {
-                let pool = Arc::clone(pool).read_owned().await;
-                let connection = pool.acquire().await?;
-                Reader::Sqlite(connection, pool)
+            Self::Sqlite { pool, gate } => {
+                let open = Arc::clone(gate).read_owned().await;
+                let acquiring = pool.lock().acquire();
+                Reader::Sqlite(acquiring.await?, open)
             }
             Self::Postgres(pool) => Reader::Postgres(Box::pin(pool.snapshot(build)).await?),
         })
     }
 
+    /// Allows at least so many connections to a file. The former ones close when their queries have ended.
+    pub(crate) fn grow(&self, size: u32) {
+        if let Self::Sqlite { pool, .. } = self {
+            let mut pool = pool.lock();
+            if pool.options().get_max_connections() < size {
+                *pool = resized(&pool, size);
+            }
+        }
+    }
+
     /// Waits for those who read a file and lets nobody else begin; `None` where they do not end in time, and
     /// for a database.
     pub(crate) async fn hold(&self, at_most: Duration) -> Option<Closed> {
-        let Self::Sqlite(pool) = self else {
+        let Self::Sqlite { gate, .. } = self else {
             return None;
         };
-        let ended = Arc::clone(pool).write_owned();
+        let ended = Arc::clone(gate).write_owned();
         tokio::time::timeout(at_most, ended).await.ok().map(Closed)
     }
 
     /// Waits for those who read a file, closes their connections and lets nobody else begin. Those
     /// who read afterwards open what lies at its path by then. Nothing for a database.
     pub(crate) async fn replace(&self) -> Option<Closed> {
-        let Self::Sqlite(pool) = self else {
+        let Self::Sqlite { pool, gate } = self else {
             return None;
         };
-        let mut pool = Arc::clone(pool).write_owned().await;
-        pool.close().await;
-        let options = SqliteConnectOptions::clone(&pool.connect_options());
-        *pool = pool.options().clone().connect_lazy_with(options);
-        Some(Closed(pool))
+        let closed = Closed(Arc::clone(gate).write_owned().await);
+        let old = pool.lock().clone();
+        *pool.lock() = resized(&old, old.options().get_max_connections());
+        old.close().await;
+        Some(closed)
     }
 
     pub(crate) async fn close(&self) {
         match self {
-            Self::Sqlite(pool) => pool.read().await.close().await,
+            Self::Sqlite { pool, .. } => {
+                let pool = pool.lock().clone();
+                pool.close().await;
+            }
             Self::Postgres(pool) => pool.close().await,
         }
     }
@@ -126,7 +158,7 @@ impl Readers {
 pub(crate) enum Reader {
     Sqlite(
         PoolConnection<Sqlite>,
-        #[expect(dead_code, reason = "it is held")] OwnedRwLockReadGuard<SqlitePool>,
+        #[expect(dead_code, reason = "it is held")] OwnedRwLockReadGuard<()>,
     ),
     Postgres(Snapshot),
 }

@@ -74,13 +74,15 @@ impl StoredDeadLetter {
 
     /// A letter that is not stored yet.
     pub(crate) fn new(event: &DecodedEvent, reason: String, attempts: u32, now_us: i64) -> Self {
+        // A view of a state reads its events only when it folds them.
+        let is_unread = event.supersedes_letter() && needs_newer_build(&reason);
         Self {
             id: 0,
             shard: event.position.shard,
             stream: event.stream.as_str().to_owned(),
             sequence_number: event.sequence_number,
             position: event.position.number,
-            event_type: event.event_type().map(str::to_owned),
+            event_type: event.event_type().filter(|_| !is_unread).map(str::to_owned),
             time_us: event.time_us,
             reason,
             attempts,
@@ -148,21 +150,6 @@ impl Store {
             }
         }
         Ok(found)
-    }
-
-    /// One letter of a build.
-    pub(crate) async fn letter(
-        &mut self,
-        build: BuildId,
-        id: i64,
-    ) -> Result<Option<StoredDeadLetter>, StoreError> {
-        let text = format!("SELECT {COLUMNS} FROM phalanx_dead_letters WHERE build = ? AND id = ?");
-        let rows = self.rows(&text, &[build.into(), id.into()], &TYPES).await?;
-        Ok(rows
-            .into_iter()
-            .next()
-            .map(StoredDeadLetter::read)
-            .transpose()?)
     }
 
     /// The letter of an aggregate.

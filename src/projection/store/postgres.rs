@@ -5,6 +5,7 @@
 //! and a time before the year -4712 is clamped to that year. Rejecting them would fail the
 //! transaction on every retry.
 
+mod copy;
 mod deferred_ddl;
 pub(crate) mod history;
 pub(crate) mod indexes;

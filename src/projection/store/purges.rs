@@ -39,7 +39,7 @@ pub(crate) async fn read(connection: Connection<'_>) -> Result<Purges, StoreErro
     read_json(connection, PURGES).await
 }
 
-async fn read_json<T: DeserializeOwned + Default>(
+pub(super) async fn read_json<T: DeserializeOwned + Default>(
     connection: Connection<'_>,
     key: &str,
 ) -> Result<T, StoreError> {
@@ -47,10 +47,6 @@ async fn read_json<T: DeserializeOwned + Default>(
         Some(text) => serde_json::from_str(&text).map_err(|error| damaged(key, &error)),
         None => Ok(T::default()),
     }
-}
-
-fn to_json(key: &str, value: &impl Serialize) -> Result<String, StoreError> {
-    serde_json::to_string(value).map_err(|error| damaged(key, &error))
 }
 
 fn damaged(key: &str, error: &serde_json::Error) -> StoreError {
@@ -61,6 +57,15 @@ fn damaged(key: &str, error: &serde_json::Error) -> StoreError {
 }
 
 impl Store {
+    pub(super) async fn set_json(
+        &mut self,
+        key: &str,
+        value: &(impl Serialize + Sync),
+    ) -> Result<(), StoreError> {
+        let text = serde_json::to_string(value).map_err(|error| damaged(key, &error))?;
+        self.set_note(key, &text).await
+    }
+
     /// Adds to the purges that are known, or done.
     pub(crate) async fn note_purges(&mut self, found: &Purges) -> Result<(), StoreError> {
         self.may_write()?;
@@ -70,8 +75,7 @@ impl Store {
         if merged == known {
             return Ok(());
         }
-        let text = to_json(PURGES, &merged)?;
-        self.set_note(PURGES, &text).await
+        self.set_json(PURGES, &merged).await
     }
 
     /// Gives a new build its horizon, within the transaction that creates it.
@@ -80,9 +84,7 @@ impl Store {
         if noted.is_empty() {
             return Ok(());
         }
-        let key = horizon_of(build);
-        let text = to_json(&key, &noted)?;
-        self.set_note(&key, &text).await
+        self.set_json(&horizon_of(build), &noted).await
     }
 
     pub(crate) async fn horizon(&mut self, build: BuildId) -> Result<Positions, StoreError> {

@@ -331,9 +331,19 @@ impl TableSql {
         mut connection: Connection<'_>,
         scan: &Scan,
     ) -> Result<Vec<Loaded>, StoreError> {
-        let column = self.names.get(scan.column).map_or("NULL", String::as_str);
-        let text = format!("{} WHERE {column} = ? LIMIT ?", self.select_all);
-        let values = [scan.value.clone(), number(scan.limit as u64)];
+        let name = |column: usize| self.names.get(column).map_or("NULL", String::as_str);
+        let mut values = vec![scan.value.clone()];
+        let condition = match (scan.column, &scan.value) {
+            (Scan::OWNER, Value::Text(id)) => {
+                // `0` follows `/`.
+                values.extend([format!("{id}/"), format!("{id}0")].map(Value::from));
+                let key = name(self.key_at);
+                format!("{key} = ? OR ({key} >= ? AND {key} < ?)")
+            }
+            (column, _) => format!("{} = ?", name(column)),
+        };
+        values.push(number(scan.limit as u64));
+        let text = format!("{} WHERE {condition} LIMIT ?", self.select_all);
         let has_sums = matches!(connection, Connection::Sqlite(_));
         let rows = connection.rows(text, &values, &self.read_types).await?;
         let mut loaded = Vec::with_capacity(rows.len());

@@ -421,7 +421,7 @@ async fn while_a_file_is_checked_no_rows_are_shown_and_changes_are_told() {
         ask(views, 0, &world.now()).await.is_ok()
     })
     .await;
-    let entry = Arc::clone(&views.0.entries["accounts"]);
+    let entry = Arc::clone(&views.0.entries.get("accounts").unwrap());
     entry.withhold(Withheld::Checked);
     let refused = ask(views, 0, &at_once()).await;
     assert!(

@@ -1,5 +1,7 @@
 //! Queries against rows that are known: filters, sorts and cursors are compared with a plain model.
 
+mod ties;
+
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::atomic;

@@ -1,6 +1,8 @@
 //! Building a read model again while it answers.
 
 mod purges;
+mod rare_types;
+mod scopes;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -116,11 +118,11 @@ async fn a_rebuild_beside_a_busy_view_fails_no_query_and_gives_the_same_rows(mut
 /// When a swap fails, the old build is left and filled again, and a projector of it that failed before may
 /// still be waiting to be started.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_has_one_projector_however_often_it_is_to_be_started() {
+async fn a_build_has_one_projector_however_often_it_is_to_be_started() {
     let world = World::new();
     let projections = world.start(&registry::<Counts<1>>()).await;
     let shared = &projections.views().0;
-    let entry = &shared.entries["counts"];
+    let entry = &shared.entries.get("counts").unwrap();
     shared.fill(entry, &entry.live());
     // The first answer comes when the projectors are to be started, the second when they are.
     for _ in 0..2 {
@@ -130,7 +132,7 @@ async fn a_shard_has_one_projector_however_often_it_is_to_be_started() {
         done.await.unwrap();
     }
     let projectors = shared.supervisor.get_cell().get_children();
-    assert_eq!(projectors.len(), SHARDS as usize);
+    assert_eq!(projectors.len(), 1);
     projections.stop().await;
 }
 
@@ -168,7 +170,7 @@ impl Feed for Elsewhere {
 async fn rows_have_not_caught_up_before_it_is_known_with_what() {
     let world = World::new();
     let projections = world.start(&registry::<Counts<1>>()).await;
-    let build = projections.views().0.entries["counts"].live();
+    let build = projections.views().0.entries.get("counts").unwrap().live();
     let feed = Elsewhere::default();
     let moment = Duration::from_millis(300);
     let caught_up = tokio::time::timeout(moment, build.catch_up(&feed)).await;
@@ -187,10 +189,11 @@ async fn rows_that_cannot_take_their_place_at_first_do_so_later() {
     let projections = world.start(&registry::<Counts<1>>()).await;
     let views = projections.views();
     let shared = &views.0;
-    let entry = &shared.entries["counts"];
-    let definition = &entry.definition;
+    let entry = &shared.entries.get("counts").unwrap();
+    let definition = &entry.definition();
     let made = shared.writer.ask(|reply| Control::Create {
         definition: Arc::clone(definition),
+        original: None,
         reply,
     });
     let next = Arc::new(made.await.unwrap().unwrap());

@@ -140,7 +140,7 @@ async fn a_stop_stores_how_far_a_view_came_past_what_it_does_not_want() {
     let views = projections.views().clone();
     let orders = views.list("orders", &[], &world.now()).await.unwrap();
     assert_eq!(rows(&orders).len(), 0);
-    let build = views.0.entries["orders"].live().id;
+    let build = views.0.entries.get("orders").unwrap().live().id;
     projections.stop().await;
     let ends: Vec<u64> = world.ends().into_iter().map(|end| end.number).collect();
     assert!(ends.iter().all(|end| *end > 0), "{ends:?}");

@@ -324,6 +324,28 @@ async fn a_view_goes_on_without_an_unreadable_shard_and_a_rebuild_waits_for_it()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_view_that_went_on_without_a_shard_rebuilds_itself() {
+    let mut world = World::new();
+    place_orders(&mut world, 0..100);
+    let (projections, feed) = start_with(&world, Fault::Damaged).await;
+    let views = projections.views();
+    let mut others = world.now();
+    others.after.remove(0);
+    let all_rows = [("limit".into(), "100".into())];
+    let page = views.list("named", &all_rows, &others).await.unwrap();
+    assert!(super::kit::rows(&page).iter().any(|row| row["name"] == ""));
+
+    let build = views.status("named").unwrap().build;
+    feed.heal().await;
+    until("a new build", async || {
+        views.status("named").unwrap().build != build
+    })
+    .await;
+    assert_named(views, &world, 100).await;
+    projections.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn idle_shards_hold_nothing_up() {
     let mut world = World::new();
     let projections = world.start(&registry::<NamedOrders>()).await;

@@ -507,8 +507,18 @@ fn what_was_set_aside_is_attempted_where_there_is_no_copy_of_its_shard() {
             (&json!(keeper), &json!(false))
         );
         assert!(again["reason"].to_string().contains("64 bits"), "{again}");
-        let skipped = http.send_until_answered(&post("skip"));
-        assert_eq!(skipped.json()["resolved"], true, "{}", skipped.text());
-        assert_eq!(site.get(5, &list).json()["dead_letters"], json!([]));
+    }
+    let skip = Request::post(&format!("{letters}/skip?node=3"), "");
+    let skipped = http.send_until_answered(&skip).json();
+    assert_eq!(
+        [&skipped["attempted"], &skipped["failed"]],
+        [1, 0],
+        "{skipped}"
+    );
+    for keeper in [3, 4] {
+        let list = format!("{letters}?node={keeper}");
+        wait::until("the skip holds for both", SOON, || {
+            (http.get(&list).json()["dead_letters"] == json!([])).then_some(())
+        });
     }
 }

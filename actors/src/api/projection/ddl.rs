@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use super::table::{Column, ColumnType, Table};
 
+const MAX_POSTGRES_INDEX_COLUMNS: usize = 32;
+
 /// An SQL dialect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
@@ -75,7 +77,12 @@ pub fn create_table(table: &Table, dialect: Dialect, stored_as: &str) -> Vec<Str
             };
             format!("{}{order}", quoted(name))
         };
-        let columns: Vec<String> = columns.iter().map(column).collect();
+        // Views break ties by the key, which an index of SQLite ends with anyway.
+        let lacks_key = dialect == Dialect::Postgres
+            && !columns.contains(&table.key)
+            && columns.len() < MAX_POSTGRES_INDEX_COLUMNS;
+        let columns = columns.iter().chain(lacks_key.then_some(&table.key));
+        let columns: Vec<String> = columns.map(column).collect();
         let index = quoted(&index_name(stored_as, number));
         let columns = columns.join(", ");
         statements.push(format!("CREATE INDEX {index} ON {name} ({columns})"));

@@ -1,5 +1,5 @@
-//! What a table declares beyond plain columns and indexes: lists, JSON, floats, searchable columns
-//! and links.
+//! What a table declares beyond plain columns and indexes: lists, JSON, floats, searchable columns,
+//! links and the scope.
 //!
 //! Programs may construct a [`Table`] by its fields, so it can get no further one. Each of these
 //! declarations is therefore an entry of `indexes` that starts with a marker, which no column can be
@@ -19,6 +19,7 @@ const JSON: &str = "#json";
 const FLOAT: &str = "#float";
 const SEARCH: &str = "#search";
 const LINK: &str = "#link";
+const SCOPE: &str = "#scope";
 
 /// The column of a terms table that holds a list's item or a text's word.
 pub const TERM_COLUMN: &str = "term";
@@ -123,6 +124,17 @@ impl Table {
     pub fn sql_indexes(&self) -> impl Iterator<Item = &[Cow<'static, str>]> {
         let entries = self.indexes.iter().map(Vec::as_slice);
         entries.filter(|entry| marker(entry).is_none())
+    }
+
+    /// Declares that the rows of the projection belong to aggregates. `state` tells one form of their states from
+    /// another, so that a change rebuilds them.
+    pub(super) fn declare_scope(&mut self, state: Option<&str>) {
+        let state = state.unwrap_or_default().to_owned();
+        self.indexes.push(vec![SCOPE.into(), state.into()]);
+    }
+
+    pub(super) fn is_scoped(&self) -> bool {
+        self.declared(SCOPE).next().is_some()
     }
 
     /// The float columns.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::row::{Key, Value};
+use super::scope::owner_of;
 
 /// A request to load the stored rows that have a value in a column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,12 +14,29 @@ use super::row::{Key, Value};
 pub struct Scan {
     /// The table's index in the definition.
     pub table: usize,
-    /// The column's index in the table.
+    /// The column's index in the table, or [`Scan::OWNER`].
     pub column: usize,
     /// The value, which is not null.
     pub value: Value,
     /// The number of rows to load, at most.
     pub limit: usize,
+}
+
+impl Scan {
+    /// In place of a column: the value is the id of the aggregate that the row's key belongs to.
+    pub const OWNER: usize = usize::MAX;
+
+    pub(crate) fn finds(&self, key: &Key, values: &[Value]) -> bool {
+        scanned_value(self.column, key, values).as_ref() == Some(&self.value)
+    }
+}
+
+/// What a scan of this column compares.
+pub(super) fn scanned_value(column: usize, key: &Key, values: &[Value]) -> Option<Value> {
+    match (column, key) {
+        (Scan::OWNER, Value::Text(key)) => Some(owner_of(key).into()),
+        _ => values.get(column).cloned(),
+    }
 }
 
 /// The rows that may have a value.
@@ -41,8 +59,10 @@ impl Matches {
     /// Notes a row's new values.
     pub(super) fn note(&mut self, table: usize, key: &Key, values: &[Value]) {
         for ((of, column), by_value) in &mut self.0 {
-            if let Some(value) = values.get(*column).filter(|_| *of == table) {
-                let candidates = by_value.entry(value.clone()).or_default();
+            if *of == table
+                && let Some(value) = scanned_value(*column, key, values)
+            {
+                let candidates = by_value.entry(value).or_default();
                 candidates.keys.insert(key.clone());
             }
         }
@@ -58,8 +78,8 @@ impl Matches {
         let by_value = self.0.entry((scan.table, scan.column)).or_insert_with(|| {
             let mut by_value: HashMap<Value, Candidates> = HashMap::new();
             for (key, values) in unsaved {
-                if let Some(value) = values.get(scan.column) {
-                    let candidates = by_value.entry(value.clone()).or_default();
+                if let Some(value) = scanned_value(scan.column, key, values) {
+                    let candidates = by_value.entry(value).or_default();
                     candidates.keys.insert(key.clone());
                 }
             }

@@ -1,314 +1,20 @@
-//! The registry of projections, with their typed code behind a type-erased interface.
+//! The definitions of projections, and their registry.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Debug};
 use std::sync::Arc;
 
-use jiff::Timestamp;
-
+use super::Projection;
 use super::error::ProjectionError;
+use super::event::{Body, DecodedEvent, Handler, Origin};
 use super::extras::{Link, add_derived};
-use super::rows::Rows;
+use super::scope::{DeleteOwned, Scope};
+use super::state_rows::{self, missing_field};
+use super::subscriptions::{Erased, ErasedFn, NoEvents};
 use super::table::{Table, is_name};
-use super::{EventMeta, Handled, HandlerError, Projection};
-use crate::api::aggregate::Aggregate;
-use crate::api::evolution::{Upcast, schema_of};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::erasure;
-use crate::format::record::{Record, RecordView};
-use crate::format::variant;
-use crate::replay::fold::guarded;
+use crate::format::record::Record;
 use crate::runtime::types::TypeRegistry;
-
-/// Handles one event of an aggregate type.
-type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) -> Handled;
-
-/// Handles the erasure of an aggregate.
-type ErasedFn = fn(&EventMeta<'_>, &mut Rows<'_>) -> Handled;
-
-/// The events that a projection subscribes to, with their handlers.
-#[derive(Debug, Default)]
-pub struct Subscriptions {
-    handlers: Vec<(&'static str, Arc<dyn Handler>)>,
-    on_erased: Vec<(&'static str, ErasedFn)>,
-    in_time_order: bool,
-}
-
-impl Subscriptions {
-    /// Subscribes to all events of an aggregate type.
-    #[must_use]
-    pub fn on<A: Aggregate>(self, handler: HandlerFn<A>) -> Self {
-        self.add::<A>(None, handler)
-    }
-
-    /// Subscribes to the named events of an aggregate type.
-    #[must_use]
-    pub fn on_only<A: Aggregate, const N: usize>(
-        self,
-        events: [&'static str; N],
-        handler: HandlerFn<A>,
-    ) -> Self {
-        self.add::<A>(Some(events.into()), handler)
-    }
-
-    /// Calls `handler` when an aggregate of this type is erased, so that its rows go at once. Without one, they
-    /// stay until the purge rebuilds the view.
-    ///
-    /// The handler may have seen all, some or none of the aggregate's events: they are hidden from the erasure
-    /// on, also in a rebuild. So it must not expect a row. `meta` describes the erasure, and has no principal.
-    #[must_use]
-    pub fn on_erased<A: Aggregate>(mut self, handler: ErasedFn) -> Self {
-        self.on_erased.push((A::TYPE, handler));
-        self
-    }
-
-    /// Has the events of different aggregates handled in the order of their times, as they are anyway in a
-    /// projection over several types. Without it, the shards of one type are read independently.
-    #[must_use]
-    pub fn in_time_order(mut self) -> Self {
-        self.in_time_order = true;
-        self
-    }
-
-    fn add<A: Aggregate>(mut self, only: Option<Vec<&'static str>>, handler: HandlerFn<A>) -> Self {
-        let typed = Typed::<A> { only, handler };
-        self.handlers.push((A::TYPE, Arc::new(typed)));
-        self
-    }
-}
-
-/// Decodes the records of one aggregate type for a projection.
-pub(crate) trait Handler: Debug + Send + Sync {
-    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>);
-
-    fn only(&self) -> Option<&[&'static str]>;
-
-    /// What handles an erasure, unless that is a function of [`Subscriptions::on_erased`].
-    fn erasure(&self, _aggregate_type: &str) -> Option<Box<dyn Body>> {
-        None
-    }
-}
-
-struct Typed<A: Aggregate> {
-    only: Option<Vec<&'static str>>,
-    handler: HandlerFn<A>,
-}
-
-impl<A: Aggregate> Debug for Typed<A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "handler of {}", A::TYPE)
-    }
-}
-
-impl<A: Aggregate> Typed<A> {
-    /// Calls `each` for every stored event of which a part is wanted, with its sequence number.
-    fn bodies(
-        &self,
-        record: &Record,
-        mut each: impl FnMut(u64, Box<dyn Body>, Origin),
-    ) -> Result<(), String> {
-        let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
-        let metadata = view.metadata().map_err(|e| e.to_string())?;
-        let origin = Origin::new(metadata.principal, metadata.occurred_at());
-        let schema = schema_of::<A>();
-        let wanted = |event: &A::Event| match &self.only {
-            None => true,
-            Some(only) => variant::variant_name(event).is_some_and(|n| only.contains(&n)),
-        };
-        for (sequence, stored) in (record.first_sequence..).zip(view.events()) {
-            let stored = stored.map_err(|e| e.to_string())?;
-            let upcast = match schema.decode(&stored).map_err(|e| e.to_string())? {
-                Upcast::One(event) if wanted(&event) => Upcast::One(event),
-                Upcast::Parts(parts) => Upcast::Parts(parts.into_iter().filter(wanted).collect()),
-                Upcast::One(_) | Upcast::Dropped(_) => continue,
-            };
-            if !upcast.events().is_empty() {
-                let handler = self.handler;
-                let body: Box<dyn Body> = Box::new(TypedBody::<A> { upcast, handler });
-                each(sequence, body, origin.clone());
-            }
-        }
-        Ok(())
-    }
-}
-
-impl<A: Aggregate> Handler for Typed<A> {
-    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        let event =
-            |sequence, body, origin| DecodedEvent::new(shard, record, sequence, origin, body);
-        let before = out.len();
-        let decoded = guarded(|| {
-            self.bodies(record, |sequence, body, origin| {
-                if sequence >= from {
-                    out.push(event(sequence, Ok(body), origin));
-                }
-            })
-        });
-        if let Err(reason) = decoded {
-            // The first one stands for all of them: it is set aside, and so are those behind it.
-            out.truncate(before);
-            let sequence = record.first_sequence.max(from);
-            out.push(event(sequence, Err(reason), Origin::default()));
-        }
-    }
-
-    fn only(&self) -> Option<&[&'static str]> {
-        self.only.as_deref()
-    }
-}
-
-/// Stands for a type of which only erasures are wanted.
-#[derive(Debug)]
-struct NoEvents;
-
-impl Handler for NoEvents {
-    fn decode(&self, _: ShardId, _: &Record, _: u64, _: &mut Vec<DecodedEvent>) {}
-
-    fn only(&self) -> Option<&[&'static str]> {
-        None
-    }
-}
-
-/// A decoded event with its handler.
-pub(crate) trait Body: Debug + Send + Sync {
-    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled;
-
-    fn name(&self) -> Option<&'static str>;
-
-    fn is_erasure(&self) -> bool {
-        false
-    }
-}
-
-/// The erasure of an aggregate, with its handler if there is one.
-#[derive(Debug)]
-struct Erased(Option<ErasedFn>);
-
-impl Body for Erased {
-    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-        self.0.map_or(Ok(()), |handler| handler(meta, rows))
-    }
-
-    fn name(&self) -> Option<&'static str> {
-        Some(erasure::ERASED_EVENT)
-    }
-
-    fn is_erasure(&self) -> bool {
-        true
-    }
-}
-
-/// What one stored event is today. Its parts are handled together or not at all.
-struct TypedBody<A: Aggregate> {
-    upcast: Upcast<A::Event>,
-    handler: HandlerFn<A>,
-}
-
-impl<A: Aggregate> Debug for TypedBody<A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.upcast.fmt(f)
-    }
-}
-
-impl<A: Aggregate> Body for TypedBody<A> {
-    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-        let mut events = self.upcast.events().iter();
-        events.try_for_each(|event| (self.handler)(event, meta, rows))
-    }
-
-    fn name(&self) -> Option<&'static str> {
-        variant::variant_name(self.upcast.events().first()?)
-    }
-}
-
-/// Where a command came from, shared by all of its events.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Origin {
-    principal: Option<Arc<str>>,
-    occurred_at: Option<Timestamp>,
-}
-
-impl Origin {
-    /// An empty principal is an unknown one.
-    pub(crate) fn new(principal: &str, occurred_at: Option<Timestamp>) -> Self {
-        Self {
-            principal: (!principal.is_empty()).then(|| principal.into()),
-            occurred_at,
-        }
-    }
-}
-
-/// A decoded event, ready for its projection's handler.
-#[derive(Debug)]
-pub struct DecodedEvent {
-    /// The event's stream.
-    pub stream: StreamName,
-    /// Its sequence number in the stream.
-    pub sequence_number: u64,
-    /// Its position in the shard.
-    pub position: Position,
-    /// When it was decided, in microseconds since the Unix epoch.
-    pub time_us: i64,
-    origin: Origin,
-    body: Result<Box<dyn Body>, String>,
-}
-
-impl DecodedEvent {
-    /// The event of a record with this sequence number.
-    pub(crate) fn new(
-        shard: ShardId,
-        record: &Record,
-        sequence_number: u64,
-        origin: Origin,
-        body: Result<Box<dyn Body>, String>,
-    ) -> Self {
-        let number = record.first_position + (sequence_number - record.first_sequence);
-        Self {
-            stream: record.stream.clone(),
-            sequence_number,
-            position: Position { shard, number },
-            time_us: record.time_us,
-            origin,
-            body,
-        }
-    }
-
-    pub(super) fn apply(&self, rows: &mut Rows<'_>) -> Handled {
-        let body = match &self.body {
-            Ok(body) => body,
-            Err(reason) => return Err(HandlerError::refused(reason)),
-        };
-        let meta = EventMeta {
-            aggregate_type: self.stream.aggregate_type(),
-            aggregate_id: self.stream.id(),
-            sequence_number: self.sequence_number,
-            position: self.position,
-            time: Timestamp::from_microsecond(self.time_us).unwrap_or_default(),
-            principal: self.origin.principal.as_deref(),
-            occurred_at: self.origin.occurred_at,
-        };
-        body.apply(&meta, rows)
-    }
-
-    /// The event's name, or that of its first part if it was split; `None` if it could not be decoded.
-    #[must_use]
-    pub fn event_type(&self) -> Option<&'static str> {
-        self.body.as_ref().ok().and_then(|body| body.name())
-    }
-
-    /// Whether it is the erasure of its aggregate.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_erasure(&self) -> bool {
-        self.body.as_ref().is_ok_and(|body| body.is_erasure())
-    }
-
-    /// Why it could not be decoded, if so.
-    #[must_use]
-    pub fn decode_error(&self) -> Option<&str> {
-        self.body.as_ref().err().map(String::as_str)
-    }
-}
 
 /// A registered projection.
 #[derive(Debug, Clone)]
@@ -325,6 +31,9 @@ pub struct ProjectionDefinition {
     handlers: BTreeMap<&'static str, Arc<dyn Handler>>,
     on_erased: BTreeMap<&'static str, ErasedFn>,
     in_time_order: bool,
+    is_of_module: bool,
+    scope: Option<Scope>,
+    code: Option<u64>,
 }
 
 impl ProjectionDefinition {
@@ -333,10 +42,63 @@ impl ProjectionDefinition {
         self.handlers.keys().copied()
     }
 
-    /// Whether the events of all shards are merged by their times. See [`Subscriptions::in_time_order`].
+    /// Whether it stops before an event that it cannot read. See [`in_time_order`](super::Subscriptions::in_time_order).
     #[must_use]
     pub fn is_in_time_order(&self) -> bool {
         self.in_time_order
+    }
+
+    /// Whether each event waits for the older ones that this node's replicas have yet to receive. Without it, that
+    /// is done only while the view catches up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_replicas(&self) -> bool {
+        self.in_time_order || self.is_of_module
+    }
+
+    /// Whether each row belongs to one aggregate. Otherwise the events of all shards are merged by their times.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_scoped(&self) -> bool {
+        self.scope.is_some()
+    }
+
+    /// Whether it stores no rows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_on_demand(&self) -> bool {
+        self.scope.as_ref().is_some_and(|it| it.is_on_demand)
+    }
+
+    /// Whether its rows are made of states, and not by handlers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_state(&self) -> bool {
+        self.scope.as_ref().is_some_and(|it| it.state.is_some())
+    }
+
+    /// A number that changes whenever its code may have. `None` for code of the program, until that is given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn code(&self) -> Option<u64> {
+        self.code
+    }
+
+    /// Sets [`Self::code`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_code(mut self, code: u64) -> Self {
+        self.code = Some(code);
+        self
+    }
+
+    /// Joins each aggregate's events into its last one, where only the state behind them counts. They must then be
+    /// stored together.
+    #[doc(hidden)]
+    pub fn coalesce(&self, events: &mut Vec<DecodedEvent>) {
+        if self.is_of_state() {
+            state_rows::coalesce(events);
+        }
     }
 
     /// Appends the record's subscribed events to `out`, starting at sequence number `from`. An erased
@@ -350,7 +112,10 @@ impl ProjectionDefinition {
             handler.decode(shard, record, from, out);
         } else if erasure::is_tombstone(record) && record.first_sequence >= from {
             let on_erased = self.on_erased.get(aggregate_type).copied();
-            let body = handler.erasure(aggregate_type);
+            let body = match self.scope {
+                Some(_) => Some(Box::new(DeleteOwned) as Box<dyn Body>),
+                None => handler.erasure(aggregate_type),
+            };
             let body = Ok(body.unwrap_or_else(|| Box::new(Erased(on_erased))));
             let sequence = record.first_sequence;
             out.push(DecodedEvent::new(
@@ -361,6 +126,14 @@ impl ProjectionDefinition {
                 body,
             ));
         }
+    }
+
+    /// What deletes an aggregate's rows from a scoped view that has not reached its erasure.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn erasure_of(&self, stream: StreamName, position: Position) -> Option<DecodedEvent> {
+        let is_concerned = self.is_scoped() && self.handlers.contains_key(stream.aggregate_type());
+        is_concerned.then(|| DecodedEvent::synthetic(stream, position, Box::new(DeleteOwned)))
     }
 
     /// Builds and validates the definition of `P`.
@@ -380,7 +153,37 @@ impl ProjectionDefinition {
         let mut definition = definition.with_handlers(handlers);
         definition.in_time_order |= subscriptions.in_time_order;
         definition.on_erased = on_erased;
-        Ok(definition)
+        if !subscriptions.is_scoped {
+            return Ok(definition);
+        }
+        let schema = (subscriptions.state.as_ref()).and_then(|state| state.schema.as_ref());
+        let missing = schema.and_then(|schema| missing_field(definition.tables.first()?, schema));
+        let problem = if definition.handlers.len() != 1 {
+            "rows that belong to an aggregate need exactly one aggregate type".to_owned()
+        } else if !definition.on_erased.is_empty() {
+            "its rows are deleted with their aggregate, so remove `on_erased`".to_owned()
+        } else if subscriptions.in_time_order {
+            "its rows are the same in any order, so remove `in_time_order`".to_owned()
+        } else if let Some(column) = missing {
+            format!("the state has no field `{column}`")
+        } else {
+            return definition.scoped(Scope {
+                is_on_demand: subscriptions.is_on_demand,
+                state: subscriptions.state.map(|state| state.identity),
+            });
+        };
+        Err(ProjectionError::Table {
+            projection,
+            table: definition.tables[0].name.to_string(),
+            reason: problem,
+        })
+    }
+
+    /// Makes each row belong to one aggregate.
+    pub(crate) fn scoped(mut self, scope: Scope) -> Result<Self, ProjectionError> {
+        scope.declare(self.name, &mut self.tables)?;
+        self.scope = Some(scope);
+        Ok(self)
     }
 
     /// A definition without handlers.
@@ -406,7 +209,15 @@ impl ProjectionDefinition {
             handlers: BTreeMap::new(),
             on_erased: BTreeMap::new(),
             in_time_order: false,
+            is_of_module: false,
+            scope: None,
+            code: None,
         })
+    }
+
+    pub(crate) fn of_module(mut self) -> Self {
+        self.is_of_module = true;
+        self
     }
 
     pub(crate) fn with_handlers(self, handlers: BTreeMap<&'static str, Arc<dyn Handler>>) -> Self {
@@ -538,7 +349,9 @@ impl ProjectionRegistry {
         };
         let type_of = |table: &Table, name: &str| table.find(name).map(|c| c.column_type);
         for Link { name, column, view } in table.links() {
+            let is_on_demand = self.get(view).is_some_and(|linked| linked.is_on_demand());
             let problem = match self.get(view).and_then(|linked| linked.tables.first()) {
+                _ if is_on_demand => "which stores no rows".to_owned(),
                 None => "which is not registered".to_owned(),
                 Some(linked) if type_of(linked, &linked.key) != type_of(table, column) => {
                     format!("whose key has another type than `{column}`")

@@ -247,6 +247,11 @@ impl Row {
         stored.map(|row| row.values)
     }
 
+    /// Adds a column that it does not have.
+    pub(super) fn push(&mut self, column: Cow<'static, str>, value: Value) {
+        self.own().push((column, value));
+    }
+
     pub(super) fn len(&self) -> usize {
         let stored = self.stored.as_ref().map(|stored| stored.values.len());
         stored.unwrap_or(self.built.len())

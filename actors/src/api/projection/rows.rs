@@ -1,27 +1,33 @@
 //! A handler's view of its tables: one in-memory transaction over rows.
 //!
 //! Rejects rows that do not match their table, and access to anything but the projection's own
-//! tables.
+//! tables or, in a scoped view, the aggregate's own keys.
 
 use std::sync::Arc;
 
 use super::extras::is_derived;
+use super::matches::Scan;
 use super::row::{Key, Row, Value};
+use super::scope::owner_of;
+use super::state_rows::STATE_TABLE;
+use super::table::Table;
 use super::workspace::Workspace;
 use super::{Handled, HandlerError};
 
-/// Rows that one call of [`Rows::delete_where`] deletes, at most: all projections share one writer.
+/// Rows that one call of [`Rows::delete_where`] deletes, at most: they are stored in one transaction.
 const MAX_DELETED_ROWS: usize = 10_000;
 
 /// A handler's access to the projection's rows during one event.
 #[derive(Debug)]
 pub struct Rows<'a> {
     workspace: &'a mut Workspace,
+    /// In a scoped view, the id of the event's aggregate.
+    owner: Option<&'a str>,
 }
 
 impl<'a> Rows<'a> {
-    pub(super) fn new(workspace: &'a mut Workspace) -> Self {
-        Self { workspace }
+    pub(crate) fn new(workspace: &'a mut Workspace, owner: Option<&'a str>) -> Self {
+        Self { workspace, owner }
     }
 
     /// Returns the row with this key, if there is one.
@@ -33,15 +39,17 @@ impl<'a> Rows<'a> {
         table: &'static str,
         key: impl Into<Key>,
     ) -> Result<Option<Row>, HandlerError> {
-        let at = self.table(table)?;
-        let key = self.key(at, key.into())?;
+        self.get_at(self.table(table)?, key.into())
+    }
+
+    pub(super) fn get_at(&mut self, at: usize, key: Key) -> Result<Option<Row>, HandlerError> {
+        let key = self.key(at, key)?;
         let known = self.workspace.look_up(at, &key);
         let Some(values) = known.cloned().ok_or_else(HandlerError::missing)? else {
             return Ok(None);
         };
-        let tables = Arc::clone(&self.workspace.tables);
-        let definition = tables.get(at).ok_or_else(|| no_table(table))?;
-        let values = definition.decoded_row(values);
+        let tables = self.tables();
+        let values = tables[at].decoded_row(values);
         Ok(Some(Row::stored(tables, at, values)))
     }
 
@@ -50,13 +58,14 @@ impl<'a> Rows<'a> {
     /// # Errors
     /// The row does not match the table's columns.
     pub fn put(&mut self, table: &'static str, row: Row) -> Handled {
-        let at = self.table(table)?;
-        let definition = self.workspace.tables.get(at);
-        let definition = definition.ok_or_else(|| no_table(table))?;
-        let key_at = definition.key_at();
+        self.put_at(self.table(table)?, row)
+    }
+
+    pub(super) fn put_at(&mut self, at: usize, row: Row) -> Handled {
+        let definition = &self.workspace.tables[at];
         let values = self.workspace.row_as_stored(definition.values(row)?);
-        let key = values.get(key_at).cloned();
-        let key = key.ok_or_else(|| no_table(table))?;
+        let key = values[definition.key_at()].clone();
+        self.check_owner(&key)?;
         self.workspace.check_key(&key)?;
         self.workspace.change(at, key, Some(values));
         Ok(())
@@ -67,8 +76,11 @@ impl<'a> Rows<'a> {
     /// # Errors
     /// When the projection has no such table.
     pub fn delete(&mut self, table: &'static str, key: impl Into<Key>) -> Handled {
-        let at = self.table(table)?;
-        let key = self.key(at, key.into())?;
+        self.delete_at(self.table(table)?, key.into())
+    }
+
+    pub(super) fn delete_at(&mut self, at: usize, key: Key) -> Handled {
+        let key = self.key(at, key)?;
         self.workspace.change(at, key, None);
         Ok(())
     }
@@ -78,7 +90,8 @@ impl<'a> Rows<'a> {
     ///
     /// # Errors
     /// Propagate them with `?`, as for [`get`](Self::get). The event is refused if there is no such index,
-    /// if the value is null or does not fit the column, and if more than 10,000 rows have it.
+    /// if the value is null or does not fit the column, if more than 10,000 rows have it, and in a
+    /// [scoped](super::Subscriptions::per_aggregate) projection.
     pub fn delete_where(
         &mut self,
         table: &'static str,
@@ -93,6 +106,11 @@ impl<'a> Rows<'a> {
         let tables = Arc::clone(&self.workspace.tables);
         let definition = tables.get(at).ok_or_else(|| no_table(table))?;
         let misfit = |why: &str| definition.misfit(column, why);
+        if self.owner.is_some() {
+            return Err(misfit(
+                "`delete_where` could find the rows of other aggregates",
+            ));
+        }
         let found = definition.column_at(column).zip(definition.find(column));
         let (column_at, declared) = found.ok_or_else(|| misfit("there is no such column"))?;
         let mut leading = definition.sql_indexes().filter_map(|index| index.first());
@@ -118,8 +136,45 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
+    /// Deletes an aggregate's rows from all tables. Terms follow their rows.
+    pub(super) fn delete_owned(&mut self, id: &str) -> Handled {
+        let mut is_loaded = true;
+        for (at, table) in self.tables().iter().enumerate() {
+            if is_derived(&table.name) && table.name != STATE_TABLE {
+                continue;
+            }
+            let keys = (self.workspace).matching(at, Scan::OWNER, id.into(), u32::MAX as usize);
+            is_loaded &= keys.is_some();
+            for key in keys.unwrap_or_default() {
+                self.workspace.change(at, key, None);
+            }
+        }
+        is_loaded.then_some(()).ok_or_else(HandlerError::missing)
+    }
+
+    pub(super) fn tables(&self) -> Arc<[Table]> {
+        Arc::clone(&self.workspace.tables)
+    }
+
+    /// Whether the event is run only for the rows that it reads.
+    pub(super) fn is_looking_ahead(&self) -> bool {
+        self.workspace.is_looking_ahead
+    }
+
+    fn check_owner(&self, key: &Key) -> Handled {
+        match (self.owner, key) {
+            (Some(id), Value::Text(key)) if owner_of(key) != id => {
+                Err(HandlerError::refused(format!(
+                    "the key `{key}` is outside the scope: use `{id}`, or a key that starts with `{id}/`"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// A key that rows of the table can have: no other is ever found or stored.
     fn key(&self, table: usize, key: Key) -> Result<Key, HandlerError> {
+        self.check_owner(&key)?;
         let definition = self.workspace.tables.get(table);
         let column = definition.and_then(|table| table.columns.get(table.key_at()));
         match column {
@@ -129,9 +184,16 @@ impl<'a> Rows<'a> {
     }
 
     fn table(&self, name: &str) -> Result<usize, HandlerError> {
+        match is_derived(name) {
+            true => Err(no_table(name)),
+            false => self.any_table(name),
+        }
+    }
+
+    /// The index of a table, which may be a derived one.
+    pub(super) fn any_table(&self, name: &str) -> Result<usize, HandlerError> {
         let tables = &self.workspace.tables;
         let at = tables.iter().position(|table| table.name == name);
-        let at = at.filter(|_| !is_derived(name));
         at.ok_or_else(|| no_table(name))
     }
 }

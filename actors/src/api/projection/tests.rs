@@ -235,7 +235,7 @@ fn an_event_that_cannot_be_decoded_is_refused() {
 #[test]
 fn a_row_that_does_not_fit_is_refused() {
     let mut workspace = Workspace::new(Owners::tables(), 100);
-    let mut rows = Rows::new(&mut workspace);
+    let mut rows = Rows::new(&mut workspace, None);
     let good = || Row::default().with("id", "p").with("owner", "ada");
     assert_eq!(rows.put("purses", good()), Ok(()));
     for (bad, what) in [

@@ -1,27 +1,19 @@
-//! Caches rows in memory and runs projection handlers over them.
+//! Caches rows in memory, with their changes and the means to roll those back.
 //!
-//! Handlers are synchronous and see only memory. A cache miss aborts the handler; the run continues
-//! to discover the other missing rows, and is repeated once all are loaded. This is sound because
-//! handlers are pure, and it turns single lookups into a few large batches.
-//!
-//! Invariants: the changes of an aborted or failed event are rolled back before the next event
-//! starts; a change describes the stored row only as far as it was read or written before.
+//! Invariant: a change describes the stored row only as far as it was read or written before.
+
+mod run;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+pub use self::run::{Halt, Run, Slice};
 use super::columns::Columns;
-use super::matches::{Matches, Scan};
-use super::registry::DecodedEvent;
+use super::matches::{Matches, Scan, scanned_value};
 use super::row::{Key, Value};
-use super::rows::Rows;
 use super::table::Table;
 use super::{Handled, HandlerError};
 use crate::api::names::Position;
-use crate::replay::fold::guarded;
-
-/// Events that are looked through for the rows that they want, after one had to stop.
-const LOOK_AHEAD: usize = 1024;
 
 /// What is known of a row: its values, or that there is none.
 ///
@@ -65,28 +57,6 @@ pub struct Change<'a> {
     pub columns: Columns,
     /// The last event that changed it.
     pub position: Position,
-}
-
-/// How a run over events ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Run {
-    /// All events are done.
-    Done,
-    /// An event was refused. Earlier events are applied, and its own changes are rolled back.
-    Refused {
-        /// The event's index.
-        at: usize,
-        /// The reason.
-        reason: String,
-    },
-    /// An event needs rows that are not loaded: these, and those of [`Workspace::take_scans`]. Earlier events
-    /// are applied.
-    Wants {
-        /// The event's index.
-        at: usize,
-        /// The table indexes and keys to load, without duplicates.
-        rows: Vec<(usize, Key)>,
-    },
 }
 
 #[derive(Debug)]
@@ -175,6 +145,10 @@ pub struct Workspace {
     generation: u64,
     /// Rows that came in since the generation began.
     fresh: usize,
+    is_scoped: bool,
+    pub(super) is_looking_ahead: bool,
+    /// The events that may still be run in vain; see [`run`].
+    credit: usize,
 }
 
 /// What an event did to a row.
@@ -191,6 +165,9 @@ impl Workspace {
     #[must_use]
     pub fn new(tables: Vec<Table>, capacity: usize) -> Self {
         Self {
+            is_scoped: tables.first().is_some_and(Table::is_scoped),
+            is_looking_ahead: false,
+            credit: run::MAX_CREDIT,
             slots: tables.iter().map(|_| HashMap::new()).collect(),
             tables: tables.into(),
             changed: Vec::new(),
@@ -250,63 +227,20 @@ impl Workspace {
         )))
     }
 
-    /// Applies the events in order, except those for which `skip` is true.
-    pub fn run(&mut self, events: &[DecodedEvent], skip: &dyn Fn(&DecodedEvent) -> bool) -> Run {
-        self.scans.clear();
-        for (at, event) in events.iter().enumerate() {
-            if skip(event) {
-                continue;
-            }
-            match self.apply(event) {
-                Ok(()) => self.undo.clear(),
-                Err(_) if self.misses() > 0 => {
-                    self.undo_event();
-                    self.look_ahead(events.get(at + 1..).unwrap_or_default(), skip);
-                    let mut rows = std::mem::take(&mut self.wanted);
-                    rows.sort_unstable();
-                    rows.dedup();
-                    return Run::Wants { at, rows };
-                }
-                Err(reason) => {
-                    self.undo_event();
-                    return Run::Refused { at, reason };
-                }
-            }
-        }
-        Run::Done
-    }
-
-    fn look_ahead(&mut self, events: &[DecodedEvent], skip: &dyn Fn(&DecodedEvent) -> bool) {
-        for event in events.iter().take(LOOK_AHEAD) {
-            if !skip(event) {
-                // It is run for what it wants; how it ends now says nothing.
-                drop(self.apply(event));
-                self.undo_event();
-            }
-        }
-    }
-
-    /// Runs one handler. A handler that met a missing row has not succeeded, whatever it says.
-    fn apply(&mut self, event: &DecodedEvent) -> Result<(), String> {
-        let before = self.misses();
-        self.event = event.position;
-        let result = guarded(|| {
-            let handled: Result<(), HandlerError> = event.apply(&mut Rows::new(self));
-            handled.map_err(|error| error.to_string())
-        });
-        if self.misses() > before {
-            return Err("a row has not been read yet".to_owned());
-        }
-        result
-    }
-
     /// How often handlers have asked for what is not loaded.
     fn misses(&self) -> usize {
         self.wanted.len() + self.scans.len()
     }
 
     fn undo_event(&mut self) {
-        while let Some(undo) = self.undo.pop() {
+        self.undo_to(0);
+    }
+
+    /// Rolls back all but the first `kept` changes since the last applied event.
+    fn undo_to(&mut self, kept: usize) {
+        while self.undo.len() > kept
+            && let Some(undo) = self.undo.pop()
+        {
             match undo {
                 Undo::First => {
                     if let Some(row) = self.changed.pop() {
@@ -314,11 +248,10 @@ impl Workspace {
                     }
                 }
                 Undo::Further(at, values, position) => {
-                    if position.shard != self.event.shard {
+                    if let Some(row) = self.changed.get_mut(at)
+                        && row.replace(values, position).1.shard != position.shard
+                    {
                         self.earlier.pop();
-                    }
-                    if let Some(row) = self.changed.get_mut(at) {
-                        row.replace(values, position);
                     }
                 }
             }
@@ -367,7 +300,7 @@ impl Workspace {
         if let Some(candidates) = self.matches.get(table, column, &value) {
             let has_value = |key: &&Key| {
                 let row = self.current(table, key);
-                row.and_then(|row| row.get(column)) == Some(&value)
+                row.and_then(|row| scanned_value(column, key, row)).as_ref() == Some(&value)
             };
             let keys: Vec<Key> = candidates.keys.iter().filter(has_value).cloned().collect();
             if candidates.is_complete || keys.len() > most {

@@ -1,11 +1,22 @@
 //! A view's table, and its rows as a module's handlers see them: JSON, with times in epoch milliseconds.
+//!
+//! Invariant: a row reads back exactly as it was put, because within a call the engine reads its own copy. So numbers
+//! do not pass through `serde_json`, which may round their last digit.
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde_json::{Map, Value as Json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
 
 use crate::api::projection::{HandlerError, Row, Table, Value};
 use crate::modules::manifest::{DeclaredType, ViewManifest};
 use crate::modules::names::intern;
+
+/// A row as a module has written it.
+pub(super) type Fields = BTreeMap<String, Box<RawValue>>;
 
 /// The columns of a view.
 #[derive(Debug)]
@@ -62,10 +73,11 @@ impl Layout {
     }
 
     pub(super) fn key(&self, key: &Json) -> Result<Value, HandlerError> {
-        Ok(self.value(self.key, key)?.1)
+        let key = serde_json::value::to_raw_value(key).map_err(unwritable)?;
+        Ok(self.value(self.key, &key)?.1)
     }
 
-    pub(super) fn row(&self, fields: &Map<String, Json>) -> Result<Row, HandlerError> {
+    pub(super) fn row(&self, fields: &Fields) -> Result<Row, HandlerError> {
         fields
             .iter()
             .try_fold(Row::default(), |row, (name, value)| {
@@ -74,34 +86,31 @@ impl Layout {
             })
     }
 
-    fn value(&self, name: &str, json: &Json) -> Result<(&'static str, Value), HandlerError> {
+    fn value(&self, name: &str, json: &RawValue) -> Result<(&'static str, Value), HandlerError> {
         let misfit = |why: &str| {
             HandlerError::refused(format!("column `{name}` of table `{}`: {why}", self.view))
         };
         let column = self.columns.iter().find(|(column, _)| *column == name);
         let &(column, declared) = column.ok_or_else(|| misfit("there is no such column"))?;
+        let text = json.get();
         let (value, wanted) = match declared {
-            _ if json.is_null() => (Some(Value::Null), ""),
-            DeclaredType::Text => (json.as_str().map(Value::from), "a string"),
-            DeclaredType::Integer => (json.as_i64().map(Value::from), "a whole number"),
-            DeclaredType::Boolean => (json.as_bool().map(Value::from), "a boolean"),
+            _ if text == "null" => (Some(Value::Null), ""),
+            DeclaredType::Text => (parse::<String>(text).map(Value::from), "a string"),
+            DeclaredType::Integer => (text.parse::<i64>().ok().map(Value::from), "a whole number"),
+            DeclaredType::Boolean => (text.parse::<bool>().ok().map(Value::from), "a boolean"),
             DeclaredType::Time => {
-                let time = json
-                    .as_i64()
+                let time = text
+                    .parse()
+                    .ok()
                     .and_then(|ms| Timestamp::from_millisecond(ms).ok());
                 (time.map(Value::from), "a time in whole epoch milliseconds")
             }
-            DeclaredType::Float => (json.as_f64().map(Value::from), "a number"),
-            DeclaredType::List => {
-                let items = json.as_array().map(|items| items.iter().map(Json::as_str));
-                (
-                    items
-                        .and_then(Iterator::collect::<Option<Vec<_>>>)
-                        .map(Value::list),
-                    "an array of strings",
-                )
-            }
-            DeclaredType::Json => (Some(json.to_string().into()), ""),
+            DeclaredType::Float => (text.parse::<f64>().ok().map(Value::from), "a number"),
+            DeclaredType::List => (
+                parse::<Vec<String>>(text).map(Value::list),
+                "an array of strings",
+            ),
+            DeclaredType::Json => (Some(text.into()), ""),
         };
         Ok((
             column,
@@ -109,20 +118,41 @@ impl Layout {
         ))
     }
 
-    pub(super) fn json(&self, row: &Row) -> Result<Json, HandlerError> {
-        let mut fields = Map::new();
+    pub(super) fn json(&self, row: &Row) -> Result<Box<RawValue>, HandlerError> {
+        let mut fields = BTreeMap::new();
         for &(name, declared) in &self.columns {
-            let value = match (declared, row.get(name).unwrap_or(&Value::Null)) {
-                (_, Value::Null) => Json::Null,
-                (DeclaredType::Float, _) => row.float(name)?.into(),
-                (DeclaredType::List | DeclaredType::Json, _) => row.json(name)?,
-                (_, Value::Text(text)) => (&**text).into(),
-                (_, Value::Integer(number)) => (*number).into(),
-                (_, Value::Boolean(is_set)) => (*is_set).into(),
-                (_, Value::Time(time)) => time.as_millisecond().into(),
+            let field = match (declared, row.get(name).unwrap_or(&Value::Null)) {
+                (_, Value::Null) => Field::Null,
+                (DeclaredType::Float, _) => Field::Float(row.float(name)?),
+                (DeclaredType::List | DeclaredType::Json, Value::Text(text)) => {
+                    Field::Json(serde_json::from_str(text).map_err(unwritable)?)
+                }
+                (_, Value::Text(text)) => Field::Text(text),
+                (_, Value::Integer(number)) => Field::Integer(*number),
+                (_, Value::Boolean(is_set)) => Field::Boolean(*is_set),
+                (_, Value::Time(time)) => Field::Integer(time.as_millisecond()),
             };
-            fields.insert(name.to_owned(), value);
+            fields.insert(name, field);
         }
-        Ok(fields.into())
+        serde_json::value::to_raw_value(&fields).map_err(unwritable)
     }
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Field<'a> {
+    Null,
+    Text(&'a str),
+    Integer(i64),
+    Float(f64),
+    Boolean(bool),
+    Json(&'a RawValue),
+}
+
+fn parse<T: DeserializeOwned>(text: &str) -> Option<T> {
+    serde_json::from_str(text).ok()
+}
+
+fn unwritable(error: serde_json::Error) -> HandlerError {
+    HandlerError::refused(format!("a row is no JSON: {error}"))
 }

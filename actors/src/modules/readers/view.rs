@@ -1,60 +1,43 @@
-//! Runs the handlers of a module's view.
-//!
-//! An engine cannot call back. A handler that reads a row which it was not given ends, and runs again with it.
+//! The views of a module, as projections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
 use serde::Deserialize;
+use serde_json::Value as Json;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value as Json};
 
+use super::batch::{Change, Projected, ViewEvent};
 use super::check_exact;
 use super::prefetch::Prefetch;
-use super::rows::{self, Layout};
+use super::rows::{self, Fields, Layout};
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::{
     Body, DecodedEvent, EventMeta, Handled, Handler, HandlerError, Origin, ProjectionDefinition,
-    Rows,
+    Row, RowOfState, Rows, Scope, StateHandler, missing_field, state_identity,
 };
-use crate::format::erasure::ERASED_EVENT;
 use crate::format::record::Record;
 use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
-use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta};
-use crate::modules::revision::Revisions;
+use crate::modules::request::{EventRef, Request, ScriptMeta, ViewInput};
+use crate::modules::revision::{Conflict, Revisions};
 use crate::replay::history::RecordedEvent;
+use crate::replay::rules::{DynState, Rules};
+use crate::runtime::types::TypeRegistry;
 
-/// Above the limit that `runtime/runner.js` enforces. It ends a handler that asks for other rows in each run.
-const MAX_ROWS_GIVEN: usize = 300;
 const MAX_ROWS_PREVIEWED: usize = 50;
 
 /// One view of one version of a module.
 #[derive(Debug)]
 pub(in crate::modules) struct ViewCode {
-    code: Arc<Code>,
+    pub(super) code: Arc<Code>,
     index: usize,
-    /// Without handlers.
+    /// Without handlers or a scope.
     definition: ProjectionDefinition,
-    layout: Layout,
+    pub(super) layout: Layout,
     /// By type and event.
-    prefetch: BTreeMap<(&'static str, &'static str), Prefetch>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Projected {
-    needs: Option<Json>,
-    changes: Vec<Change>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Change {
-    Put(Map<String, Json>),
-    Delete(Json),
+    pub(super) prefetch: BTreeMap<(&'static str, &'static str), Prefetch>,
 }
 
 impl ViewCode {
@@ -71,7 +54,7 @@ impl ViewCode {
             (source.events.iter())
                 .map(|event| ((intern(&source.name), intern(event)), Prefetch::default()))
         });
-        Ok(Self {
+        let view = Self {
             code: Arc::clone(code),
             index,
             definition: ProjectionDefinition::new(
@@ -82,7 +65,9 @@ impl ViewCode {
             )?,
             layout: Layout::new(manifest),
             prefetch: handlers.collect(),
-        })
+        };
+        view.scoped(None)?;
+        Ok(view)
     }
 
     pub(in crate::modules) fn name(&self) -> &'static str {
@@ -93,75 +78,61 @@ impl ViewCode {
         &self.code.manifest.views[self.index]
     }
 
-    /// Its handlers use the code of whichever revision is current, so only another version needs a restart.
+    /// The type whose state it shows, if it does.
+    fn state_type(&self) -> Option<&str> {
+        let manifest = self.manifest();
+        let source = manifest.reader.sources.first();
+        Some(&source.filter(|_| manifest.is_of_state)?.name)
+    }
+
+    /// A column that is to take a field which the state's schema lacks.
+    pub(in crate::modules) fn missing_field(&self, types: &TypeRegistry) -> Option<Conflict> {
+        let kind = self.state_type().filter(|_| !self.manifest().has_row)?;
+        Some(Conflict::NoField {
+            column: missing_field(self.definition.tables.first()?, &types.get(kind)?.state)?,
+            module: self.code.name.clone(),
+            view: self.name().to_owned(),
+            kind: kind.to_owned(),
+        })
+    }
+
+    fn scoped(&self, state: Option<String>) -> Result<ProjectionDefinition, InvalidModule> {
+        let (manifest, definition) = (self.manifest(), self.definition.clone());
+        let is_on_demand = manifest.is_on_demand;
+        Ok(match manifest.is_scoped {
+            true => definition.scoped(Scope {
+                is_on_demand,
+                state,
+            })?,
+            false => definition,
+        })
+    }
+
+    /// Its handlers use the code of whichever revision is current, so only another version or other tables need a
+    /// restart.
     pub(in crate::modules) fn definition(
         &self,
         revisions: Weak<Revisions>,
+        types: &TypeRegistry,
     ) -> ProjectionDefinition {
         let handler: Arc<dyn Handler> = Arc::new(ViewHandler {
             revisions,
             view: self.name(),
+            version: self.definition.version,
         });
-        let sources = self.manifest().reader.sources.iter();
-        let handlers = sources.map(|source| (intern(&source.name), Arc::clone(&handler)));
-        self.definition.clone().with_handlers(handlers.collect())
-    }
-
-    /// `event` is `None` for the aggregate's erasure. `asked` holds the keys that the handler has requested so far,
-    /// so that a rerun after a row load gets them all at once.
-    fn run(
-        &self,
-        event: Option<EventRef<'_>>,
-        meta: &EventMeta<'_>,
-        rows: &mut Rows<'_>,
-        asked: &mut Vec<Json>,
-    ) -> Handled {
-        let (view, kind) = (self.name(), meta.aggregate_type);
-        let is_handler = |key: &(&str, &str)| event.is_some_and(|it| *key == (kind, it.r#type));
-        let prefetch = (self.prefetch.iter()).find_map(|(key, it)| is_handler(key).then_some(it));
-        let mut read = |key: Json| {
-            let row = rows.get(view, self.layout.key(&key)?)?;
-            Ok((
-                key,
-                row.map_or(Ok(Json::Null), |row| self.layout.json(&row))?,
-            ))
-        };
-        let predicted = prefetch.map(|it| it.keys(meta.aggregate_id));
-        // Request every row before returning an error, so that the missing ones load together.
-        let keys = predicted.into_iter().flatten().chain(asked.iter().cloned());
-        let known: Vec<_> = keys.map(&mut read).collect();
-        let mut known = known
-            .into_iter()
-            .collect::<Result<Vec<_>, HandlerError>>()?;
-        let changes = loop {
-            let request = Request::Project {
-                view,
-                r#type: kind,
-                event,
-                meta: &ScriptMeta::from(meta),
-                rows: &known,
-            };
-            let Projected { needs, changes } = request.send(&*self.code.script).map_err(refused)?;
-            let Some(key) = needs else {
-                break changes;
-            };
-            if known.len() >= MAX_ROWS_GIVEN {
-                return Err(HandlerError::refused(
-                    "a handler reads other rows each time that it runs",
-                ));
-            }
-            asked.push(key.clone());
-            known.push(read(key)?);
-        };
-        if let Some(prefetch) = prefetch {
-            for key in asked.drain(..) {
-                prefetch.learn(meta.aggregate_id, &key);
-            }
-        }
-        changes.iter().try_for_each(|change| match change {
-            Change::Put(fields) => rows.put(view, self.layout.row(fields)?),
-            Change::Delete(key) => rows.delete(view, self.layout.key(key)?),
-        })
+        let sources = || self.manifest().reader.sources.iter();
+        let handlers = sources().map(|source| (intern(&source.name), Arc::clone(&handler)));
+        let state = self.state_type().and_then(|kind| {
+            let version = types.erased(kind)?.rules.state_version();
+            Some(state_identity(version, &types.get(kind)?.state))
+        });
+        // The upcasters of its sources are part of its code.
+        let revisions = sources().filter_map(|source| types.erased(&source.name)?.rules.revision());
+        let definition = self
+            .scoped(state)
+            .expect("the scope was checked with the module");
+        (definition.of_module().with_handlers(handlers.collect()))
+            .with_code(revisions.fold(self.code.revision, u64::max))
     }
 
     /// What the handlers write for these events of one aggregate, in an empty table, until one of them fails.
@@ -174,77 +145,94 @@ impl ViewCode {
         let source = manifest.reader.source(kind);
         let is_handled =
             |event: &&RecordedEvent| source.is_some_and(|it| it.handles(&event.event_type));
-        let mut rows = Vec::new();
+        let mut rows: Vec<(Json, Option<Box<RawValue>>)> = Vec::new();
         'events: for event in events.iter().filter(is_handled) {
-            let meta = ScriptMeta::of_recorded(stream.id(), event);
+            let events = &[ViewInput {
+                r#type: kind,
+                parts: vec![EventRef::current(&event.event_type, &event.data)],
+                meta: ScriptMeta::of_recorded(stream.id(), event),
+            }];
             let changes = loop {
                 let request = Request::Project {
                     view: self.name(),
-                    r#type: kind,
-                    event: Some(EventRef::current(&event.event_type, &event.data)),
-                    meta: &meta,
+                    events,
                     rows: &rows,
                 };
-                match request.send(&*self.code.script) {
-                    Ok(Projected {
-                        needs: None,
-                        changes,
-                    }) => break changes,
-                    Ok(Projected {
-                        needs: Some(key), ..
-                    }) if rows.len() < MAX_ROWS_PREVIEWED => rows.push((key, Json::Null)),
-                    Ok(_) | Err(_) => break 'events,
+                let mut projected: Projected = request.send(&*self.code.script).unwrap_or_default();
+                match (projected.done.pop(), projected.needs.pop()) {
+                    (Some(changes), _) => break changes,
+                    (_, Some((_, key))) if rows.len() < MAX_ROWS_PREVIEWED => {
+                        rows.push((key, None))
+                    }
+                    _ => break 'events,
                 }
             };
             for change in changes {
                 let (key, row) = match change {
-                    Change::Put(row) => (
-                        row.get(&manifest.key).cloned().unwrap_or_default(),
-                        row.into(),
-                    ),
-                    Change::Delete(key) => (key, Json::Null),
+                    Change::Put(row) => {
+                        let key = row
+                            .get(&manifest.key)
+                            .and_then(|key| key.get().parse().ok());
+                        (
+                            key.unwrap_or_default(),
+                            serde_json::value::to_raw_value(&row).ok(),
+                        )
+                    }
+                    Change::Delete(key) => (key, None),
                 };
                 rows.retain(|(other, _)| *other != key);
                 rows.push((key, row));
             }
         }
-        rows.retain(|(_, row)| !row.is_null());
+        let parsed =
+            |(key, row): (Json, Option<Box<RawValue>>)| Some((key, row?.get().parse().ok()?));
+        let mut rows: Vec<(Json, Json)> = rows.into_iter().filter_map(parsed).collect();
         rows.sort_by_cached_key(|(key, _)| key.to_string());
         rows
     }
-}
-
-fn refused(error: ScriptError) -> HandlerError {
-    HandlerError::refused(error.to_string())
 }
 
 #[derive(Debug)]
 struct ViewHandler {
     revisions: Weak<Revisions>,
     view: &'static str,
+    version: u32,
+}
+
+impl ViewHandler {
+    /// `None` once a deployment has replaced the view.
+    fn current<'a>(
+        &self,
+        revisions: &'a Revisions,
+    ) -> Option<(&'a TypeRegistry, &'a Arc<ViewCode>)> {
+        let revision = revisions.current()?;
+        let code = revision.views.get(self.view)?;
+        (code.definition.version == self.version).then_some((&revision.types, code))
+    }
 }
 
 impl Handler for ViewHandler {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
         let revisions = self.revisions.upgrade();
-        let current = revisions.as_deref().and_then(Revisions::current);
         let kind = record.stream.aggregate_type();
-        // A view is stopped before a revision without it, or with other sources, is installed.
-        let found = current.and_then(|it| Some((&it.types, it.views.get(self.view)?)));
-        let events = found.ok_or_else(|| "the view is no longer deployed".to_owned());
-        let events = events.and_then(|(types, code)| Ok((code, types.events(shard, record)?)));
-        let (code, mut events) = match events {
-            Ok(found) => found,
-            Err(reason) => {
-                let sequence = record.first_sequence.max(from);
-                return out.push(DecodedEvent::new(
-                    shard,
-                    record,
-                    sequence,
-                    Origin::default(),
-                    Err(reason),
-                ));
-            }
+        let failed = |body| {
+            let sequence = record.first_sequence.max(from);
+            DecodedEvent::new(shard, record, sequence, Origin::default(), body)
+        };
+        let Some((types, code)) = revisions.as_deref().and_then(|it| self.current(it)) else {
+            return out.push(failed(Ok(Box::new(Replaced))));
+        };
+        if let Some(known) = code.state_type().and_then(|kind| types.erased(kind)) {
+            let rules = Arc::clone(&known.rules) as Arc<dyn Rules>;
+            let row = code.manifest().has_row.then(|| {
+                let (view, rules) = (Arc::clone(code), Arc::clone(&rules));
+                Arc::new(ScriptedRow { view, rules }) as Arc<dyn RowOfState>
+            });
+            return StateHandler::new(rules, row).decode(shard, record, from, out);
+        }
+        let mut events = match types.events(shard, record) {
+            Ok(events) => events,
+            Err(reason) => return out.push(failed(Err(reason))),
         };
         let source = code.manifest().reader.source(kind);
         events.retain(|it| {
@@ -259,9 +247,18 @@ impl Handler for ViewHandler {
             );
             let rest = std::iter::from_fn(|| events.next_if(|it| it.sequence_number == sequence));
             let part = |event: RecordedEvent| (intern(&event.event_type), event.data);
-            let parts = std::iter::once(first).chain(rest).map(part).collect();
-            let body: Box<dyn Body> = Box::new(ViewEvent::new(Arc::clone(code), parts));
-            out.push(DecodedEvent::new(shard, record, sequence, origin, Ok(body)));
+            let parts: Vec<_> = std::iter::once(first).chain(rest).map(part).collect();
+            let body = match parts.iter().try_for_each(|(_, data)| check_exact(data)) {
+                Ok(()) => ViewEvent::new(Arc::clone(code), parts),
+                Err(error) => ViewEvent::refused(Arc::clone(code), parts, error),
+            };
+            out.push(DecodedEvent::new(
+                shard,
+                record,
+                sequence,
+                origin,
+                Ok(Box::new(body)),
+            ));
         }
     }
 
@@ -270,51 +267,57 @@ impl Handler for ViewHandler {
     }
 
     fn erasure(&self, aggregate_type: &str) -> Option<Box<dyn Body>> {
-        let code = Arc::clone(self.revisions.upgrade()?.current()?.views.get(self.view)?);
-        let is_handled = code
-            .manifest()
-            .reader
-            .source(aggregate_type)?
-            .handles_erasure;
-        is_handled.then(|| Box::new(ViewEvent::new(code, Vec::new())) as Box<dyn Body>)
+        let revisions = self.revisions.upgrade();
+        let Some((_, code)) = revisions.as_deref().and_then(|it| self.current(it)) else {
+            return Some(Box::new(Replaced));
+        };
+        let source = code.manifest().reader.source(aggregate_type)?;
+        let body = || Box::new(ViewEvent::new(Arc::clone(code), Vec::new())) as Box<dyn Body>;
+        source.handles_erasure.then(body)
     }
 }
 
-/// What one stored event is today. Without parts, it is an erasure.
+/// An event for a view whose code is gone.
 #[derive(Debug)]
-struct ViewEvent {
-    code: Arc<ViewCode>,
-    parts: Vec<(&'static str, Box<RawValue>)>,
-    /// For each part, the keys that its handler has requested so far.
-    asked: Mutex<BTreeMap<usize, Vec<Json>>>,
-}
+struct Replaced;
 
-impl ViewEvent {
-    fn new(code: Arc<ViewCode>, parts: Vec<(&'static str, Box<RawValue>)>) -> Self {
-        let asked = Mutex::default();
-        Self { code, parts, asked }
-    }
-}
-
-impl Body for ViewEvent {
-    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-        let mut asked = self.asked.lock();
-        if self.is_erasure() {
-            return self.code.run(None, meta, rows, asked.entry(0).or_default());
-        }
-        (self.parts.iter().enumerate()).try_for_each(|(part, (name, data))| {
-            check_exact(data).map_err(refused)?;
-            let event = Some(EventRef::current(name, data));
-            self.code
-                .run(event, meta, rows, asked.entry(part).or_default())
-        })
+impl Body for Replaced {
+    fn apply(&self, _: &EventMeta<'_>, _: &mut Rows<'_>) -> Handled {
+        Err(HandlerError::unavailable(
+            "a deployment has replaced the view",
+        ))
     }
 
     fn name(&self) -> Option<&'static str> {
-        Some(self.parts.first().map_or(ERASED_EVENT, |(name, _)| name))
+        None
     }
+}
 
-    fn is_erasure(&self) -> bool {
-        self.parts.is_empty()
+/// The function `row` of a view.
+#[derive(Debug)]
+struct ScriptedRow {
+    view: Arc<ViewCode>,
+    rules: Arc<dyn Rules>,
+}
+
+#[derive(Debug, Deserialize)]
+struct MadeRow {
+    row: Option<Fields>,
+}
+
+impl RowOfState for ScriptedRow {
+    fn row(&self, state: &DynState, meta: &EventMeta<'_>) -> Result<Option<Row>, HandlerError> {
+        let state = self
+            .rules
+            .state_json(state)
+            .map_err(HandlerError::refused)?;
+        check_exact(&state)?;
+        let request = Request::Row {
+            view: self.view.name(),
+            state: &state,
+            meta: &ScriptMeta::from(meta),
+        };
+        let MadeRow { row } = request.send(&*self.view.code.script)?;
+        row.map(|fields| self.view.layout.row(&fields)).transpose()
     }
 }

@@ -41,6 +41,20 @@ pub struct ModuleSettings {
     pub verify_sample: usize,
 }
 
+impl ModuleSettings {
+    /// What `engines` means on this machine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn engine_count(&self) -> usize {
+        match self.engines {
+            0 => std::thread::available_parallelism()
+                .map_or(0, std::num::NonZero::get)
+                .max(2),
+            engines => engines,
+        }
+    }
+}
+
 impl Default for ModuleSettings {
     fn default() -> Self {
         Self {

@@ -105,3 +105,12 @@ impl Default for ProjectionSettings {
         }
     }
 }
+
+/// The keys of `[projections]` that [`ProjectionSettings`] has no field for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtraProjectionSettings {
+    /// How many projectors run handlers at once; 0 for one per core.
+    pub workers: usize,
+}

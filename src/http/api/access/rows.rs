@@ -18,8 +18,9 @@ use super::{caller, check};
 use crate::api::app::App;
 use crate::api::sse::is_polyfill_parameter;
 use crate::request::query;
+use crate::response::Answered;
+use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Reply};
 use crate::routes::{Permission, Rules};
 
 /// Narrows a request of a caller who may not read all rows of `view`.
@@ -166,15 +167,29 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
 }
 
 /// Answers for somebody else's row as for one that does not exist.
-pub(crate) fn hide_foreign_row(rules: &Rules, parts: &request::Parts, reply: Reply) -> Answered {
+pub(crate) fn hide_foreign_row(
+    rules: &Rules,
+    parts: &request::Parts,
+    answered: Answered,
+) -> Answered {
     let Some(caller) = caller(parts) else {
-        return Ok(reply);
+        return answered;
     };
     let [view] = rules.parameters(parts.uri.path());
     let view = percent_decode_str(view).decode_utf8_lossy();
-    if reply.status() != StatusCode::OK || caller.may(Need::View(&view)) {
-        return Ok(reply);
+    if caller.may(Need::View(&view)) {
+        return answered;
     }
+    let reply = match answered {
+        Ok(reply) if reply.status() == StatusCode::OK => reply,
+        Ok(reply) if reply.status() != StatusCode::INTERNAL_SERVER_ERROR => return Ok(reply),
+        Err(problem) if problem.code() != Code::Internal => return Err(problem),
+        // The failure of a view on demand may quote the events.
+        Ok(_) | Err(_) => {
+            let detail = "the view has failed; a caller who may read all of it is told why";
+            return Err(Box::new(Problem::new(Code::Internal, detail)));
+        }
+    };
     let row: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
     let granted = caller.row_filters(&view);
     if granted.iter().any(|(column, it)| is_in(it, &row[*column])) {

@@ -242,7 +242,9 @@ async fn retry(
     let letter = decode(&letter).and_then(|letter| letter.parse().ok());
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
     let retried = views.retry(&decoded(&name)?, letter, skip).await?;
-    rendered(&OfNode::new(&app, retried))
+    let mut answer = json!(OfNode::new(&app, retried));
+    answer["cluster_wide"] = app.router.accepts_format(4).await.into();
+    rendered(&answer)
 }
 
 /// The same for all dead letters.
@@ -266,6 +268,7 @@ async fn retry_all(
         "failed": all.failed,
         "handled": all.handled,
         "reason": all.reason,
+        "cluster_wide": app.router.accepts_format(4).await,
         "next_cursor": all.next.map(|cursor| cursor.to_string()),
     }))
 }

@@ -293,13 +293,6 @@ impl sse::Reader for Reader {
             if self.ticket.beats() {
                 return Some(self.heartbeat().await);
             }
-            let views = self.source.follower.views().clone();
-            if !self.app.views.serves(&views) {
-                let next = super::running(&self.app).await.ok()??;
-                let until = Instant::now() + super::DEFAULT_WAIT;
-                self.source.follower.move_to(&next, until).await.ok()?;
-                continue;
-            }
             match self.source.follower.told(PIECE_ROWS) {
                 // All of it was about other rows.
                 ChangeNotification::Changed(told) if told.is_empty() => {
@@ -309,12 +302,7 @@ impl sse::Reader for Reader {
                     return Some(self.source.piece(&self.app, told).await);
                 }
                 ChangeNotification::Nothing => {
-                    let news = async {
-                        tokio::select! {
-                            () = self.source.follower.wait() => {}
-                            () = self.app.views.replaced(&views) => {}
-                        }
-                    };
+                    let news = self.source.follower.wait();
                     if self.ticket.wait(news).await == Woken::Beat {
                         return Some(self.heartbeat().await);
                     }

@@ -39,6 +39,7 @@ fn add_projections(components: &mut Components) {
     let lag = json!({
         "events": described(integer(), "Committed events that are not in the rows yet."),
         "seconds": described(number.clone(), age),
+        "dead_letters": described(integer(), "In a view's answer: the aggregates whose newest events its rows lack."),
     });
     components.add(
         "Lag",
@@ -110,7 +111,12 @@ fn add_projections(components: &mut Components) {
     );
     let waits = "An event that could not be handled. Later events of its aggregate wait for it.";
     components.add("DeadLetter", described(letter, waits));
+    let cluster_wide = json!({
+        "type": "boolean",
+        "description": "Whether the result holds for all nodes and later rebuilds, as it does once all run 0.4.0.",
+    });
     let retried = json!({
+        "cluster_wide": cluster_wide,
         "node": node,
         "resolved": {"type": "boolean", "description": "Whether the dead letter is gone."},
         "handled": count,
@@ -118,6 +124,7 @@ fn add_projections(components: &mut Components) {
     });
     components.add("Retried", object(&["resolved", "handled"], retried));
     let all = json!({
+        "cluster_wide": cluster_wide,
         "node": node,
         "attempted": described(count.clone(), "Dead letters that this request attempted."),
         "failed": described(count.clone(), "Those of them that are still there."),

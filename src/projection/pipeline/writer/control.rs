@@ -6,10 +6,10 @@ use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
 
 use super::Writer;
-use crate::pipeline::plan::{Planned, plan};
+use crate::pipeline::plan::{Planned, plan, plan_some};
 use crate::pipeline::work::Control;
 use crate::state::build::{Build, Progress};
-use crate::state::error::{OperationError, StoreError};
+use crate::state::error::StoreError;
 use crate::state::stored::BuildState;
 use crate::store::Store;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
@@ -18,9 +18,24 @@ impl Writer {
     pub(super) async fn control(&mut self, control: Control) {
         // Whoever asked may be gone; what was done stays done.
         match control {
-            Control::Create { definition, reply } => {
+            Control::Create {
+                definition,
+                original: None,
+                reply,
+            } => {
                 let made = self.store.create(&definition, BuildState::Building).await;
                 let _gone = reply.send(made);
+            }
+            Control::Create {
+                definition,
+                original: Some(original),
+                reply,
+            } => {
+                let copied = Box::pin(self.store.copy(&original, &definition)).await;
+                if let Err(error) = &copied {
+                    self.give_up(&[], error).await;
+                }
+                let _gone = reply.send(copied);
             }
             Control::Swap { new, old, reply } => {
                 let swapped = self.swap(&new, &old).await;
@@ -30,7 +45,7 @@ impl Writer {
                 let _gone = reply.send(swapped);
             }
             Control::Drop { build } => {
-                self.spaces.remove(&build.id);
+                self.ledgers.remove(&build.id);
                 if let Err(error) = self.drop_build(&build).await {
                     self.store.roll_back().await;
                     phalanx_base::warn!(%error, "failed to remove an old build; the next start will");
@@ -50,17 +65,20 @@ impl Writer {
             } => {
                 let _gone = reply.send(self.store.set_paused(name, paused).await);
             }
-            Control::Retry {
-                build,
-                letter,
-                skip,
+            Control::Plan {
+                stopped,
+                definitions,
                 reply,
             } => {
-                let retried = Box::pin(self.retry(&build, letter, skip)).await;
-                if let Err(OperationError::Store(error)) = &retried {
-                    self.store.report(error);
+                let ids: Vec<_> = stopped.iter().map(|build| build.id).collect();
+                let served: Vec<_> = stopped.iter().map(|build| build.name.to_string()).collect();
+                Box::pin(self.note_passed(stopped)).await;
+                self.ledgers.retain(|build, _| !ids.contains(build));
+                let planned = Box::pin(plan_some(&mut self.store, &definitions, &served)).await;
+                if let Err(error) = &planned {
+                    self.give_up(&[], error).await;
                 }
-                let _gone = reply.send(retried);
+                let _gone = reply.send(planned);
             }
             Control::Checkpoint { anew, reply } => {
                 let done = self.store.checkpoint(anew).await;
@@ -71,7 +89,7 @@ impl Writer {
                 let _gone = reply.send(done.unwrap_or(false));
             }
             Control::StartOver { definitions, reply } => {
-                self.spaces.clear();
+                self.ledgers.clear();
                 let _gone = reply.send(Box::pin(self.start_over(&definitions)).await);
             }
             lock @ (Control::AcquireLock { .. }
@@ -84,11 +102,13 @@ impl Writer {
         }
     }
 
-    /// Gives the build its horizon, and returns its offsets.
+    /// Gives the build what its projectors need, and returns its offsets.
     async fn load_offsets(&mut self, build: &Build) -> Result<Vec<u64>, StoreError> {
-        let horizon = self.store.horizon(build.id).await?;
-        *build.bounds.horizon.lock() = horizon;
-        self.store.offsets(build.id).await
+        let (ledger, _) = self.ledger(build).await?;
+        build.bounds.horizon.lock().clone_from(&ledger.horizon);
+        *build.notes.lock() = Some(ledger.notes.clone());
+        ledger.parked.publish(build);
+        Ok(ledger.offsets.clone())
     }
 
     /// Begins with a new file.
@@ -110,7 +130,7 @@ impl Writer {
                 patient,
                 reply,
             } => {
-                self.spaces.clear();
+                self.ledgers.clear();
                 let store = &mut self.store;
                 let taken = acquire_writer_lock(store, &*feed, &ends, &definitions, patient);
                 let taken = Box::pin(taken).await;
@@ -120,7 +140,7 @@ impl Writer {
                 let _gone = reply.send(taken);
             }
             Control::LayPenDown { reply } => {
-                self.spaces.clear();
+                self.ledgers.clear();
                 self.store.lay_pen_down().await;
                 let _gone = reply.send(());
             }
@@ -133,7 +153,7 @@ impl Writer {
                     Err(error) => Err(error),
                 };
                 if good.is_err() {
-                    self.spaces.clear();
+                    self.ledgers.clear();
                     self.store.let_go();
                 }
                 let _gone = reply.send(good);

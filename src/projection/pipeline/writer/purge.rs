@@ -22,7 +22,7 @@ impl Writer {
                 with_view,
                 reply,
             } => {
-                self.spaces.remove(&build.id);
+                self.ledgers.remove(&build.id);
                 let dropped = self.store.drop_unused(&build, with_view).await;
                 if let Err(error) = &dropped {
                     self.store.roll_back().await;

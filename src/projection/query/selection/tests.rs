@@ -1,6 +1,8 @@
 //! What queries are understood and refused. That the statements do what they say is tested on real
 //! rows, beside the views.
 
+use phalanx_actors::projection::Dialect;
+
 use super::*;
 
 fn table() -> Table {

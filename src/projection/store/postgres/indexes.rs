@@ -49,7 +49,11 @@ impl Indexes {
         };
         let indexes = (1..).zip(table.sql_indexes()).map(|(number, names)| Index {
             name: index_name(stored_as, number),
-            columns: names.iter().filter_map(|name| place(name)).collect(),
+            // With the key, which it ends with unless an earlier release has made it.
+            columns: (names.iter().filter(|name| **name != table.key))
+                .chain([&table.key])
+                .filter_map(|name| place(name))
+                .collect(),
         });
         Self(indexes.filter(|index| has_text(&index.columns)).collect())
     }

@@ -51,12 +51,12 @@ impl ReaderPool {
     }
 
     /// A snapshot that holds at least what this node has seen of the build. Sessions with less are closed.
-    pub(crate) async fn snapshot(&self, build: &Build) -> Result<Snapshot, StoreError> {
-        let seen = Reached::now(build);
+    pub(crate) async fn snapshot(&self, build: Option<&Build>) -> Result<Snapshot, StoreError> {
+        let seen = build.map_or(Reached::at(Vec::new()), Reached::now);
         // Every open session may be stale, and then a new one decides.
         for _ in 0..=self.pool.size() {
             let mut session = Box::pin(self.session()).await?;
-            let reached = session.begin_snapshot(build.id).await?;
+            let reached = session.begin_snapshot(build.map_or(0, |it| it.id)).await?;
             if reached.covers(&seen) {
                 return Ok(Snapshot { session, reached });
             }

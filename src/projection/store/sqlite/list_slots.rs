@@ -3,45 +3,41 @@
 //! Invariant: however many slow lists are running, every other view can run a list, and one
 //! connection remains for lookups by key.
 
-use std::collections::BTreeMap;
-
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::ACQUIRE_TIMEOUT;
+use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 
-/// One slot for each view, and some that all views share.
+/// The slots that all views share. Each view has one more of its own.
 #[derive(Debug)]
 pub(crate) struct ListSlots {
-    own: BTreeMap<&'static str, Semaphore>,
     shared: Semaphore,
-    connections: u32,
+    per_view: u32,
 }
 
 impl ListSlots {
     /// Slots with which one view can run `per_view` lists at a time.
-    pub(crate) fn new(views: impl Iterator<Item = &'static str>, per_view: u32) -> Self {
-        let own: BTreeMap<_, _> = views.map(|view| (view, Semaphore::new(1))).collect();
-        let shared = per_view.saturating_sub(1);
-        let views = u32::try_from(own.len()).unwrap_or(u32::MAX);
+    pub(crate) fn new(per_view: u32) -> Self {
         Self {
-            own,
-            shared: Semaphore::new(shared as usize),
-            connections: shared.saturating_add(views).saturating_add(1),
+            shared: Semaphore::new(per_view.saturating_sub(1) as usize),
+            per_view: per_view.max(1),
         }
     }
 
     /// The size of the pool: one connection for each slot, and one that no list takes.
-    pub(crate) fn connections(&self) -> u32 {
-        self.connections
+    pub(crate) fn connections(&self, views: usize) -> u32 {
+        (self.per_view).saturating_add(u32::try_from(views).unwrap_or(u32::MAX))
     }
 
     /// Waits for a slot for a list of this view.
-    pub(crate) async fn take(&self, view: &str) -> Result<SemaphorePermit<'_>, ViewError> {
-        let own = self.own.get(view).ok_or(ViewError::Unknown)?;
+    pub(crate) async fn take<'a>(
+        &'a self,
+        view: &'a Entry,
+    ) -> Result<SemaphorePermit<'a>, ViewError> {
         let permit = tokio::select! {
             biased;
-            permit = own.acquire() => permit.ok(),
+            permit = view.list_slot.acquire() => permit.ok(),
             permit = self.shared.acquire() => permit.ok(),
             () = tokio::time::sleep(ACQUIRE_TIMEOUT) => None,
         };

@@ -338,7 +338,7 @@ async fn a_rebuild_reads_nothing_from_a_feed_that_is_behind_the_purge_record() {
         feed.asked.load(Ordering::Relaxed) >= 3
     })
     .await;
-    let next = views.0.entries["accounts"].builds()[1].positions();
+    let next = views.0.entries.get("accounts").unwrap().builds()[1].positions();
     assert_eq!(next.get(record.shard), 0);
     feed.is_behind.store(false, Ordering::Relaxed);
     purged(views, record).await;

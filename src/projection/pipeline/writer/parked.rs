@@ -7,7 +7,6 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::projection::DecodedEvent;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::state::build::{Build, BuildId};
@@ -48,30 +47,33 @@ impl Parked {
         Ok(Self { digest, ..parked })
     }
 
-    /// Notes a letter that was stored.
-    pub(crate) fn add(&mut self, stream: &StreamName, letter: &StoredDeadLetter) {
-        self.mark(stream);
-        self.digest.add(letter.sum());
-        self.too_new += u64::from(letter.is_too_new());
-    }
-
-    /// Notes a letter that was deleted or replaced. Its bit stays, for others may share it.
-    pub(crate) fn remove(&mut self, letter: &StoredDeadLetter) {
-        self.digest.take(letter.sum());
-        self.too_new = self.too_new.saturating_sub(letter.is_too_new().into());
-    }
-
-    /// Deletes the letter of an aggregate, if it has one.
-    pub(crate) async fn delete(
+    /// Stores or deletes the letter of an aggregate. One that is replaced keeps its number and its age.
+    pub(super) async fn set(
         &mut self,
         store: &mut Store,
         stream: &StreamName,
+        letter: Option<StoredDeadLetter>,
     ) -> Result<(), StoreError> {
-        if let Some(letter) = store.letter_of(self.build, stream).await? {
-            store.delete_letter(letter.id).await?;
-            self.remove(&letter);
+        let old = match self.is_marked(stream) {
+            true => store.letter_of(self.build, stream).await?,
+            false => None,
+        };
+        // Its bit stays, for others may share it.
+        if let Some(old) = &old {
+            self.digest.take(old.sum());
+            self.too_new = self.too_new.saturating_sub(old.is_too_new().into());
         }
-        Ok(())
+        match (letter, old) {
+            (Some(mut letter), old) => {
+                letter.parked_us = old.map_or(letter.parked_us, |old| old.parked_us);
+                self.mark(stream);
+                self.digest.add(letter.sum());
+                self.too_new += u64::from(letter.is_too_new());
+                store.put_letter(self.build, &letter).await
+            }
+            (None, Some(old)) => store.delete_letter(old.id).await,
+            (None, None) => Ok(()),
+        }
     }
 
     /// Tells the build's readers how many letters are committed.
@@ -80,18 +82,13 @@ impl Parked {
         build.too_new.letters.store(self.too_new, Ordering::Relaxed);
     }
 
-    /// The aggregates of these events that have a letter.
-    pub(crate) async fn among(
+    /// Those of the aggregates that have a letter.
+    pub(super) async fn among(
         &self,
         store: &mut Store,
-        events: &[DecodedEvent],
+        streams: &HashSet<StreamName>,
     ) -> Result<HashSet<StreamName>, StoreError> {
-        let mut candidates = HashSet::new();
-        if self.digest.rows > 0 {
-            let streams = events.iter().map(|event| &event.stream);
-            candidates.extend(streams.filter(|stream| self.is_marked(stream)));
-        }
-        let candidates: Vec<&StreamName> = candidates.into_iter().collect();
+        let candidates: Vec<&StreamName> = streams.iter().filter(|it| self.is_marked(it)).collect();
         store.with_letters(self.build, &candidates).await
     }
 

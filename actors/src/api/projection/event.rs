@@ -1,0 +1,172 @@
+//! An event on its way to a projection, with the code that handles it behind a type-erased interface.
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::rows::Rows;
+use super::state_rows::StateEvent;
+use super::workspace::{Slice, Workspace};
+use super::{EventMeta, Handled, HandlerError};
+use crate::api::names::{Position, ShardId, StreamName};
+use crate::format::record::Record;
+
+/// Decodes the records of one aggregate type for a projection.
+pub(crate) trait Handler: Debug + Send + Sync {
+    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>);
+
+    fn only(&self) -> Option<&[&'static str]>;
+
+    /// What handles an erasure, unless that is a function of [`on_erased`](super::Subscriptions::on_erased).
+    fn erasure(&self, _aggregate_type: &str) -> Option<Box<dyn Body>> {
+        None
+    }
+}
+
+/// A decoded event with its handler.
+pub(crate) trait Body: Any + Debug + Send + Sync {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled;
+
+    fn name(&self) -> Option<&'static str>;
+
+    fn is_erasure(&self) -> bool {
+        false
+    }
+
+    /// What is called in place of [`Self::apply`].
+    fn batcher(&self) -> Option<&dyn Batcher> {
+        None
+    }
+}
+
+/// Code that handles many events in one call.
+pub(crate) trait Batcher {
+    /// Applies the first of these events, and as many of the next as it can. It may also apply none and not halt,
+    /// if it has learned something that lets the next call get further.
+    fn apply_many(&self, events: &[&DecodedEvent], workspace: &mut Workspace) -> Slice;
+}
+
+/// Where a command came from, shared by all of its events.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Origin {
+    principal: Option<Arc<str>>,
+    occurred_at: Option<Timestamp>,
+}
+
+impl Origin {
+    /// An empty principal is an unknown one.
+    pub(crate) fn new(principal: &str, occurred_at: Option<Timestamp>) -> Self {
+        Self {
+            principal: (!principal.is_empty()).then(|| principal.into()),
+            occurred_at,
+        }
+    }
+}
+
+/// A decoded event, ready for its projection's handler.
+#[derive(Debug)]
+pub struct DecodedEvent {
+    /// The event's stream.
+    pub stream: StreamName,
+    /// Its sequence number in the stream.
+    pub sequence_number: u64,
+    /// Its position in the shard.
+    pub position: Position,
+    /// When it was decided, in microseconds since the Unix epoch.
+    pub time_us: i64,
+    origin: Origin,
+    body: Result<Box<dyn Body>, String>,
+}
+
+impl DecodedEvent {
+    /// The event of a record with this sequence number.
+    pub(crate) fn new(
+        shard: ShardId,
+        record: &Record,
+        sequence_number: u64,
+        origin: Origin,
+        body: Result<Box<dyn Body>, String>,
+    ) -> Self {
+        let number = record.first_position + (sequence_number - record.first_sequence);
+        Self {
+            stream: record.stream.clone(),
+            sequence_number,
+            position: Position { shard, number },
+            time_us: record.time_us,
+            origin,
+            body,
+        }
+    }
+
+    /// An event that no record holds.
+    pub(super) fn synthetic(stream: StreamName, position: Position, body: Box<dyn Body>) -> Self {
+        Self {
+            stream,
+            sequence_number: 0,
+            position,
+            time_us: 0,
+            origin: Origin::default(),
+            body: Ok(body),
+        }
+    }
+
+    pub(super) fn apply(&self, rows: &mut Rows<'_>) -> Handled {
+        match &self.body {
+            Ok(body) => body.apply(&self.meta(), rows),
+            Err(reason) => Err(HandlerError::refused(reason)),
+        }
+    }
+
+    pub(super) fn batcher(&self) -> Option<&dyn Batcher> {
+        self.body.as_ref().ok()?.batcher()
+    }
+
+    pub(crate) fn body<T: Body>(&self) -> Option<&T> {
+        (&**self.body.as_ref().ok()? as &dyn Any).downcast_ref()
+    }
+
+    pub(super) fn body_mut<T: Body>(&mut self) -> Option<&mut T> {
+        (&mut **self.body.as_mut().ok()? as &mut dyn Any).downcast_mut()
+    }
+
+    pub(crate) fn meta(&self) -> EventMeta<'_> {
+        EventMeta {
+            aggregate_type: self.stream.aggregate_type(),
+            aggregate_id: self.stream.id(),
+            sequence_number: self.sequence_number,
+            position: self.position,
+            time: Timestamp::from_microsecond(self.time_us).unwrap_or_default(),
+            principal: self.origin.principal.as_deref(),
+            occurred_at: self.origin.occurred_at,
+        }
+    }
+
+    /// The event's name, or that of its first part if it was split; `None` if it could not be decoded.
+    #[must_use]
+    pub fn event_type(&self) -> Option<&'static str> {
+        self.body.as_ref().ok().and_then(|body| body.name())
+    }
+
+    /// Whether it is the erasure of its aggregate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_erasure(&self) -> bool {
+        self.body.as_ref().is_ok_and(|body| body.is_erasure())
+    }
+
+    /// Whether it is handled although its aggregate has a dead letter, which it then replaces or resolves: an
+    /// erasure, or any event of a view of a state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn supersedes_letter(&self) -> bool {
+        self.is_erasure() || self.body::<StateEvent>().is_some()
+    }
+
+    /// Why it could not be decoded, if so.
+    #[must_use]
+    pub fn decode_error(&self) -> Option<&str> {
+        self.body.as_ref().err().map(String::as_str)
+    }
+}

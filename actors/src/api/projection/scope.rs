@@ -1,0 +1,73 @@
+//! Rows that belong to one aggregate: those with the keys `ID` and `ID/...`. An id has no slash.
+
+use super::error::ProjectionError;
+use super::event::Body;
+use super::extras::is_derived;
+use super::rows::Rows;
+use super::state_rows::state_table;
+use super::table::{ColumnType, Table};
+use super::{EventMeta, Handled};
+use crate::format::erasure::ERASED_EVENT;
+
+/// How a projection's rows belong to their aggregates.
+#[derive(Debug, Clone)]
+pub(crate) struct Scope {
+    pub(crate) is_on_demand: bool,
+    /// For a view of a state, its [identity](super::state_identity).
+    pub(crate) state: Option<String>,
+}
+
+impl Scope {
+    /// Checks the tables, and notes the scope in them, since they are what a store knows of a build.
+    pub(super) fn declare(
+        &self,
+        projection: &'static str,
+        tables: &mut Vec<Table>,
+    ) -> Result<(), ProjectionError> {
+        let declared = tables.iter().filter(|table| !is_derived(&table.name));
+        for (at, table) in declared.enumerate() {
+            let key = table.find(&table.key);
+            let reason = if key.is_none_or(|key| key.column_type != ColumnType::Text) {
+                "its key must be a text, which starts with an aggregate's id"
+            } else if at > 0 && self.state.is_some() {
+                "a view of a state has only one table"
+            } else {
+                continue;
+            };
+            return Err(ProjectionError::Table {
+                projection,
+                table: table.name.to_string(),
+                reason: reason.to_owned(),
+            });
+        }
+        if let Some(view) = tables.first_mut() {
+            view.declare_scope(self.state.as_deref());
+        }
+        tables.extend(self.state.is_some().then(state_table));
+        Ok(())
+    }
+}
+
+/// The id of the aggregate that a key belongs to.
+#[must_use]
+pub fn owner_of(key: &str) -> &str {
+    key.split_once('/').map_or(key, |(id, _)| id)
+}
+
+/// The erasure of an aggregate in a scoped view.
+#[derive(Debug)]
+pub(super) struct DeleteOwned;
+
+impl Body for DeleteOwned {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        rows.delete_owned(meta.aggregate_id)
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        Some(ERASED_EVENT)
+    }
+
+    fn is_erasure(&self) -> bool {
+        true
+    }
+}

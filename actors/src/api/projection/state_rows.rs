@@ -1,0 +1,296 @@
+//! Views of a state: each aggregate's row is made of its state, which is kept in a private table.
+//!
+//! The aggregate's actor is never asked, because it is ahead of the offset. Invariant: the row and the dead letter
+//! depend only on the newest state, and not on how events were batched. So a state that gives no valid row has a
+//! letter and no row, and later events are still folded.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use jiff::Timestamp;
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+
+use super::event::{Body, DecodedEvent, Handler, Origin};
+use super::extras::ColumnKind;
+use super::row::{Row, Value};
+use super::rows::Rows;
+use super::table::{Column, ColumnType, Table};
+use super::{EventMeta, Handled, HandlerError, Stop};
+use crate::api::names::ShardId;
+use crate::format::record::{Record, RecordView};
+use crate::replay::fold::{LoadError, Replayed, guarded};
+use crate::replay::rules::{DynState, Rules};
+
+/// A terms table has one `_` before its column's name.
+pub(super) const STATE_TABLE: &str = "__state";
+
+/// `state` is a snapshot in base64. `failure` says why the next events could not be folded.
+pub(super) fn state_table() -> Table {
+    let table = Table::new(STATE_TABLE, "id").text("id");
+    table.text("state").nullable().text("failure").nullable()
+}
+
+/// Tells the states of this version and JSON Schema from others. Descriptions do not count.
+pub(crate) fn state_identity(version: u16, schema: &Json) -> String {
+    fn strip(value: &mut Json) {
+        match value {
+            Json::Object(fields) => {
+                fields.retain(|name, field| name != "description" || !field.is_string());
+                fields.values_mut().for_each(strip);
+            }
+            Json::Array(items) => items.iter_mut().for_each(strip),
+            _ => {}
+        }
+    }
+    let mut schema = schema.clone();
+    strip(&mut schema);
+    let hash = xxhash_rust::xxh3::xxh3_64(schema.to_string().as_bytes());
+    format!("{version} {hash:016x}")
+}
+
+/// A column for which a state of this JSON Schema has no field, if the schema lists all fields.
+pub(crate) fn missing_field(table: &Table, schema: &Json) -> Option<String> {
+    let fields = schema.get("properties")?.as_object()?;
+    let is_open = ["oneOf", "anyOf", "allOf"].map(|union| schema.get(union).is_some());
+    let mut columns = field_columns(table).filter(|_| !is_open.contains(&true));
+    let missing = columns.find(|column| !fields.contains_key(&*column.name));
+    missing.map(|column| column.name.to_string())
+}
+
+fn field_columns(table: &Table) -> impl Iterator<Item = &Column> {
+    let columns = table.columns.iter();
+    columns.filter(|column| column.name != table.key && !super::extras::is_derived(&column.name))
+}
+
+/// Makes the row of a state, in place of taking its fields.
+pub(crate) trait RowOfState: Debug + Send + Sync {
+    fn row(&self, state: &DynState, meta: &EventMeta<'_>) -> Result<Option<Row>, HandlerError>;
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct StateHandler {
+    rules: Arc<dyn Rules>,
+    row: Option<Arc<dyn RowOfState>>,
+}
+
+impl StateHandler {
+    pub(crate) fn new(rules: Arc<dyn Rules>, row: Option<Arc<dyn RowOfState>>) -> Self {
+        Self { rules, row }
+    }
+}
+
+impl Handler for StateHandler {
+    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
+        let last = last_sequence(record);
+        if last < from.max(record.first_sequence) {
+            return;
+        }
+        // The fold reports a record that cannot be read.
+        let view = RecordView::open(&record.bytes).ok();
+        let metadata = view.as_ref().and_then(|view| view.metadata().ok());
+        let origin = metadata.map(|it| Origin::new(it.principal, it.occurred_at()));
+        let body: Box<dyn Body> = Box::new(StateEvent {
+            handler: self.clone(),
+            records: vec![record.clone()],
+        });
+        let origin = origin.unwrap_or_default();
+        out.push(DecodedEvent::new(shard, record, last, origin, Ok(body)));
+    }
+
+    fn only(&self) -> Option<&[&'static str]> {
+        None
+    }
+}
+
+fn last_sequence(record: &Record) -> u64 {
+    (record.first_sequence + u64::from(record.event_count)).saturating_sub(1)
+}
+
+/// Joins each aggregate's events into its last one.
+pub(super) fn coalesce(events: &mut Vec<DecodedEvent>) {
+    let mut records: HashMap<_, (usize, Vec<Record>)> = HashMap::new();
+    for (at, event) in events.iter_mut().enumerate() {
+        let stream = event.stream.clone();
+        if let Some(body) = event.body_mut::<StateEvent>() {
+            let (last, all) = records.entry(stream).or_default();
+            *last = at;
+            all.append(&mut body.records);
+        }
+    }
+    for (last, all) in records.into_values() {
+        if let Some(body) = events[last].body_mut::<StateEvent>() {
+            body.records = all;
+        }
+    }
+    events.retain(|event| (event.body::<StateEvent>()).is_none_or(|it| !it.records.is_empty()));
+}
+
+/// Consecutive records of one aggregate. Its changes stay when it is refused.
+#[derive(Debug)]
+pub(super) struct StateEvent {
+    handler: StateHandler,
+    records: Vec<Record>,
+}
+
+impl Body for StateEvent {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        let (id, states) = (meta.aggregate_id, rows.any_table(STATE_TABLE)?);
+        let stored = rows.get_at(states, id.into())?;
+        if rows.is_looking_ahead() {
+            return Ok(());
+        }
+        let stored = stored.unwrap_or_else(|| Row::default().with("state", Value::Null));
+        let stored = stored.with("id", id);
+        rows.delete_at(0, id.into())?;
+        let (state, snapshot) = match unpanicking(|| self.fold(&stored)) {
+            Ok(folded) => folded,
+            Err(HandlerError(Stop::Refused(reason))) => {
+                rows.put_at(states, stored.with("failure", &reason))?;
+                return Err(HandlerError::refused(reason));
+            }
+            Err(error) => return Err(error),
+        };
+        let stored = stored.with("state", snapshot).with("failure", Value::Null);
+        rows.put_at(states, stored)?;
+        let tables = rows.tables();
+        let row = unpanicking(|| match &self.handler.row {
+            Some(row) => row.row(&state, meta),
+            None => self.fields(&tables[0], &state).map(Some),
+        });
+        row?.map_or(Ok(()), |row| rows.put_at(0, keyed(row, &tables[0], id)?))
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        let view = RecordView::open(&self.records.last()?.bytes).ok()?;
+        let last = view.events().last()?.ok()?;
+        Some(self.handler.rules.identify(&last)?.0)
+    }
+}
+
+impl StateEvent {
+    /// The state behind the records, and its stored form. A retry brings records that are folded already.
+    fn fold(&self, stored: &Row) -> Result<(DynState, String), HandlerError> {
+        let rules = &self.handler.rules;
+        let mut folded = match stored.text("state") {
+            Ok(text) => {
+                let bytes = BASE64.decode(text).map_err(unreadable)?;
+                rules.read_snapshot(&bytes).map_err(unreadable)?
+            }
+            Err(_none_yet) => Replayed::new(rules.initial()),
+        };
+        let known = (self.records).partition_point(|it| last_sequence(it) <= folded.sequence);
+        let records = &self.records[known..];
+        for record in records {
+            if record.first_sequence != folded.sequence + 1 {
+                let gap = format!("the state lacks event {}", folded.sequence + 1);
+                return Err(HandlerError::refused(
+                    stored.text("failure").unwrap_or(&gap),
+                ));
+            }
+            folded.sequence = last_sequence(record);
+        }
+        for records in records.chunks(crate::replay::fold::CHUNK) {
+            let result = rules.fold(&mut folded.state, records, u64::MAX);
+            result.map_err(|error| match error {
+                LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
+                LoadError::Fold { .. } => HandlerError::refused(error.to_string()),
+            })?;
+        }
+        let mut snapshot = Vec::new();
+        let written = rules.append_snapshot(&mut snapshot, &folded);
+        written.map_err(|error| {
+            HandlerError::refused(format!("the state cannot be stored: {error}"))
+        })?;
+        Ok((folded.state, BASE64.encode(snapshot)))
+    }
+
+    /// The row whose columns are the state's fields of their names.
+    fn fields(&self, table: &Table, state: &DynState) -> Result<Row, HandlerError> {
+        let state = self.handler.rules.state_json(state);
+        let state = state.map_err(|error| HandlerError::refused(error.to_string()))?;
+        let fields: BTreeMap<String, &RawValue> =
+            serde_json::from_str(state.get()).unwrap_or_default();
+        let mut row = Row::default();
+        for column in field_columns(table) {
+            let name = &column.name;
+            let field = fields.get(&**name).map_or("null", |it| it.get());
+            let value =
+                value_of(table, column, field).filter(|it| column.nullable || *it != Value::Null);
+            let misfit = || match field {
+                "null" => table.misfit(
+                    name,
+                    "the state has no value for it, and it is not nullable",
+                ),
+                _ => table.misfit(
+                    name,
+                    "the state's field has another type, or is out of range",
+                ),
+            };
+            row.push(name.clone(), value.ok_or_else(misfit)?);
+        }
+        Ok(row)
+    }
+}
+
+/// Keeps a panic from hiding whether the event is at fault.
+fn unpanicking<T>(run: impl FnOnce() -> Result<T, HandlerError>) -> Result<T, HandlerError> {
+    guarded(|| Ok(run())).map_err(HandlerError::refused)?
+}
+
+fn unreadable(error: impl ToString) -> HandlerError {
+    let error = error.to_string();
+    HandlerError::refused(format!(
+        "the stored state cannot be read, so rebuild the view: {error}"
+    ))
+}
+
+/// The row with the aggregate's id as its key.
+fn keyed(mut row: Row, table: &Table, id: &str) -> Result<Row, HandlerError> {
+    match row.get(&table.key) {
+        None => row.push(table.key.clone(), id.into()),
+        Some(Value::Text(key)) if **key == *id => {}
+        Some(_) => return Err(table.misfit(&table.key, "it must be the aggregate's id")),
+    }
+    Ok(row)
+}
+
+/// A field's JSON as a handler would write it. A time is RFC 3339, as Rust writes it, or epoch milliseconds.
+/// Numbers do not pass through `serde_json`, which may round their last digit.
+fn value_of(table: &Table, column: &Column, field: &str) -> Option<Value> {
+    let text = || serde_json::from_str::<String>(field).ok();
+    match (table.kind(&column.name), column.column_type) {
+        _ if field == "null" => Some(Value::Null),
+        (ColumnKind::List | ColumnKind::Json, _) => sorted(field).ok().map(Value::from),
+        (ColumnKind::Float, _) => field.parse::<f64>().ok().map(Value::from),
+        (_, ColumnType::Text) => text().map(Value::from),
+        (_, ColumnType::Integer) => field.parse::<i64>().ok().map(Value::from),
+        (_, ColumnType::Boolean) => field.parse::<bool>().ok().map(Value::from),
+        (_, ColumnType::Time) => match text() {
+            Some(text) => text.parse::<Timestamp>().ok().map(Value::from),
+            None => Timestamp::from_millisecond(field.parse().ok()?)
+                .ok()
+                .map(Value::from),
+        },
+    }
+}
+
+/// The JSON with sorted keys, because their order is no part of a state.
+fn sorted(json: &str) -> serde_json::Result<String> {
+    let raw = |part: &RawValue| RawValue::from_string(sorted(part.get())?);
+    match json.as_bytes().first() {
+        Some(b'{') => {
+            let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
+            let fields = fields.iter().map(|(name, it)| Ok((name, raw(it)?)));
+            serde_json::to_string(&fields.collect::<serde_json::Result<BTreeMap<_, _>>>()?)
+        }
+        Some(b'[') => {
+            let items: Vec<&RawValue> = serde_json::from_str(json)?;
+            serde_json::to_string(&items.into_iter().map(raw).collect::<Result<Vec<_>, _>>()?)
+        }
+        _ => Ok(json.to_owned()),
+    }
+}

@@ -1,0 +1,266 @@
+//! What a projection in Rust subscribes to, and its typed handlers behind the type-erased interface.
+
+use std::fmt::{self, Debug};
+use std::sync::Arc;
+
+use super::event::{Body, DecodedEvent, Handler, Origin};
+use super::row::Row;
+use super::rows::Rows;
+use super::state_rows::{RowOfState, StateHandler, state_identity};
+use super::{EventMeta, Handled, HandlerError};
+use crate::api::aggregate::Aggregate;
+use crate::api::evolution::{Upcast, schema_of};
+use crate::api::names::ShardId;
+use crate::format::record::{Record, RecordView};
+use crate::format::{erasure, variant};
+use crate::replay::fold::guarded;
+use crate::replay::rules::{DynState, Native};
+
+/// Handles one event of an aggregate type.
+type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) -> Handled;
+
+/// Handles the erasure of an aggregate.
+pub(super) type ErasedFn = fn(&EventMeta<'_>, &mut Rows<'_>) -> Handled;
+
+/// Makes the row of a state.
+type RowFn<A> = fn(&<A as Aggregate>::State, &EventMeta<'_>) -> Option<Row>;
+
+/// The events that a projection subscribes to, with their handlers.
+#[derive(Debug, Default)]
+pub struct Subscriptions {
+    pub(super) handlers: Vec<(&'static str, Arc<dyn Handler>)>,
+    pub(super) on_erased: Vec<(&'static str, ErasedFn)>,
+    pub(super) in_time_order: bool,
+    pub(super) is_scoped: bool,
+    pub(super) is_on_demand: bool,
+    pub(super) state: Option<StateSource>,
+}
+
+/// The state that a view shows.
+#[derive(Debug)]
+pub(super) struct StateSource {
+    pub(super) identity: String,
+    /// Its JSON Schema, if columns take its fields.
+    pub(super) schema: Option<serde_json::Value>,
+}
+
+impl Subscriptions {
+    /// Shows each aggregate's state as a row, without a handler. The key column holds the aggregate's id, and
+    /// every other column the state's field of its name. It implies [`per_aggregate`](Self::per_aggregate).
+    #[must_use]
+    pub fn of_state<A: Aggregate>(self) -> Self {
+        self.add_state::<A>(None)
+    }
+
+    /// Like [`of_state`](Self::of_state), with the row that `row` makes of the state and its last event, if any.
+    /// The key is set for it.
+    #[must_use]
+    pub fn of_state_as<A: Aggregate>(self, row: RowFn<A>) -> Self {
+        self.add_state::<A>(Some(Arc::new(TypedRow::<A>(row))))
+    }
+
+    /// Declares that every row belongs to one aggregate of one type. Handlers may then use only the keys `ID` and
+    /// `ID/...` of their event's aggregate, in all tables. Such rows are the same in any order of events, are
+    /// filled shard by shard, and are deleted when their aggregate is erased.
+    #[must_use]
+    pub fn per_aggregate(mut self) -> Self {
+        self.is_scoped = true;
+        self
+    }
+
+    /// Stores no rows: reading one folds its aggregate's events, and the view cannot be listed. It implies
+    /// [`per_aggregate`](Self::per_aggregate).
+    #[must_use]
+    pub fn on_demand(mut self) -> Self {
+        self.is_on_demand = true;
+        self.per_aggregate()
+    }
+
+    /// Subscribes to all events of an aggregate type.
+    #[must_use]
+    pub fn on<A: Aggregate>(self, handler: HandlerFn<A>) -> Self {
+        self.add::<A>(None, handler)
+    }
+
+    /// Subscribes to the named events of an aggregate type.
+    #[must_use]
+    pub fn on_only<A: Aggregate, const N: usize>(
+        self,
+        events: [&'static str; N],
+        handler: HandlerFn<A>,
+    ) -> Self {
+        self.add::<A>(Some(events.into()), handler)
+    }
+
+    /// Calls `handler` when an aggregate of this type is erased, so that its rows go at once. Without one, they
+    /// stay until the purge rebuilds the view.
+    ///
+    /// The handler may have seen all, some or none of the aggregate's events: they are hidden from the erasure
+    /// on, also in a rebuild. So it must not expect a row. `meta` describes the erasure, and has no principal.
+    #[must_use]
+    pub fn on_erased<A: Aggregate>(mut self, handler: ErasedFn) -> Self {
+        self.on_erased.push((A::TYPE, handler));
+        self
+    }
+
+    /// Makes a projection over one type keep the time order as one over several types does: it waits for replicas
+    /// that lag by a moment, and stops before an event that only a newer build can read, which otherwise becomes a
+    /// dead letter.
+    #[must_use]
+    pub fn in_time_order(mut self) -> Self {
+        self.in_time_order = true;
+        self
+    }
+
+    fn add<A: Aggregate>(mut self, only: Option<Vec<&'static str>>, handler: HandlerFn<A>) -> Self {
+        let typed = Typed::<A> { only, handler };
+        self.handlers.push((A::TYPE, Arc::new(typed)));
+        self
+    }
+
+    fn add_state<A: Aggregate>(mut self, row: Option<Arc<dyn RowOfState>>) -> Self {
+        let schema = schemars::schema_for!(A::State).to_value();
+        self.state = Some(StateSource {
+            identity: state_identity(A::STATE_SCHEMA_VERSION, &schema),
+            schema: row.is_none().then_some(schema),
+        });
+        let handler = StateHandler::new(Arc::new(Native::<A>::new()), row);
+        self.handlers.push((A::TYPE, Arc::new(handler)));
+        self.per_aggregate()
+    }
+}
+
+struct TypedRow<A: Aggregate>(RowFn<A>);
+
+impl<A: Aggregate> Debug for TypedRow<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "row of {}", A::TYPE)
+    }
+}
+
+impl<A: Aggregate> RowOfState for TypedRow<A> {
+    fn row(&self, state: &DynState, meta: &EventMeta<'_>) -> Result<Option<Row>, HandlerError> {
+        Ok(self.0(state.get(), meta))
+    }
+}
+
+/// What one stored event is today. Its parts are handled together or not at all.
+struct TypedBody<A: Aggregate> {
+    upcast: Upcast<A::Event>,
+    handler: HandlerFn<A>,
+}
+
+impl<A: Aggregate> Debug for TypedBody<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.upcast.fmt(f)
+    }
+}
+
+impl<A: Aggregate> Body for TypedBody<A> {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        let mut events = self.upcast.events().iter();
+        events.try_for_each(|event| (self.handler)(event, meta, rows))
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        variant::variant_name(self.upcast.events().first()?)
+    }
+}
+
+/// The erasure of an aggregate, with its handler if there is one.
+#[derive(Debug)]
+pub(super) struct Erased(pub(super) Option<ErasedFn>);
+
+impl Body for Erased {
+    fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        self.0.map_or(Ok(()), |handler| handler(meta, rows))
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        Some(erasure::ERASED_EVENT)
+    }
+
+    fn is_erasure(&self) -> bool {
+        true
+    }
+}
+
+struct Typed<A: Aggregate> {
+    only: Option<Vec<&'static str>>,
+    handler: HandlerFn<A>,
+}
+
+impl<A: Aggregate> Debug for Typed<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "handler of {}", A::TYPE)
+    }
+}
+
+impl<A: Aggregate> Typed<A> {
+    /// Calls `each` for every stored event of which a part is wanted, with its sequence number.
+    fn bodies(
+        &self,
+        record: &Record,
+        mut each: impl FnMut(u64, Box<dyn Body>, Origin),
+    ) -> Result<(), String> {
+        let view = RecordView::open(&record.bytes).map_err(|e| e.to_string())?;
+        let metadata = view.metadata().map_err(|e| e.to_string())?;
+        let origin = Origin::new(metadata.principal, metadata.occurred_at());
+        let schema = schema_of::<A>();
+        let wanted = |event: &A::Event| match &self.only {
+            None => true,
+            Some(only) => variant::variant_name(event).is_some_and(|n| only.contains(&n)),
+        };
+        for (sequence, stored) in (record.first_sequence..).zip(view.events()) {
+            let stored = stored.map_err(|e| e.to_string())?;
+            let upcast = match schema.decode(&stored).map_err(|e| e.to_string())? {
+                Upcast::One(event) if wanted(&event) => Upcast::One(event),
+                Upcast::Parts(parts) => Upcast::Parts(parts.into_iter().filter(wanted).collect()),
+                Upcast::One(_) | Upcast::Dropped(_) => continue,
+            };
+            if !upcast.events().is_empty() {
+                let handler = self.handler;
+                let body: Box<dyn Body> = Box::new(TypedBody::<A> { upcast, handler });
+                each(sequence, body, origin.clone());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<A: Aggregate> Handler for Typed<A> {
+    fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
+        let event =
+            |sequence, body, origin| DecodedEvent::new(shard, record, sequence, origin, body);
+        let before = out.len();
+        let decoded = guarded(|| {
+            self.bodies(record, |sequence, body, origin| {
+                if sequence >= from {
+                    out.push(event(sequence, Ok(body), origin));
+                }
+            })
+        });
+        if let Err(reason) = decoded {
+            // The first one stands for all of them: it is set aside, and so are those behind it.
+            out.truncate(before);
+            let sequence = record.first_sequence.max(from);
+            out.push(event(sequence, Err(reason), Origin::default()));
+        }
+    }
+
+    fn only(&self) -> Option<&[&'static str]> {
+        self.only.as_deref()
+    }
+}
+
+/// Stands for a type of which only erasures are wanted.
+#[derive(Debug)]
+pub(super) struct NoEvents;
+
+impl Handler for NoEvents {
+    fn decode(&self, _: ShardId, _: &Record, _: u64, _: &mut Vec<DecodedEvent>) {}
+
+    fn only(&self) -> Option<&[&'static str]> {
+        None
+    }
+}

@@ -1,0 +1,221 @@
+//! Runs projection handlers over the cached rows.
+//!
+//! Handlers are synchronous and see only memory. A cache miss aborts the handler; later events are then run to
+//! discover the other missing rows, and all of them again once those are loaded. This is sound because handlers are
+//! pure, and it turns single lookups into a few large batches.
+//!
+//! Looking ahead is paid from a credit that applied events earn. So the cost stays linear, also where each row's
+//! key depends on the row before.
+//!
+//! Invariant: the changes of an aborted or failed event are rolled back before the next event starts.
+
+use super::Workspace;
+use crate::api::projection::event::{Batcher, DecodedEvent};
+use crate::api::projection::row::Key;
+use crate::api::projection::rows::Rows;
+use crate::api::projection::state_rows::StateEvent;
+use crate::api::projection::{Handled, HandlerError, Stop};
+use crate::replay::fold::guarded;
+
+/// Half of the credit is spent at once, so this looks 1,024 events ahead.
+pub(super) const MAX_CREDIT: usize = 2048;
+const CREDIT_PER_EVENT: usize = 8;
+/// Events in one call of a [`Batcher`].
+const MAX_BATCH_EVENTS: usize = 256;
+
+/// How a run over events ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Run {
+    /// All events are done.
+    Done,
+    /// An event was refused. Earlier events are applied, and its own changes are rolled back.
+    Refused {
+        /// The event's index.
+        at: usize,
+        /// The reason.
+        reason: String,
+    },
+    /// An event needs rows that are not loaded: these, and those of [`Workspace::take_scans`]. Earlier events
+    /// are applied.
+    Wants {
+        /// The event's index.
+        at: usize,
+        /// The table indexes and keys to load, without duplicates.
+        rows: Vec<(usize, Key)>,
+    },
+}
+
+/// How far a run over events has come.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Slice {
+    /// The events that are applied or passed over.
+    pub applied: usize,
+    /// What stands in the way of the next one; `None` at the end, or when the time is up.
+    pub halt: Option<Halt>,
+}
+
+/// Why an event is not applied.
+#[derive(Debug)]
+pub enum Halt {
+    /// It cannot be, for this reason.
+    Refused(String),
+    /// It needs these rows, and those of [`Workspace::take_scans`].
+    Wants(Vec<(usize, Key)>),
+    /// Its code could not be run now, for this reason.
+    Unavailable(String),
+}
+
+impl Slice {
+    pub(crate) fn new(applied: usize, halt: Option<Halt>) -> Self {
+        Self { applied, halt }
+    }
+}
+
+impl From<HandlerError> for Halt {
+    fn from(HandlerError(stop): HandlerError) -> Self {
+        match stop {
+            Stop::Unavailable(reason) => Self::Unavailable(reason),
+            stop => Self::Refused(stop.to_string()),
+        }
+    }
+}
+
+type Skip<'a> = &'a dyn Fn(&DecodedEvent) -> bool;
+
+impl Workspace {
+    /// Applies the events in order, except those for which `skip` is true.
+    pub fn run(&mut self, events: &[DecodedEvent], skip: &dyn Fn(&DecodedEvent) -> bool) -> Run {
+        let Slice { applied: at, halt } = self.run_until(events, skip, &|| false);
+        match halt {
+            None => Run::Done,
+            Some(Halt::Wants(rows)) => Run::Wants { at, rows },
+            Some(Halt::Refused(reason) | Halt::Unavailable(reason)) => Run::Refused { at, reason },
+        }
+    }
+
+    /// Like [`Self::run`], for as many events as there is time for.
+    #[doc(hidden)]
+    pub fn run_until(
+        &mut self,
+        events: &[DecodedEvent],
+        skip: Skip<'_>,
+        is_late: &dyn Fn() -> bool,
+    ) -> Slice {
+        self.scans.clear();
+        let mut at = 0;
+        while let Some(rest @ [event, later @ ..]) = events.get(at..) {
+            if skip(event) {
+                at += 1;
+                continue;
+            }
+            let Slice { applied, halt } = match event.batcher() {
+                Some(batcher) => self.run_batch(batcher, rest, skip),
+                None => self.run_one(event, later, skip, is_late),
+            };
+            at += applied;
+            self.credit = MAX_CREDIT.min(self.credit + applied * CREDIT_PER_EVENT);
+            if halt.is_some() || is_late() {
+                return Slice::new(at, halt);
+            }
+        }
+        Slice::new(at, None)
+    }
+
+    fn run_one(
+        &mut self,
+        event: &DecodedEvent,
+        later: &[DecodedEvent],
+        skip: Skip<'_>,
+        is_late: &dyn Fn() -> bool,
+    ) -> Slice {
+        match self.apply(event, |rows| event.apply(rows)) {
+            Ok(()) => Slice::new(1, None),
+            Err(_) if self.misses() > 0 => {
+                self.look_ahead(later, skip, is_late);
+                Slice::new(0, self.take_wants())
+            }
+            Err(error) => Slice::new(0, Some(error.into())),
+        }
+    }
+
+    fn run_batch(
+        &mut self,
+        batcher: &dyn Batcher,
+        events: &[DecodedEvent],
+        skip: Skip<'_>,
+    ) -> Slice {
+        let size = (self.credit / 2).clamp(1, MAX_BATCH_EVENTS);
+        let unskipped = events.iter().enumerate().filter(|(_, event)| !skip(event));
+        let (places, batch): (Vec<usize>, Vec<&DecodedEvent>) = unskipped.take(size).unzip();
+        let Slice { applied, halt } = batcher.apply_many(&batch, self);
+        let behind = places.last().map_or(0, |last| last + 1);
+        Slice::new(places.get(applied).copied().unwrap_or(behind), halt)
+    }
+
+    /// Runs later events for the rows that they want. Each sees the changes of those before it, which may hold its
+    /// keys.
+    fn look_ahead(&mut self, events: &[DecodedEvent], skip: Skip<'_>, is_late: &dyn Fn() -> bool) {
+        self.is_looking_ahead = true;
+        let events = events.iter().take(self.credit / 2);
+        for event in events.filter(|event| !skip(event) && event.batcher().is_none()) {
+            let before = self.undo.len();
+            if self.attempt(event, |rows| event.apply(rows)).is_err() {
+                self.undo_to(before);
+            }
+            self.spend(1);
+            if is_late() {
+                break;
+            }
+        }
+        self.undo_event();
+        self.is_looking_ahead = false;
+    }
+
+    /// Notes events that were run in vain.
+    pub(crate) fn spend(&mut self, events: usize) {
+        self.credit = self.credit.saturating_sub(events);
+    }
+
+    /// The rows that were asked for and are not loaded, if there are any.
+    pub(crate) fn take_wants(&mut self) -> Option<Halt> {
+        let has_misses = self.misses() > 0;
+        let mut rows = std::mem::take(&mut self.wanted);
+        rows.sort_unstable();
+        rows.dedup();
+        has_misses.then_some(Halt::Wants(rows))
+    }
+
+    /// Makes the changes of one event, all or none.
+    pub(crate) fn apply(
+        &mut self,
+        event: &DecodedEvent,
+        handler: impl FnOnce(&mut Rows<'_>) -> Handled,
+    ) -> Handled {
+        let handled = self.attempt(event, handler);
+        match &handled {
+            Ok(()) => self.undo.clear(),
+            Err(HandlerError(Stop::Refused(_))) if event.body::<StateEvent>().is_some() => {
+                self.undo.clear()
+            }
+            Err(_) => self.undo_event(),
+        }
+        handled
+    }
+
+    /// A handler that met a missing row has not succeeded, whatever it says.
+    fn attempt(
+        &mut self,
+        event: &DecodedEvent,
+        handler: impl FnOnce(&mut Rows<'_>) -> Handled,
+    ) -> Handled {
+        let before = self.misses();
+        self.event = event.position;
+        let owner = self.is_scoped.then(|| event.stream.id());
+        let handled = guarded(|| Ok(handler(&mut Rows::new(self, owner))));
+        if self.misses() > before {
+            return Err(HandlerError::missing());
+        }
+        handled.map_err(HandlerError::refused)?
+    }
+}

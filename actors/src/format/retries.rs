@@ -1,0 +1,138 @@
+//! The records by which the retry or skip of a dead letter holds for the whole cluster. Format 4.
+//!
+//! Each is an event of a hidden stream whose id is the hash that places its aggregate, so it follows that
+//! aggregate's events in their shard, at every shard count. Every build of the view meets it there, and does the same
+//! if it has that letter.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::record::{Record, RecordView};
+use crate::api::aggregate::{Aggregate, Context};
+use crate::api::names::StreamName;
+use crate::replay::fold;
+
+/// The hidden type of these records.
+pub const RETRIES_TYPE: &str = "_retries";
+
+/// The command and the event of [`RetryLog`]. Stored: never reorder its variants or fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum RetryEvent {
+    /// A dead letter has made progress.
+    Retried(Retry),
+}
+
+/// An attempt of a dead letter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Retry {
+    /// The view that has the letter.
+    pub view: String,
+    /// The letter's aggregate.
+    #[schemars(with = "String")]
+    pub stream: StreamName,
+    /// The sequence number of its event.
+    pub sequence: u64,
+    /// Whether that event is left out.
+    pub is_skip: bool,
+}
+
+impl Retry {
+    /// Creates one.
+    #[must_use]
+    pub fn new(view: String, stream: StreamName, sequence: u64, is_skip: bool) -> Self {
+        Self {
+            view,
+            stream,
+            sequence,
+            is_skip,
+        }
+    }
+
+    /// What a record holds; `None` for a record of another type.
+    #[must_use]
+    pub fn of(record: &Record) -> Option<Self> {
+        if record.stream.aggregate_type() != RETRIES_TYPE {
+            return None;
+        }
+        let events =
+            fold::decode_events::<RetryLog>(&RecordView::open(&record.bytes).ok()?).ok()?;
+        let RetryEvent::Retried(retry) = events.into_iter().next()?.into_events().pop()?;
+        Some(retry)
+    }
+
+    /// The stream that records it.
+    #[must_use]
+    pub fn log_stream(&self) -> StreamName {
+        let id = format!("{:016x}", self.stream.shard_hash());
+        StreamName::new(RETRIES_TYPE, &id).expect("a valid id")
+    }
+}
+
+/// The hash in the name of such a stream; `None` for any other name.
+pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
+    let id = name.strip_prefix(RETRIES_TYPE.as_bytes())?;
+    u64::from_str_radix(str::from_utf8(id.strip_prefix(b"\0")?).ok()?, 16).ok()
+}
+
+/// Why a retry is not recorded.
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
+#[non_exhaustive]
+pub enum RetryRejection {
+    /// It has no view.
+    #[error("a retry names its view")]
+    NoView {},
+}
+
+/// The hidden type of these streams.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RetryLog;
+
+impl Aggregate for RetryLog {
+    const TYPE: &'static str = RETRIES_TYPE;
+    const DESCRIPTION: &'static str = "The dead letters of views that were retried or skipped.";
+
+    type State = ();
+    type Command = RetryEvent;
+    type Event = RetryEvent;
+    type Rejection = RetryRejection;
+
+    fn decide(
+        (): &(),
+        event: RetryEvent,
+        _: &Context<'_>,
+    ) -> Result<Vec<RetryEvent>, RetryRejection> {
+        let RetryEvent::Retried(retry) = &event;
+        if retry.view.is_empty() {
+            return Err(RetryRejection::NoView {});
+        }
+        Ok(vec![event])
+    }
+
+    fn evolve((): &mut (), _: &RetryEvent) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::codec;
+
+    fn skip_in(id: &str) -> Retry {
+        Retry::new("v".to_owned(), StreamName::new("t", id).unwrap(), 7, true)
+    }
+
+    #[test]
+    fn a_retry_is_in_its_aggregates_shard_at_every_count() {
+        for retry in ["a", "b", "acme!a-1"].map(skip_in) {
+            assert!((1..100).all(|n| retry.log_stream().shard(n) == retry.stream.shard(n)));
+        }
+    }
+
+    #[test]
+    fn the_event_keeps_its_bytes() {
+        let bytes = codec::to_bytes(&RetryEvent::Retried(skip_in("a"))).unwrap();
+        assert_eq!(bytes, b"\x00\x01v\x03t\0a\x07\x01");
+    }
+}

@@ -1,0 +1,255 @@
+//! Runs the handlers of a module's view, for many events in one call.
+//!
+//! An engine cannot call back. It gets the rows that the handlers are likely to read, and answers with the changes of
+//! the events up to the first that lacks one, and with the keys that this and the later events lack.
+//!
+//! Invariant: only a call with one event makes a dead letter, so a failure is never blamed on a neighbour.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+
+use super::prefetch::Prefetch;
+use super::rows::Fields;
+use super::view::ViewCode;
+use crate::api::projection::{
+    Batcher, Body, DecodedEvent, EventMeta, Halt, Handled, HandlerError, Rows, Slice, Workspace,
+};
+use crate::format::erasure::ERASED_EVENT;
+use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput};
+
+/// Above the limit that `runtime/runner.js` enforces. It ends a handler that asks for other rows in each run.
+const MAX_RUNS_PER_PART: usize = 300;
+/// A call takes no further event once its events and rows weigh this much.
+const MAX_INPUT_BYTES: usize = 256 << 10;
+
+/// The answer to [`Request::Project`].
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Projected {
+    /// The changes of the first events.
+    pub(super) done: Vec<Vec<Change>>,
+    /// Keys by the index of their event.
+    pub(super) needs: Vec<(usize, Json)>,
+    /// The handler of the next event has thrown.
+    failed: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Change {
+    Put(Fields),
+    Delete(Json),
+}
+
+type Part = (&'static str, Box<RawValue>);
+type KnownRows = Vec<(Json, Option<Box<RawValue>>)>;
+
+/// What one stored event is today. Without parts, it is an erasure.
+#[derive(Debug)]
+pub(super) struct ViewEvent {
+    view: Arc<ViewCode>,
+    parts: Vec<Part>,
+    /// Why it cannot be given to the module.
+    refusal: Option<ScriptError>,
+    learned: Mutex<Learned>,
+}
+
+/// What earlier calls have shown of an event.
+#[derive(Debug, Default)]
+struct Learned {
+    keys: Vec<Json>,
+    /// The calls that have ended at it for want of a row.
+    runs: usize,
+    /// It may fail, so it gets a call of its own.
+    runs_alone: bool,
+}
+
+impl ViewEvent {
+    pub(super) fn new(view: Arc<ViewCode>, parts: Vec<Part>) -> Self {
+        Self {
+            view,
+            parts,
+            refusal: None,
+            learned: Mutex::default(),
+        }
+    }
+
+    pub(super) fn refused(view: Arc<ViewCode>, parts: Vec<Part>, error: ScriptError) -> Self {
+        Self {
+            refusal: Some(error),
+            ..Self::new(view, parts)
+        }
+    }
+
+    fn prefetch(&self, kind: &str) -> Option<&Prefetch> {
+        let (name, _) = self.parts.first()?;
+        let mut all = self.view.prefetch.iter();
+        all.find_map(|(key, it)| (*key == (kind, *name)).then_some(it))
+    }
+
+    fn input<'a>(&'a self, event: &'a DecodedEvent) -> ViewInput<'a> {
+        let parts = self.parts.iter();
+        ViewInput {
+            r#type: event.stream.aggregate_type(),
+            parts: parts
+                .map(|(name, data)| EventRef::current(name, data))
+                .collect(),
+            meta: ScriptMeta::from(&event.meta()),
+        }
+    }
+
+    /// The events that share a call with this one, the first, and the loaded rows that they may read.
+    fn gather<'a>(
+        &self,
+        events: &[&'a DecodedEvent],
+        rows: &mut Rows<'_>,
+    ) -> (Vec<(&'a DecodedEvent, &'a Self)>, KnownRows) {
+        let (view, layout) = (self.view.name(), &self.view.layout);
+        let (mut batch, mut known) = (Vec::new(), KnownRows::new());
+        let (mut seen, mut bytes) = (HashSet::new(), 0);
+        for event in events {
+            let fits = |it: &&Self| Arc::ptr_eq(&it.view, &self.view) && it.refusal.is_none();
+            let Some(body) = event.body::<Self>().filter(fits) else {
+                break;
+            };
+            let learned = body.learned.lock();
+            if learned.runs_alone && !batch.is_empty() {
+                break;
+            }
+            let predicted = body.prefetch(event.stream.aggregate_type());
+            let predicted = predicted.map(|it| it.keys(event.stream.id()));
+            for json in predicted
+                .into_iter()
+                .flatten()
+                .chain(learned.keys.iter().cloned())
+            {
+                // A row that is not loaded is noted as wanted.
+                if let Ok(key) = layout.key(&json)
+                    && seen.insert(key.clone())
+                    && let Ok(row) = rows.get(view, key)
+                    && let Ok(row) = row.map(|row| layout.json(&row)).transpose()
+                {
+                    bytes += row.as_ref().map_or(0, |row| row.get().len());
+                    known.push((json, row));
+                }
+            }
+            bytes += body
+                .parts
+                .iter()
+                .map(|(_, data)| data.get().len())
+                .sum::<usize>();
+            batch.push((*event, body));
+            if learned.runs_alone || bytes >= MAX_INPUT_BYTES {
+                break;
+            }
+        }
+        (batch, known)
+    }
+
+    /// Notes a key that its handler lacked. Only the key of the event at which a call has ended is certain.
+    fn learn(&self, event: &DecodedEvent, key: Json, is_certain: bool) -> Handled {
+        let is_valid = self.view.layout.key(&key);
+        let mut learned = self.learned.lock();
+        if is_certain {
+            is_valid?;
+            learned.runs += 1;
+            if learned.runs > MAX_RUNS_PER_PART * self.parts.len().max(1) {
+                return Err(HandlerError::refused(
+                    "a handler reads other rows each time that it runs",
+                ));
+            }
+            if let Some(prefetch) = self.prefetch(event.stream.aggregate_type()) {
+                prefetch.learn(event.stream.id(), &key);
+            }
+        }
+        learned.keys.push(key);
+        Ok(())
+    }
+
+    fn write(&self, changes: &[Change], rows: &mut Rows<'_>) -> Handled {
+        let (view, layout) = (self.view.name(), &self.view.layout);
+        changes.iter().try_for_each(|change| match change {
+            Change::Put(fields) => rows.put(view, layout.row(fields)?),
+            Change::Delete(key) => rows.delete(view, layout.key(key)?),
+        })
+    }
+}
+
+impl Batcher for ViewEvent {
+    fn apply_many(&self, events: &[&DecodedEvent], workspace: &mut Workspace) -> Slice {
+        let halt = |applied, error: HandlerError| Slice::new(applied, Some(Halt::from(error)));
+        let (batch, rows) = self.gather(events, &mut Rows::new(workspace, None));
+        if let Some(wants) = workspace.take_wants() {
+            return Slice::new(0, Some(wants));
+        }
+        let inputs: Vec<_> = batch
+            .iter()
+            .map(|(event, body)| body.input(event))
+            .collect();
+        let request = Request::Project {
+            view: self.view.name(),
+            events: &inputs,
+            rows: &rows,
+        };
+        let Projected {
+            done,
+            needs,
+            failed,
+        } = match request.send(&*self.view.code.script) {
+            Ok(projected) => projected,
+            // A limit was exceeded, by any of them.
+            Err(ScriptError::Failed { .. }) if batch.len() > 1 => {
+                batch
+                    .iter()
+                    .for_each(|(_, body)| body.learned.lock().runs_alone = true);
+                return Slice::new(0, None);
+            }
+            Err(error) => return halt(0, error.into()),
+        };
+        for (at, ((event, _), changes)) in batch.iter().zip(&done).enumerate() {
+            if let Err(error) = workspace.apply(event, |rows| self.write(changes, rows)) {
+                workspace.spend(batch.len() - at);
+                return halt(at, error);
+            }
+        }
+        let applied = done.len().min(batch.len());
+        workspace.spend(batch.len() - applied);
+        if let Some((_, body)) = batch.get(applied).filter(|_| failed) {
+            body.learned.lock().runs_alone = true;
+        }
+        for (at, key) in needs {
+            if let Some((event, body)) = batch.get(at)
+                && let Err(error) = body.learn(event, key, at == applied)
+            {
+                return halt(applied, error);
+            }
+        }
+        Slice::new(applied, None)
+    }
+}
+
+impl Body for ViewEvent {
+    /// Reached only by an event that is refused unseen.
+    fn apply(&self, _: &EventMeta<'_>, _: &mut Rows<'_>) -> Handled {
+        self.refusal
+            .clone()
+            .map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn name(&self) -> Option<&'static str> {
+        Some(self.parts.first().map_or(ERASED_EVENT, |(name, _)| name))
+    }
+
+    fn is_erasure(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    fn batcher(&self) -> Option<&dyn Batcher> {
+        self.refusal.is_none().then_some(self)
+    }
+}

@@ -1,0 +1,205 @@
+//! Lets a reader that is far behind pass over the log entries without the aggregate types that it wants.
+//!
+//! The index orders streams by type and names the entry of each record, so nothing is stored for this. Entries are
+//! read whole, which keeps transactions together. Invariant: only indexed entries are passed over, and never the last
+//! of them, so the cursor always stands behind a record that was handed out.
+
+use std::ops::ControlFlow;
+
+use phalanx_actors::format::record::Record;
+use phalanx_actors::replay::ports::{FeedCursor, JournalError, Selection};
+
+use super::erasures::visit_purges;
+use crate::format::disk::{Scan, Table};
+use crate::format::rows::{self, AppliedRow, StreamRow};
+use crate::format::types::LogPayload;
+use crate::write::shard::Shard;
+use crate::write::shared::Shared;
+
+/// How far a new reader must be behind, in events.
+const MIN_BEHIND: u64 = 256;
+/// The same for one that has read before. Under load it is often a little behind, and the search would be wasted.
+const MIN_FALLEN_BEHIND: u64 = 65_536;
+/// The search ends at one index row for so many events that lie ahead, and at one of so many entries.
+const EVENTS_PER_ROW: u64 = 2;
+const ENTRIES_PER_WANTED: u64 = 4;
+
+const WHAT: &str = "the index";
+const WORD_BITS: u64 = u64::BITS as u64;
+
+impl Shared {
+    /// Whether a cursor that has no selection should get one.
+    pub(super) fn is_far_behind(&self, cursor: &FeedCursor) -> bool {
+        let behind = (self.indexed(cursor.shard()).unwrap_or(0)).saturating_sub(cursor.position());
+        let least = cursor
+            .next_index()
+            .map_or(MIN_BEHIND, |_| MIN_FALLEN_BEHIND);
+        behind >= least && cursor.selection().is_none()
+    }
+
+    /// The indexed entries behind the cursor that have these types or a purge record.
+    pub(super) fn select(
+        &self,
+        cursor: &FeedCursor,
+        types: &[&str],
+    ) -> Result<Selection, JournalError> {
+        let shard = self.readable(cursor.shard())?;
+        // Before the scan, which then finds the rows of all these entries.
+        let applied = self.disk.get(Table::Index, &rows::applied_key(shard.id));
+        let applied = applied.map_err(|error| shard.read_failed(WHAT, error))?;
+        let applied = applied.as_ref().map(AppliedRow::open).transpose();
+        let applied = applied.map_err(|error| shard.corrupt(WHAT, error))?;
+        let (after, first) = (cursor.position(), shard.log.lock().first_index);
+        let mut selection = Selection {
+            through: applied.as_ref().map_or(0, |it| it.position),
+            first_index: 0,
+            bitmap: None,
+        };
+        let Some((first, applied)) = first.zip(applied).filter(|(_, it)| it.position > after)
+        else {
+            return Ok(selection);
+        };
+        let first = self.find_position(shard, first, applied.index, after)?;
+        let last = self.find_position(shard, first, applied.index, applied.position - 1)?;
+        let mut marks = Marks::new(first, last);
+        let mut budget = (applied.position - after) / EVENTS_PER_ROW;
+        for kind in types {
+            if !self.mark_type(shard, kind, &mut marks, &mut budget)? {
+                return Ok(selection);
+            }
+        }
+        let purges = visit_purges(&*self.disk, shard.id, after, applied.position, |purge| {
+            marks.set(purge.record.index);
+            true
+        });
+        purges.map_err(|error| error.report(shard))?;
+        marks.set(last);
+        (selection.first_index, selection.bitmap) = (first, Some(marks.bitmap));
+        Ok(selection)
+    }
+
+    /// `false` if reading all entries costs less.
+    fn mark_type(
+        &self,
+        shard: &Shard,
+        kind: &str,
+        marks: &mut Marks,
+        budget: &mut u64,
+    ) -> Result<bool, JournalError> {
+        let (from, to) = rows::id_prefix_range(shard.id, kind, "");
+        let scan = Scan {
+            table: Table::Index,
+            from: &from,
+            to: &to,
+            within_stream: false,
+        };
+        let mut is_sparse = Ok(true);
+        let scanned = self.disk.scan(scan, &mut |key, value| {
+            *budget = budget.saturating_sub(1);
+            let row = rows::is_stream_key(key).then(|| StreamRow::open(value));
+            is_sparse = row.transpose().map(|row| {
+                row.inspect(|row| marks.set(row.index));
+                *budget > 0 && marks.count * ENTRIES_PER_WANTED <= marks.entries
+            });
+            match is_sparse {
+                Ok(true) => ControlFlow::Continue(()),
+                Ok(false) | Err(_) => ControlFlow::Break(()),
+            }
+        });
+        scanned.map_err(|error| shard.read_failed(WHAT, error))?;
+        is_sparse.map_err(|error| shard.corrupt(WHAT, error))
+    }
+
+    /// The records of the next selected entries, or of the next entries where the cursor has no selection.
+    pub(super) fn read_selected(
+        &self,
+        cursor: &mut FeedCursor,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        let selection = cursor.selection();
+        let Some((first, bitmap)) = selection
+            .as_deref()
+            .and_then(|it| Some((it.first_index, it.bitmap.as_ref()?)))
+        else {
+            return self.read_committed(cursor, max_bytes);
+        };
+        let shard = self.readable(cursor.shard())?;
+        // The replica may have been discarded since, and be filling again.
+        let applied = shard.log.lock().applied.as_ref().map(|it| it.index);
+        let start = cursor.next_index().unwrap_or(first).saturating_sub(first);
+        let marked = set_bits(bitmap, start).map(|bit| first + bit);
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for index in marked.take_while(|index| Some(*index) <= applied) {
+            let entries = self.read_log(shard.id, index..index + 1, max_bytes)?;
+            let Some(entry) = entries.first().filter(|entry| entry.index == index) else {
+                break;
+            };
+            if let LogPayload::Records(of_entry) = &entry.payload {
+                records.extend(
+                    of_entry
+                        .iter()
+                        .filter(|it| it.last_position() > cursor.position())
+                        .cloned(),
+                );
+            }
+            cursor.advance(
+                records
+                    .last()
+                    .map_or(cursor.position(), Record::last_position),
+                index + 1,
+            );
+            bytes += entry.weight();
+            if bytes >= max_bytes && !records.is_empty() {
+                break;
+            }
+        }
+        Ok(records)
+    }
+}
+
+/// A bitmap of consecutive entries.
+struct Marks {
+    first: u64,
+    entries: u64,
+    bitmap: Vec<u64>,
+    count: u64,
+}
+
+impl Marks {
+    fn new(first: u64, last: u64) -> Self {
+        let entries = last - first + 1;
+        Self {
+            first,
+            entries,
+            bitmap: (0..entries.div_ceil(WORD_BITS)).map(|_| 0).collect(),
+            count: 0,
+        }
+    }
+
+    /// Nothing for an entry outside of it.
+    fn set(&mut self, index: u64) {
+        if let Some(bit) = index
+            .checked_sub(self.first)
+            .filter(|bit| *bit < self.entries)
+        {
+            let (word, mask) = (
+                &mut self.bitmap[(bit / WORD_BITS) as usize],
+                1 << (bit % WORD_BITS),
+            );
+            self.count += u64::from(*word & mask == 0);
+            *word |= mask;
+        }
+    }
+}
+
+fn set_bits(bitmap: &[u64], start: u64) -> impl Iterator<Item = u64> {
+    let words = (0..).zip(bitmap).skip((start / WORD_BITS) as usize);
+    let bits = words
+        .filter(|(_, word)| **word != 0)
+        .flat_map(|(at, word)| {
+            (0..WORD_BITS)
+                .filter(move |bit| word >> bit & 1 == 1)
+                .map(move |bit| at * WORD_BITS + bit)
+        });
+    bits.filter(move |bit| *bit >= start)
+}

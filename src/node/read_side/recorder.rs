@@ -1,0 +1,37 @@
+//! Writes the retries and skips of dead letters into the log.
+
+use std::time::Duration;
+
+use phalanx_actors::format::retries::{Retry, RetryEvent};
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::request::{Answer, Failure, Precondition};
+use phalanx_cluster::routing::Router;
+use phalanx_cluster::routing::calls::internal;
+use phalanx_projection::RetryRecorder;
+
+/// The letter's projector waits meanwhile.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(crate) struct Recorder(pub(crate) Router);
+
+impl RetryRecorder for Recorder {
+    fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<bool, Failure>> {
+        Box::pin(async move {
+            if !self.0.accepts_format(4).await {
+                return Ok(false);
+            }
+            // A repeat after an unknown outcome does no harm.
+            let (stream, command) = (retry.log_stream(), RetryEvent::Retried(retry.clone()));
+            match self
+                .0
+                .send(&stream, &command, Precondition::Any, TIMEOUT)
+                .await?
+            {
+                Answer::Accepted(_) => Ok(true),
+                Answer::Failed(failure) => Err(failure),
+                _ => Err(internal("the record of a retry was refused")),
+            }
+        })
+    }
+}

@@ -1,0 +1,188 @@
+//! Lists dead letters, and has their projectors attempt them.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use phalanx_actors::names::{Position, ShardId};
+use serde::Serialize;
+
+use crate::pipeline::projector::{ProjectorError, ProjectorMessage, Reply};
+use crate::pipeline::retry::Retried;
+use crate::pipeline::supervisor::SupervisorMessage;
+use crate::query::views::{Shared, Views};
+use crate::state::build::Build;
+use crate::state::error::{OperationError, StoreError};
+use crate::store::dead_letters::{self, StoredDeadLetter};
+
+/// An event that was set aside, and with it all later ones of its aggregate.
+#[derive(Debug, Clone, Serialize)]
+pub struct DeadLetter {
+    /// Its number.
+    pub id: i64,
+    /// The type of the aggregate.
+    pub aggregate_type: String,
+    /// The id of the aggregate.
+    pub aggregate_id: String,
+    /// The event's place in its stream.
+    pub sequence_number: u64,
+    /// Its place in the shard.
+    pub position: String,
+    /// Its name; nothing when it could not be read.
+    pub event_type: Option<String>,
+    /// When it was decided.
+    pub time: Timestamp,
+    /// Why it was set aside.
+    pub reason: String,
+    /// How often it was attempted.
+    pub attempts: u32,
+    /// When the first event of this aggregate was set aside.
+    pub parked_at: Timestamp,
+}
+
+impl From<StoredDeadLetter> for DeadLetter {
+    fn from(letter: StoredDeadLetter) -> Self {
+        let time = |us| Timestamp::from_microsecond(us).unwrap_or_default();
+        let name = letter.stream_name();
+        let name = name.as_ref();
+        let position = Position {
+            shard: letter.shard,
+            number: letter.position,
+        };
+        Self {
+            id: letter.id,
+            aggregate_type: name.map_or("", |name| name.aggregate_type()).to_owned(),
+            aggregate_id: name.map_or("", |name| name.id()).to_owned(),
+            sequence_number: letter.sequence_number,
+            position: position.to_string(),
+            event_type: letter.event_type,
+            time: time(letter.time_us),
+            reason: letter.reason,
+            attempts: letter.attempts,
+            parked_at: time(letter.parked_us),
+        }
+    }
+}
+
+impl Views {
+    /// Dead letters of the build that answers, with numbers beyond `after`.
+    ///
+    /// # Errors
+    /// See [`OperationError`].
+    pub async fn dead_letters(
+        &self,
+        name: &str,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<DeadLetter>, OperationError> {
+        let build = self.readable(name)?;
+        let letters = self.0.letters(&build, after, limit).await;
+        let letters = letters.map_err(|error| self.operation_error(error))?;
+        Ok(letters.into_iter().map(DeadLetter::from).collect())
+    }
+
+    /// The highest number among them, or 0.
+    pub(super) async fn last_letter(&self, name: &str) -> Result<i64, OperationError> {
+        let build = self.readable(name)?;
+        let last = async {
+            let mut reader = self.0.readers.acquire(&build).await?;
+            dead_letters::last_id(reader.connection(), build.id).await
+        };
+        last.await.map_err(|error| self.operation_error(error))
+    }
+
+    /// The number of a view's dead letters.
+    #[doc(hidden)]
+    pub fn count_letters(&self, name: &str) -> u64 {
+        let entry = self.0.entries.get(name);
+        entry.map_or(0, |it| {
+            it.live().letters.load(std::sync::atomic::Ordering::Relaxed)
+        })
+    }
+
+    /// Attempts a dead letter and what waits behind it; with `skip`, without the event that failed. What that
+    /// achieves holds for all nodes, and in later rebuilds.
+    ///
+    /// # Errors
+    /// See [`OperationError`].
+    pub async fn retry(&self, name: &str, id: i64, skip: bool) -> Result<Retried, OperationError> {
+        let entry = self.operated(name)?;
+        self.0.begin_to_write().await?;
+        let build = entry.live();
+        if build.definition.is_none() {
+            // Its code is gone, and the build with the new one handles the events anyway.
+            return Err(OperationError::Rebuilding);
+        }
+        let next = self.0.letters(&build, id.saturating_sub(1), 1).await;
+        let next = next.map_err(|error| self.operation_error(error))?;
+        let letter = next.first().filter(|letter| letter.id == id);
+        match self
+            .0
+            .attempt(&build, letter.ok_or(OperationError::NoLetter)?, skip)
+            .await
+        {
+            Ok(retried) => retried.ok_or(OperationError::NoLetter),
+            Err(error @ ProjectorError::Unreachable { handled, .. }) => Ok(Retried {
+                resolved: false,
+                handled,
+                reason: Some(error.to_string()),
+            }),
+            Err(ProjectorError::Store(error)) => Err(match Arc::try_unwrap(error) {
+                Ok(error) => self.operation_error(error),
+                Err(error) => OperationError::Away {
+                    reason: error.to_string(),
+                },
+            }),
+            Err(error) => Err(OperationError::Away {
+                reason: error.to_string(),
+            }),
+        }
+    }
+}
+
+impl Shared {
+    pub(super) async fn letters(
+        &self,
+        build: &Build,
+        after: i64,
+        limit: u32,
+    ) -> Result<Vec<StoredDeadLetter>, StoreError> {
+        let mut reader = self.readers.acquire(build).await?;
+        dead_letters::list(reader.connection(), build.id, after, limit).await
+    }
+
+    /// `None` if the letter is gone.
+    pub(super) async fn attempt(
+        &self,
+        build: &Build,
+        letter: &StoredDeadLetter,
+        skip: bool,
+    ) -> Result<Option<Retried>, ProjectorError> {
+        let Some(stream) = letter.stream_name() else {
+            return Ok(None);
+        };
+        let retry = |reply| ProjectorMessage::Retry {
+            stream,
+            letter: letter.id,
+            skip,
+            reply,
+        };
+        self.ask_projector(build, letter.shard, retry).await
+    }
+
+    pub(super) async fn ask_projector<T>(
+        &self,
+        build: &Build,
+        shard: ShardId,
+        message: impl FnOnce(Reply<T>) -> ProjectorMessage,
+    ) -> Result<T, ProjectorError> {
+        let (reply, answer) = tokio::sync::oneshot::channel();
+        let (build, message) = (build.id, message(reply));
+        // A supervisor that is gone drops the reply.
+        let _gone = (self.supervisor).send_message(SupervisorMessage::Forward {
+            build,
+            shard,
+            message,
+        });
+        answer.await.unwrap_or(Err(ProjectorError::NotRunning))
+    }
+}

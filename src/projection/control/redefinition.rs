@@ -1,0 +1,172 @@
+//! Adds, changes and removes views while the others go on, as a deployment of modules asks.
+//!
+//! A view whose version and tables stay takes its new code as it runs. Invariant: builds are planned under
+//! `Shared::planning`, so that none is filled for a definition that is gone.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use phalanx_actors::projection::{ProjectionDefinition, ProjectionRegistry};
+
+use crate::pipeline::plan::Planned;
+use crate::pipeline::work::Control;
+use crate::query::views::{Shared, Views};
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::StoreError;
+use crate::state::store_status::StoreRole;
+
+/// The views of a registry.
+#[derive(Debug)]
+pub(crate) struct Definitions {
+    pub(crate) stored: Vec<Arc<ProjectionDefinition>>,
+    pub(crate) on_demand: Vec<Arc<ProjectionDefinition>>,
+}
+
+impl Definitions {
+    /// `program` stands for the code of the views in Rust.
+    pub(crate) fn of(registry: &ProjectionRegistry, program: u64) -> Self {
+        let all = registry.iter().map(|definition| match definition.code() {
+            Some(_) => Arc::clone(definition),
+            None => Arc::new(ProjectionDefinition::clone(definition).with_code(program)),
+        });
+        let (on_demand, stored) = all.partition(|definition| definition.is_on_demand());
+        Self { stored, on_demand }
+    }
+}
+
+/// Whether the builds of a view go on under this definition.
+fn goes_on(entry: &Entry, next: &ProjectionDefinition) -> bool {
+    let current = entry.definition();
+    let is_same = current.version == next.version && current.tables == next.tables;
+    is_same && !next.is_on_demand() && !entry.is_withdrawn.load(Ordering::Relaxed)
+}
+
+impl Views {
+    /// Stops filling the views that this registry changes or lacks. Their rows still answer.
+    #[doc(hidden)]
+    pub async fn withdraw(&self, next: &ProjectionRegistry) {
+        let _alone = self.0.planning.lock().await;
+        self.0.withdraw(next).await;
+    }
+
+    /// Serves these views from now on. After an error, call it again.
+    #[doc(hidden)]
+    pub async fn redefine(&self, next: &ProjectionRegistry) -> Result<(), StoreError> {
+        let shared = &self.0;
+        let mut generation = shared.planning.lock().await;
+        let stopped = shared.withdraw(next).await;
+        let Definitions { stored, on_demand } = Definitions::of(next, shared.program);
+        let is_kept = |it: &Arc<ProjectionDefinition>| {
+            shared
+                .entries
+                .get(it.name)
+                .is_some_and(|entry| goes_on(&entry, it))
+        };
+        let (kept, changed): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_kept);
+        let mut planned = shared.plan(stopped, changed.clone()).await?;
+        *generation += 1;
+        if let Some(slots) = &shared.list_slots {
+            shared
+                .readers
+                .grow(slots.connections(kept.len() + changed.len()));
+        }
+        shared.on_demand.replace(on_demand);
+        for definition in kept {
+            if let Some(entry) = shared.entries.get(definition.name) {
+                entry.redefine(definition);
+            }
+        }
+        for definition in changed {
+            let own = planned
+                .extract_if(.., |it| it.definition.name == definition.name)
+                .next();
+            shared.define(definition, own);
+        }
+        let entries = shared.entries.all().into_iter();
+        for gone in entries.filter(|entry| entry.is_withdrawn.load(Ordering::Relaxed)) {
+            shared.entries.remove(&gone);
+        }
+        shared.begin_upkeep();
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Returns the builds of the views that are withdrawn.
+    async fn withdraw(&self, next: &ProjectionRegistry) -> Vec<Arc<Build>> {
+        let mut stopped = Vec::new();
+        for entry in self.entries.all() {
+            if next.get(entry.name).is_none_or(|it| !goes_on(&entry, it)) {
+                entry.is_withdrawn.store(true, Ordering::Relaxed);
+                stopped.extend(entry.builds());
+                entry.abandon_rebuild();
+            }
+        }
+        for build in &stopped {
+            self.leave(build.id).await;
+        }
+        stopped
+    }
+
+    /// Nothing where another node writes, or is to.
+    async fn plan(
+        &self,
+        stopped: Vec<Arc<Build>>,
+        definitions: Vec<Arc<ProjectionDefinition>>,
+    ) -> Result<Vec<Planned>, StoreError> {
+        if !self.standing.is(StoreRole::Writing) || (stopped.is_empty() && definitions.is_empty()) {
+            return Ok(Vec::new());
+        }
+        let planned = self.writer.ask(|reply| Control::Plan {
+            stopped,
+            definitions,
+            reply,
+        });
+        match planned.await.unwrap_or(Err(StoreError::Stopping)) {
+            // This node has lost the writer lock, and whoever takes it plans all views.
+            Err(_) if self.wanted.is_some() => Ok(Vec::new()),
+            planned => planned,
+        }
+    }
+
+    /// Serves a new or changed view, and fills the builds that are planned for it.
+    fn define(self: &Arc<Self>, definition: Arc<ProjectionDefinition>, planned: Option<Planned>) {
+        let known = self.entries.get(definition.name);
+        let live = match (&planned, &known) {
+            (Some(planned), _) => Arc::clone(&planned.live),
+            (None, Some(entry)) => Arc::new(entry.live().redefined(&definition)),
+            (None, None) => Arc::new(Build::unknown(&definition, self.shards)),
+        };
+        let is_paused = planned.as_ref().is_some_and(|planned| planned.paused);
+        let new = || {
+            Arc::new(Entry::new(
+                Arc::clone(&definition),
+                Arc::clone(&live),
+                is_paused,
+            ))
+        };
+        let entry = known.clone().unwrap_or_else(new);
+        let next = planned.as_ref().and_then(|planned| planned.next.clone());
+        // First, so that rows which stand still never pass for current ones.
+        if let Some(next) = &next {
+            Self::reserve(&entry, next);
+        }
+        if known.is_some() {
+            entry.redefine(definition);
+            entry.show(Arc::clone(&live));
+            entry.is_withdrawn.store(false, Ordering::Relaxed);
+        } else {
+            if self.tracks_coverage.load(Ordering::Relaxed) {
+                entry.track_coverage();
+            }
+            self.entries.insert(Arc::clone(&entry));
+        }
+        if planned.is_some() {
+            self.fill(&entry, &live);
+        }
+        if let Some(next) = next {
+            self.lift(&entry, next);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Brings a live build in line with a replay, without an operator.
+//!
+//! | the build | gets |
+//! |---|---|
+//! | has other code than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
+//! | has letters of events that an older program could not read | a retry of those |
+//! | has taken in a shard's events too late | a rebuild |
+//!
+//! What is due follows from the build's notes, so it is done after a crash too, or by another writer.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use phalanx_base::util::Backoff;
+
+use crate::pipeline::projector::{ProjectorError, ProjectorMessage};
+use crate::pipeline::work::Update;
+use crate::query::views::{Shared, Views};
+use crate::state::build::Build;
+use crate::state::entry::Entry;
+use crate::state::error::OperationError;
+use crate::state::notes::{BuildNotes, Note};
+use crate::state::store_status::StoreRole;
+
+/// Letters that are read at once.
+const PAGE_LETTERS: u32 = 256;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+
+#[derive(Debug, thiserror::Error)]
+enum UpkeepError {
+    #[error(transparent)]
+    Projector(#[from] ProjectorError),
+    #[error(transparent)]
+    Operation(#[from] OperationError),
+}
+
+/// What a build needs.
+enum Need {
+    RetryAll { code: u64 },
+    RetryTooNew,
+    Rebuild,
+}
+
+impl Shared {
+    /// Begins what is due for each view, unless that is under way.
+    pub(crate) fn begin_upkeep(self: &Arc<Self>) {
+        for entry in self.entries.all() {
+            if self.need(&entry).is_none() || entry.is_in_upkeep.swap(true, Ordering::AcqRel) {
+                continue;
+            }
+            let shared = Arc::downgrade(self);
+            self.tasks.spawn("view-upkeep", async move {
+                let mut backoff = BACKOFF;
+                while let Some(shared) = shared.upgrade()
+                    && let Some((build, need)) = shared.need(&entry)
+                {
+                    if let Err(error) = Box::pin(Views(shared).serve(&entry, build, need)).await {
+                        phalanx_base::debug!(projection = entry.name, %error, "failed to bring a view up to date");
+                        tokio::time::sleep(backoff.next()).await;
+                    }
+                }
+                entry.is_in_upkeep.store(false, Ordering::Release);
+            });
+        }
+    }
+
+    fn need(&self, entry: &Entry) -> Option<(Arc<Build>, Need)> {
+        let is_filled = self.standing.is(StoreRole::Writing)
+            && !self.writer.is_closed()
+            && !entry.is_paused()
+            && !entry.is_withdrawn.load(Ordering::Relaxed);
+        let build = Some(entry.live()).filter(|live| is_filled && live.definition.is_some())?;
+        let notes = build.notes.lock().clone()?;
+        let need = match entry.definition().code() {
+            Some(code) if notes.code != Some(code) => Need::RetryAll { code },
+            _ if build.has_too_new_letters()
+                && !build.too_new.is_retried.load(Ordering::Relaxed) =>
+            {
+                Need::RetryTooNew
+            }
+            _ if notes.needs_rebuild && entry.rebuild.lock().is_none() => Need::Rebuild,
+            _ => return None,
+        };
+        Some((build, need))
+    }
+
+    /// Attempts each letter once.
+    async fn retry_letters(&self, build: &Build, only_too_new: bool) -> Result<(), UpkeepError> {
+        // A batch that is under way may have been decoded with the former code.
+        let is_scoped = build.definition.as_ref().is_some_and(|it| it.is_scoped());
+        for shard in 0..if is_scoped { self.shards } else { 1 } {
+            (self.ask_projector(build, shard, |reply| ProjectorMessage::Flush { reply })).await?;
+        }
+        let mut after = 0;
+        loop {
+            let page = self.letters(build, after, PAGE_LETTERS).await;
+            let page = page.map_err(OperationError::Store)?;
+            let Some(last) = page.last() else {
+                build.too_new.is_retried.store(true, Ordering::Relaxed);
+                return Ok(());
+            };
+            after = last.id;
+            for letter in page.iter().filter(|it| !only_too_new || it.is_too_new()) {
+                self.attempt(build, letter, false).await?;
+            }
+        }
+    }
+}
+
+impl Views {
+    async fn serve(
+        self,
+        entry: &Arc<Entry>,
+        build: Arc<Build>,
+        need: Need,
+    ) -> Result<(), UpkeepError> {
+        match need {
+            Need::RetryAll { code } => {
+                self.0.retry_letters(&build, false).await?;
+                // Release 0.3.0 has not recorded its skips, which a rebuild would turn into letters again.
+                let is_marked = |notes: &BuildNotes| notes.has_retries && notes.code.is_some();
+                let rebuild = build.notes.lock().as_ref().is_some_and(is_marked);
+                let update = Update {
+                    notes: [Note::Code(code)]
+                        .into_iter()
+                        .chain(rebuild.then_some(Note::NeedsRebuild))
+                        .collect(),
+                    ..Update::default()
+                };
+                self.0
+                    .writer
+                    .store(&build, update)
+                    .await
+                    .map_err(ProjectorError::Store)?;
+            }
+            Need::RetryTooNew => self.0.retry_letters(&build, true).await?,
+            Need::Rebuild => {
+                phalanx_base::info!(
+                    projection = entry.name,
+                    "a replay would give the view other rows"
+                );
+                self.replace(entry, false).await?;
+            }
+        }
+        Ok(())
+    }
+}

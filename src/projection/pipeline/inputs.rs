@@ -1,0 +1,444 @@
+//! The shards that a projector reads, merged by the times of their events.
+//!
+//! It works in turns. A turn takes in what was committed when it began, and the older events that other members
+//! then tell of, so a shard without new events holds nothing up. The offsets of all shards move in one transaction, so a restart continues the same order.
+//!
+//! A shard that cannot be read is waited for briefly. If its events then come too late, the build is noted as
+//! needing a rebuild. Invariant: it holds one read of each shard.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::format::retries::RETRIES_TYPE;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::projection::ProjectionDefinition;
+use phalanx_actors::replay::ports::BoxFuture;
+use tokio::time::Instant;
+
+use super::merge::{self, Input};
+use super::projector::ProjectorContext;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::notes::Note;
+use crate::state::purges::Positions;
+use crate::state::stored::OffsetMove;
+
+/// A turn with an event of this age is catching up, and this node's replicas may be behind too.
+const CATCH_UP_AGE_US: i64 = 2_000_000;
+/// How long a view waits for a shard that cannot be read, before it goes on with the others.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a shard is tried that fails, or that holds up the others.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct Inputs {
+    context: ProjectorContext,
+    build: Arc<Build>,
+    types: Vec<&'static str>,
+    shards: Range<ShardId>,
+    /// In the order of `shards`, as are `outages`, `stored` and `was_left_out`.
+    inputs: Vec<Input>,
+    outages: Vec<Outage>,
+    stored: Vec<u64>,
+    was_left_out: Vec<bool>,
+    /// When the current turn began; `None` between turns.
+    turn: Option<Instant>,
+    ends: Ends,
+    awaits_replicas: bool,
+    /// An event of a shard that was left out is late if it is older than this.
+    passed_us: Option<i64>,
+    /// What is to be stored with the next offsets.
+    notes: Vec<Note>,
+}
+
+/// How well the ends of the shards are known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ends {
+    /// The node may have just started, with replicas that are behind.
+    Unknown,
+    /// As this node's replicas show them.
+    Assumed,
+    /// The other members were asked in this turn.
+    Confirmed,
+}
+
+/// Why a shard gives no records.
+#[derive(Debug, Default)]
+struct Outage {
+    since: Option<Instant>,
+    /// After a failed read, when to try the next.
+    retry_at: Option<Instant>,
+    /// Set once the view goes on without the shard: whether that may have committed events.
+    left_out: Option<bool>,
+}
+
+impl Inputs {
+    /// Of these shards. `offsets` has those of all.
+    pub(super) fn new(
+        context: ProjectorContext,
+        build: Arc<Build>,
+        definition: &ProjectionDefinition,
+        shards: Range<ShardId>,
+        offsets: &[u64],
+    ) -> Self {
+        let (horizon, count) = (build.horizon(), shards.len());
+        let stored: Vec<u64> = offsets
+            .iter()
+            .copied()
+            .skip(shards.start as usize)
+            .take(count)
+            .collect();
+        let input =
+            |(shard, offset): (ShardId, &u64)| Input::after(shard, *offset, horizon.get(shard));
+        let passed_us = build
+            .notes
+            .lock()
+            .as_ref()
+            .and_then(|notes| notes.passed_us);
+        Self {
+            types: definition.aggregate_types().chain([RETRIES_TYPE]).collect(),
+            inputs: shards.clone().zip(&stored).map(input).collect(),
+            outages: shards.clone().map(|_| Outage::default()).collect(),
+            // Which ones were is not stored.
+            was_left_out: vec![passed_us.is_some(); count],
+            context,
+            build,
+            shards,
+            stored,
+            turn: None,
+            ends: Ends::Unknown,
+            awaits_replicas: definition.awaits_replicas(),
+            passed_us,
+            notes: Vec::new(),
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.inputs.len()
+    }
+
+    pub(super) fn of(&mut self, shard: ShardId) -> Option<&mut Input> {
+        self.inputs
+            .get_mut(shard.checked_sub(self.shards.start)? as usize)
+    }
+
+    /// Drops what is read and not taken, which may be of aggregates that the build's horizon hides by now.
+    pub(super) fn read_again(&mut self) {
+        let horizon = self.build.horizon();
+        for (shard, input) in self.shards.clone().zip(&mut self.inputs) {
+            *input = Input::after(shard, input.taken(), horizon.get(shard));
+        }
+        self.turn = None;
+    }
+
+    /// Whether the disk is too full for more rows, which each shard that is behind then says.
+    pub(super) fn lacks_room(&self) -> bool {
+        let Self { context, build, .. } = self;
+        let Some(reason) = (!context.is_shared)
+            .then(|| context.room.lack(build))
+            .flatten()
+        else {
+            return false;
+        };
+        let mut is_behind = false;
+        for (shard, progress) in build.by_shard().filter(|(it, _)| self.shards.contains(it)) {
+            if context.feed.committed_position(shard) > progress.reached() {
+                progress.set_failure(Some(reason.clone()));
+                is_behind = true;
+            }
+        }
+        is_behind
+    }
+
+    /// Begins a turn unless one is under way. Returns when that began.
+    pub(super) fn begin_turn(&mut self) -> Instant {
+        if self.turn.is_none() {
+            for input in &mut self.inputs {
+                input.goal = self.context.feed.committed_position(input.reader.shard());
+                input.due = input.goal;
+            }
+        }
+        *self.turn.get_or_insert_with(Instant::now)
+    }
+
+    /// Ends the turn if all of it is taken.
+    pub(super) fn end_turn(&mut self) -> bool {
+        if self.inputs.iter().any(Input::is_due) {
+            return false;
+        }
+        self.turn = None;
+        if self.ends == Ends::Confirmed {
+            self.ends = Ends::Assumed;
+        }
+        // After a start, the ends are confirmed only once there is an event.
+        if self.ends == Ends::Assumed {
+            let outages = self.outages.iter().zip(&mut self.was_left_out);
+            outages.for_each(|(outage, was)| {
+                *was = outage.left_out.is_some() || (*was && outage.since.is_some())
+            });
+            if !self.was_left_out.contains(&true) && self.passed_us.take().is_some() {
+                self.notes.push(Note::Passed(None));
+            }
+        }
+        true
+    }
+
+    /// Reads until the merge can go on, but not beyond `limits`. Returns the bytes read, or `None` if it must wait.
+    pub(super) async fn fill(
+        &mut self,
+        limits: Option<&Positions>,
+    ) -> Result<Option<usize>, StoreError> {
+        let mut bytes = 0;
+        loop {
+            for input in self.inputs.iter_mut().filter(|_| limits.is_some()) {
+                input.goal = input
+                    .goal
+                    .min(limits.map_or(0, |it| it.get(input.reader.shard())));
+            }
+            bytes += self.read().await?;
+            if !self.must_confirm_ends() {
+                return Ok((!self.is_held_up()).then_some(bytes));
+            }
+            if !self.confirm_ends().await {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// See [`merge::take_oldest`].
+    pub(super) fn take<E>(
+        &mut self,
+        mut take: impl FnMut(ShardId, &[Record]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut newest_us, mut is_late) = (None, false);
+        let taken = merge::take_oldest(&mut self.inputs, |shard, records| {
+            take(shard, records)?;
+            let time_us = records.first().map(|record| record.time_us);
+            is_late |=
+                time_us < self.passed_us && self.was_left_out[(shard - self.shards.start) as usize];
+            newest_us = newest_us.max(time_us);
+            Ok(())
+        });
+        if is_late {
+            self.notes.push(Note::NeedsRebuild);
+        }
+        let left_out = self
+            .outages
+            .iter()
+            .filter_map(|outage| outage.left_out)
+            .max();
+        if let Some((newest_us, has_events)) = newest_us.zip(left_out) {
+            // The uncommitted end of a log is concurrent with the last events before it.
+            let passed_us = Some(newest_us - if has_events { 0 } else { CATCH_UP_AGE_US });
+            self.passed_us = self.passed_us.max(passed_us);
+            self.notes.push(Note::Passed(self.passed_us));
+            let outages = self.outages.iter().zip(&mut self.was_left_out);
+            outages.for_each(|(outage, was)| *was |= outage.left_out.is_some());
+        }
+        taken
+    }
+
+    /// Reads once from each shard that the merge waits for, and returns the bytes read.
+    async fn read(&mut self) -> Result<usize, StoreError> {
+        let Self {
+            context,
+            build,
+            types,
+            ..
+        } = self;
+        let mut bytes = 0;
+        let progresses = build.shards.iter().skip(self.shards.start as usize);
+        for ((input, outage), progress) in self
+            .inputs
+            .iter_mut()
+            .zip(&mut self.outages)
+            .zip(progresses)
+        {
+            if !input.needs_read() || outage.retry_at.is_some_and(|at| at > Instant::now()) {
+                continue;
+            }
+            let shard = input.reader.shard();
+            match input
+                .reader
+                .read(&*context.feed, types, context.batch_bytes)
+                .await
+            {
+                Ok(records) if records.is_empty() => {
+                    // The uncommitted end of a log may have been replaced.
+                    input.goal = input.goal.min(context.feed.logged_position(shard));
+                    outage.since.get_or_insert_with(Instant::now);
+                    outage.retry_at = None;
+                }
+                Ok(records) => {
+                    context.writer.note_purges(shard, &records).await?;
+                    *outage = Outage::default();
+                    bytes += records
+                        .iter()
+                        .map(|record| record.bytes.len())
+                        .sum::<usize>();
+                    if let (None, Some(first)) = (progress.oldest_us(), records.first()) {
+                        progress.set_oldest_us(first.time_us);
+                    }
+                    input.push(records, |record| {
+                        types.contains(&record.stream.aggregate_type())
+                    });
+                }
+                Err(error) => {
+                    progress.set_failure(Some(error.to_string()));
+                    outage.since.get_or_insert_with(Instant::now);
+                    outage.retry_at = Some(Instant::now() + RETRY_INTERVAL);
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn must_confirm_ends(&self) -> bool {
+        let times = self.inputs.iter().filter_map(Input::next_time_us);
+        let oldest_us = times.min().filter(|_| self.count() > 1);
+        oldest_us.is_some_and(|oldest_us| match self.ends {
+            Ends::Unknown => true,
+            Ends::Assumed => {
+                let now_us = self.context.clock.now().as_microsecond();
+                self.awaits_replicas
+                    || now_us.saturating_sub(oldest_us) > CATCH_UP_AGE_US
+                    || self.context.missing_shards.load(Ordering::Relaxed) > 0
+            }
+            Ends::Confirmed => false,
+        })
+    }
+
+    /// Extends the turn to what the replicas here have yet to receive or to apply: after a downtime each of
+    /// them catches up at its own pace. `false` while the end of a shard is unknown and worth waiting for.
+    async fn confirm_ends(&mut self) -> bool {
+        let Self { context, build, .. } = self;
+        context.feed.look_around().await;
+        let unreadable = context.feed.unreadable_shards();
+        let mut is_known = true;
+        for (input, outage) in self.inputs.iter_mut().zip(&mut self.outages) {
+            let shard = input.reader.shard();
+            input.goal = context.feed.logged_position(shard);
+            if unreadable.contains(&shard) {
+                outage.since.get_or_insert_with(Instant::now);
+                is_known &= !outage.is_awaited(build, shard, true);
+            } else if !input.needs_read() {
+                *outage = Outage::default();
+            }
+        }
+        if is_known {
+            self.ends = Ends::Confirmed;
+        }
+        is_known
+    }
+
+    /// Whether the turn waits for a shard that gives no records. Those that are not waited for leave the turn.
+    fn is_held_up(&mut self) -> bool {
+        let (is_alone, mut is_held_up) = (self.count() == 1, false);
+        for (input, outage) in self.inputs.iter_mut().zip(&mut self.outages) {
+            if !input.needs_read() || outage.since.is_none() {
+                continue;
+            }
+            let (shard, position) = (input.reader.shard(), input.reader.position());
+            let has_events = self.context.feed.committed_position(shard) > position;
+            if is_alone || outage.is_awaited(&self.build, shard, has_events) {
+                is_held_up = true;
+            } else {
+                input.goal = position;
+            }
+        }
+        is_held_up
+    }
+
+    /// How the offsets move past what is taken.
+    pub(super) fn moves(&self) -> Vec<OffsetMove> {
+        let moved = |(input, stored): (&Input, &u64)| OffsetMove {
+            build: self.build.id,
+            shard: input.reader.shard(),
+            from: *stored,
+            to: input.taken(),
+            last: input.last,
+        };
+        let moves = self.inputs.iter().zip(&self.stored).map(moved);
+        moves.filter(|moved| moved.to > moved.from).collect()
+    }
+
+    /// Gives what is to be stored with [`Self::moves`], and counts those as stored.
+    pub(super) fn storing(&mut self) -> Vec<Note> {
+        self.stored = self.inputs.iter().map(Input::taken).collect();
+        std::mem::take(&mut self.notes)
+    }
+
+    /// Tells the build's readers what is taken, once the events among it are stored.
+    pub(super) fn publish(&self) {
+        let progresses = self.build.shards.iter().skip(self.shards.start as usize);
+        for ((input, outage), progress) in self.inputs.iter().zip(&self.outages).zip(progresses) {
+            if outage.retry_at.is_none() {
+                progress.set_failure(None);
+            }
+            progress.advance(input.taken());
+            progress.set_oldest_us(input.oldest_us().unwrap_or(0));
+        }
+    }
+
+    /// Ends when a shard may have more records: within a turn, one of those that hold it up.
+    pub(super) fn readable(&self) -> impl Future<Output = ()> + Send + use<> {
+        let awaited = |(input, outage): (&Input, &Outage)| {
+            (self.turn.is_none() || (input.needs_read() && outage.since.is_some()))
+                .then(|| (input.reader.shard(), input.awaited(), outage.retry_at))
+        };
+        let shards: Vec<_> = self
+            .inputs
+            .iter()
+            .zip(&self.outages)
+            .filter_map(awaited)
+            .collect();
+        let feed = Arc::clone(&self.context.feed);
+        async move {
+            let feed = &*feed;
+            let wait = |(shard, after, retry_at)| async move {
+                if let Some(at) = retry_at {
+                    tokio::time::sleep_until(at).await;
+                }
+                feed.wait_committed(shard, after).await;
+            };
+            any(shards.into_iter().map(wait)).await;
+        }
+    }
+}
+
+impl Outage {
+    /// Whether the other shards wait for this one. A rebuild cannot end without the events that it has, so it
+    /// waits as long as that takes, and keeps the order.
+    fn is_awaited(&mut self, build: &Build, shard: ShardId, has_events: bool) -> bool {
+        let is_recent = self.since.is_some_and(|at| at.elapsed() < SHARD_TIMEOUT);
+        if is_recent || (has_events && build.is_rebuild()) {
+            return true;
+        }
+        if has_events && self.left_out != Some(true) {
+            phalanx_base::warn!(
+                projection = build.name,
+                shard,
+                "a view goes on without a shard that cannot be read; it is rebuilt if its events then come too late"
+            );
+        }
+        self.left_out = self.left_out.max(Some(has_events));
+        false
+    }
+}
+
+/// Ends when one of the futures does; never if there is none.
+pub(super) fn any<'a>(
+    futures: impl Iterator<Item = impl Future<Output = ()> + Send + 'a>,
+) -> BoxFuture<'a, ()> {
+    let futures: Vec<_> = futures.map(Box::pin).collect();
+    Box::pin(async move {
+        if futures.is_empty() {
+            std::future::pending::<()>().await;
+        }
+        select_all(futures).await;
+    })
+}

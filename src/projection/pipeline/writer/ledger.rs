@@ -1,0 +1,202 @@
+//! The writer's in-memory state of a build: its statements, offsets, notes and digests.
+//!
+//! Invariant: it equals the stored state plus the changes of the open transaction, and is discarded if that
+//! transaction fails.
+
+use phalanx_actors::projection::{Change, Key, Loaded, Scan};
+use tokio::time::Instant;
+
+use super::parked::Parked;
+use crate::pipeline::work::{Batch, Update};
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::notes::BuildNotes;
+use crate::state::purges::Positions;
+use crate::store::Store;
+use crate::store::sql::TableSql;
+use crate::store::sqlite::checksums::TableDigest;
+use crate::store::sqlite::commit_digest::CommitDigest;
+use crate::store::terms::Terms;
+
+/// Scanned rows after which the scans of later events are left until those events are reached.
+const MAX_PREFETCHED_ROWS: usize = 10_000;
+
+/// What the writer knows of a build.
+pub(super) struct Ledger {
+    sql: Vec<TableSql>,
+    terms: Vec<Terms>,
+    pub(super) parked: Parked,
+    pub(super) offsets: Vec<u64>,
+    pub(super) horizon: Positions,
+    pub(super) notes: BuildNotes,
+    /// When its last batch was stored.
+    pub(super) committed: Option<Instant>,
+    /// In a file, the rows that are stored.
+    tally: TableDigest,
+    /// In a file, the sum of what the build is.
+    what: u64,
+}
+
+impl Ledger {
+    pub(super) async fn load(store: &mut Store, build: &Build) -> Result<Self, StoreError> {
+        let parked = Parked::load(store, build.id).await?;
+        let sealed = store.sealed(build.id).await?;
+        if !store.is_shared() && sealed.letters != parked.digest.sum {
+            return Err(StoreError::Build {
+                build: build.id,
+                reason: "its dead letters do not match their digest".to_owned(),
+            });
+        }
+        let dialect = store.dialect();
+        let table = |table| TableSql::new(table, dialect, &build.stored_as(&table.name));
+        Ok(Self {
+            sql: build.tables.iter().map(table).collect(),
+            terms: Terms::of(build, dialect),
+            parked,
+            offsets: sealed.offsets,
+            horizon: store.horizon(build.id).await?,
+            notes: store.build_notes(build.id).await?,
+            committed: None,
+            tally: sealed.rows,
+            what: sealed.what,
+        })
+    }
+
+    /// What is to be sealed in a file.
+    pub(super) fn sealed(&self) -> CommitDigest {
+        CommitDigest {
+            rows: self.tally,
+            letters: self.parked.digest.sum,
+            offsets: self.offsets.clone(),
+            what: self.what,
+        }
+    }
+
+    /// The rows of the first scan, and of as many more as are worth keeping in memory.
+    pub(super) async fn scan(
+        &self,
+        store: &mut Store,
+        scans: &[Scan],
+    ) -> Result<Vec<Vec<Loaded>>, StoreError> {
+        let (mut found, mut count) = (Vec::new(), 0);
+        for scan in scans {
+            let Some(sql) = self
+                .sql
+                .get(scan.table)
+                .filter(|_| count < MAX_PREFETCHED_ROWS)
+            else {
+                break;
+            };
+            let rows = sql.scan(store.connection()?, scan).await?;
+            count += rows.len();
+            found.push(rows);
+        }
+        Ok(found)
+    }
+
+    /// Reads rows, which come sorted by table.
+    pub(super) async fn read(
+        &self,
+        store: &mut Store,
+        rows: &[(usize, Key)],
+    ) -> Result<Vec<Loaded>, StoreError> {
+        let mut loaded = Vec::with_capacity(rows.len());
+        for of_table in rows.chunk_by(|(one, _), (other, _)| one == other) {
+            let Some((table, _)) = of_table.first() else {
+                continue;
+            };
+            let keys: Vec<Key> = of_table.iter().map(|(_, key)| key.clone()).collect();
+            if let Some(sql) = self.sql.get(*table) {
+                sql.load(store.connection()?, *table, &keys, &mut loaded)
+                    .await?;
+            }
+        }
+        Ok(loaded)
+    }
+
+    /// Writes all of these batches but their offsets. No two of them change the same row.
+    pub(super) async fn write(
+        &mut self,
+        store: &mut Store,
+        build: &Build,
+        batches: &mut [Batch],
+    ) -> Result<(), StoreError> {
+        // Checksums and terms are taken out as the old rows had them.
+        let needs_old_rows =
+            !store.is_shared() || !self.terms.is_empty() || build.changes.is_tracking();
+        let (mut notes, mut out_of_turn) = (self.notes.clone(), 0);
+        for Batch { update, .. } in &mut *batches {
+            for moved in &update.moves {
+                let offset = self.offsets.get_mut(moved.shard as usize);
+                *offset
+                    .filter(|offset| **offset == moved.from)
+                    .ok_or(StoreError::Fenced {
+                        shard: moved.shard,
+                        expected: moved.from,
+                    })? = moved.to;
+            }
+            if let Some(workspace) = update.workspace.as_mut().filter(|_| needs_old_rows) {
+                let overwritten = self.read(store, &workspace.blind()).await?;
+                workspace.settle(overwritten);
+            }
+            for (stream, letter) in &update.letters {
+                self.parked.set(store, stream, letter.clone()).await?;
+            }
+            update.notes.iter().for_each(|note| notes.apply(*note));
+            out_of_turn += u64::from(update.is_out_of_turn);
+        }
+        if notes != self.notes {
+            store.set_build_notes(build.id, &notes).await?;
+            self.notes = notes;
+        }
+        if out_of_turn > 0 {
+            store
+                .note_attempts(build.id, build.changes.attempts() + out_of_turn)
+                .await?;
+        }
+        let mut by_table: Vec<Vec<Change<'_>>> = self.sql.iter().map(|_| Vec::new()).collect();
+        let workspaces = batches
+            .iter()
+            .filter_map(|batch| batch.update.workspace.as_ref());
+        for change in workspaces.flat_map(|workspace| workspace.changes()) {
+            if let Some(changes) = by_table.get_mut(change.table) {
+                changes.push(change);
+            }
+        }
+        if let Some(of_view) = by_table.first() {
+            for terms in &mut self.terms {
+                let written = terms.write(store.connection()?, of_view, &mut self.tally);
+                Box::pin(written).await?;
+            }
+        }
+        for (sql, changes) in self.sql.iter_mut().zip(by_table) {
+            sql.write(store.connection()?, changes, &mut self.tally)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Tells the build's readers of an update that is committed.
+    pub(super) fn publish(&mut self, build: &Build, update: &mut Update) {
+        self.committed = Some(Instant::now());
+        self.parked.publish(build);
+        if !update.notes.is_empty() {
+            *build.notes.lock() = Some(self.notes.clone());
+        }
+        if update.is_out_of_turn {
+            build.changes.attempted();
+        } else if !update.moves.is_empty() {
+            let changes = update.workspace.iter().flat_map(|it| it.changes_by_shard());
+            (build.changes).note(
+                build.id,
+                changes.filter(|it| build.shows(it)),
+                &update.moves,
+            );
+        }
+        for moved in &update.moves {
+            if let Some(progress) = build.progress(moved.shard) {
+                progress.advance(moved.to);
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Views that store no rows: a row is made of its aggregate's events when it is read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::projection::{Halt, Key, Loaded, ProjectionDefinition, Workspace, owner_of};
+use phalanx_actors::replay::ports::Streams;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::json::Layout;
+use super::views::{FoundRow, Freshness, Views};
+use crate::pipeline::retry::StreamPage;
+use crate::pipeline::workers::{Job, Workers};
+use crate::state::error::ViewError;
+use crate::state::lag::Lag;
+use crate::state::reader_activity::CATCH_UP_TIMEOUT;
+
+#[derive(Debug)]
+pub(crate) struct OnDemand {
+    views: RwLock<BTreeMap<&'static str, Arc<ProjectionDefinition>>>,
+    /// By shard, what a row must include, since this node's replicas may be behind. `None` until that is known.
+    ends: watch::Sender<Option<Vec<u64>>>,
+    streams: Arc<dyn Streams>,
+    workers: Workers,
+}
+
+impl OnDemand {
+    pub(crate) fn new(streams: Arc<dyn Streams>, workers: Workers) -> Self {
+        Self {
+            views: RwLock::default(),
+            ends: watch::Sender::new(Some(Vec::new())),
+            streams,
+            workers,
+        }
+    }
+
+    pub(crate) fn get(&self, view: &str) -> Option<Arc<ProjectionDefinition>> {
+        self.views.read().get(view).cloned()
+    }
+
+    pub(crate) fn replace(&self, views: Vec<Arc<ProjectionDefinition>>) {
+        *self.views.write() = views.into_iter().map(|it| (it.name, it)).collect();
+    }
+
+    pub(crate) fn require(&self, ends: Option<&[u64]>) {
+        self.ends.send_replace(ends.map(<[u64]>::to_vec));
+    }
+
+    /// All rows of an aggregate as of a position in its shard.
+    async fn fold(
+        &self,
+        definition: &ProjectionDefinition,
+        stream: &StreamName,
+        Position { shard, number }: Position,
+    ) -> Result<Box<Workspace>, ViewError> {
+        let mut workspace = Box::new(Workspace::new(definition.tables.clone(), 0));
+        let (mut sequence, mut failure) = (1, None);
+        loop {
+            let page = StreamPage::read(&*self.streams, (shard, stream), sequence, number);
+            let page = page.await.map_err(|reason| ViewError::Away { reason })?;
+            let mut events = Vec::new();
+            for record in &page.records {
+                definition.decode(shard, record, sequence, &mut events);
+            }
+            definition.coalesce(&mut events);
+            let mut job = Job::new(workspace, events);
+            while job.left() > 0 && (failure.is_none() || definition.is_of_state()) {
+                (job, failure) = self.run(job).await?;
+            }
+            (workspace, sequence) = (job.workspace, page.behind);
+            // A later state may still give a row.
+            if page.is_last || (failure.is_some() && !definition.is_of_state()) {
+                return failure.map_or(Ok(workspace), |failure| Err(ViewError::Store(failure)));
+            }
+        }
+    }
+
+    /// Runs for one turn. Gives the failure of an event, which is then passed.
+    async fn run(&self, job: Job) -> Result<(Job, Option<String>), ViewError> {
+        let (mut job, slice) = self.workers.turn(None, false).await.run(job).await;
+        match slice.halt {
+            None => {}
+            Some(Halt::Wants(keys)) => {
+                let absent = |(table, key)| Loaded {
+                    table,
+                    key,
+                    values: None,
+                };
+                job.workspace.insert(keys.into_iter().map(absent));
+                for scan in job.workspace.take_scans() {
+                    job.workspace.insert_scanned(&scan, Vec::new());
+                }
+            }
+            Some(Halt::Unavailable(reason)) => return Err(ViewError::Away { reason }),
+            Some(Halt::Refused(reason)) => {
+                let event = job.events.get(job.next).map_or(0, |it| it.sequence_number);
+                job.next += 1;
+                return Ok((
+                    job,
+                    Some(format!(
+                        "the view fails at event {event} of this aggregate: {reason}"
+                    )),
+                ));
+            }
+        }
+        Ok((job, None))
+    }
+}
+
+impl Views {
+    pub(super) async fn fold_row(
+        &self,
+        definition: &ProjectionDefinition,
+        key: &str,
+        fresh: &Freshness,
+    ) -> Result<FoundRow, ViewError> {
+        fresh
+            .after
+            .iter()
+            .try_for_each(|after| self.check_shard(*after))?;
+        let lag = Lag {
+            events: 0,
+            seconds: self.0.feed.isolated_for().as_secs_f64(),
+        };
+        let kind = definition.aggregate_types().next().unwrap_or_default();
+        let stream = StreamName::new(kind, owner_of(key)).map_err(|_| ViewError::NoRow { lag })?;
+        let until = self.end_for(&stream, fresh, lag).await?;
+        let workspace = self.0.on_demand.fold(definition, &stream, until).await?;
+        let key = Key::from(key);
+        let found = workspace
+            .changes()
+            .find(|it| it.table == 0 && *it.key == key);
+        let found = found
+            .and_then(|it| it.values)
+            .zip(definition.tables.first());
+        let (values, table) = found.ok_or(ViewError::NoRow { lag })?;
+        let mut members = Vec::with_capacity(256);
+        Layout::of(table).append_members(&mut members, values);
+        Ok(FoundRow { members, lag })
+    }
+
+    /// The position up to which a stream is read. Those that `after` has of other shards cannot concern it.
+    async fn end_for(
+        &self,
+        stream: &StreamName,
+        fresh: &Freshness,
+        lag: Lag,
+    ) -> Result<Position, ViewError> {
+        let (feed, shard) = (&*self.0.feed, stream.shard(self.0.shards));
+        let deadline = Instant::now() + fresh.wait;
+        let mut ends = self.0.on_demand.ends.subscribe();
+        let end = async {
+            Some(
+                ends.wait_for(Option::is_some)
+                    .await
+                    .ok()?
+                    .as_ref()?
+                    .get(shard as usize)
+                    .copied(),
+            )
+        };
+        let end = timeout_at(deadline.max(Instant::now() + CATCH_UP_TIMEOUT), end).await;
+        let mut number = end
+            .ok()
+            .flatten()
+            .ok_or_else(|| ViewError::Away {
+                reason:
+                    "the node is waiting for the shards' leaders to confirm their last positions"
+                        .to_owned(),
+            })?
+            .unwrap_or(0);
+        for position in fresh
+            .after
+            .iter()
+            .copied()
+            .filter(|it| it.shard == shard && it.number > 0)
+        {
+            let reached = timeout_at(deadline, feed.wait_committed(shard, position.number - 1));
+            reached
+                .await
+                .map_err(|_| ViewError::Behind { position, lag })?;
+            number = number.max(position.number);
+        }
+        let number = number.max(feed.committed_position(shard));
+        Ok(Position { shard, number })
+    }
+}

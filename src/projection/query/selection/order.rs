@@ -1,0 +1,216 @@
+//! The statement that reads a page in its order: the sort columns, and then the key, ascending.
+//!
+//! An index ends with the key, so it has that order forwards. Backwards it has ties in reverse, and the store would
+//! read and sort all of them. So a descending page is put together from parts that each read one page of the index.
+
+use phalanx_actors::projection::{Dialect, Table, Value, quoted};
+
+use super::{Operator, Selection, column_name};
+use crate::state::build::BuildId;
+use crate::store::sql::{placeholders, read_columns};
+
+/// Beyond this offset, sorting the parts costs more than the ties are likely to.
+const MAX_PARTED_OFFSET: u32 = 10_000;
+
+impl Selection {
+    /// The statement, and the values that it binds before the limit.
+    pub(crate) fn statement(
+        &self,
+        table: &Table,
+        dialect: Dialect,
+        build: BuildId,
+    ) -> (String, Vec<&Value>) {
+        let name = |column: usize| column_name(table, column);
+        let (mut text, bound) = match self.descending_by_index(table) {
+            Some(column) => {
+                let (parts, bound) = self.parts(table, dialect, build, column);
+                (format!("SELECT * FROM ({parts}) AS parts"), bound)
+            }
+            None => {
+                let (matching, mut bound) = self.matching(table, build);
+                let mut text = format!("SELECT {} {matching}", read_columns(table, dialect));
+                if let Some(behind) = &self.behind {
+                    text.push_str(" AND ");
+                    self.keyset(table, behind, &name, &mut text, &mut bound);
+                }
+                (text, bound)
+            }
+        };
+        text.push_str(" ORDER BY ");
+        for (at, (column, descends)) in self.sort.iter().enumerate() {
+            let comma = if at == 0 { "" } else { ", " };
+            let nullable = table.columns.get(*column).is_some_and(|c| c.nullable);
+            let order = match (*descends, nullable) {
+                (false, false) => "",
+                (false, true) => " NULLS FIRST",
+                (true, false) => " DESC",
+                (true, true) => " DESC NULLS LAST",
+            };
+            text.push_str(&format!("{comma}{}{order}", name(*column)));
+        }
+        text.push_str(" LIMIT ?");
+        (text, bound)
+    }
+
+    /// The condition that a row comes behind another in the order of the sort. Rows without
+    /// a value come first, or last when the order descends.
+    fn keyset<'a>(
+        &self,
+        table: &Table,
+        behind: &'a [Value],
+        name: &dyn Fn(usize) -> String,
+        text: &mut String,
+        bound: &mut Vec<&'a Value>,
+    ) {
+        let nullable = |column: usize| table.columns.get(column).is_some_and(|c| c.nullable);
+        if self.sort.iter().all(|(_, descends)| !descends) && !behind.contains(&Value::Null) {
+            // An index goes straight to this place, also within ties.
+            let names: Vec<String> = self.sort.iter().map(|(column, _)| name(*column)).collect();
+            text.push_str(&format!(
+                "({}) > ({})",
+                names.join(", "),
+                placeholders(behind.len())
+            ));
+            return bound.extend(behind);
+        }
+        // A bound on the first column alone, which an index can use.
+        if let (Some((first, descends)), Some(value)) = (self.sort.first(), behind.first())
+            && *value != Value::Null
+            && !(*descends && nullable(*first))
+        {
+            let operator = if *descends { "<=" } else { ">=" };
+            text.push_str(&format!("{} {operator} ? AND ", name(*first)));
+            bound.push(value);
+        }
+        text.push('(');
+        for (at, ((column, descends), value)) in self.sort.iter().zip(behind).enumerate() {
+            if at > 0 {
+                text.push_str(" OR ");
+            }
+            text.push('(');
+            for ((column, _), value) in self.sort.iter().zip(behind).take(at) {
+                if *value == Value::Null {
+                    text.push_str(&format!("{} IS NULL AND ", name(*column)));
+                } else {
+                    text.push_str(&format!("{} = ? AND ", name(*column)));
+                    bound.push(value);
+                }
+            }
+            let column_name = name(*column);
+            match (value, descends) {
+                (Value::Null, false) => text.push_str(&format!("{column_name} IS NOT NULL")),
+                (Value::Null, true) => text.push_str("FALSE"),
+                (value, false) => {
+                    text.push_str(&format!("{column_name} > ?"));
+                    bound.push(value);
+                }
+                (value, true) => {
+                    text.push_str(&format!("({column_name} < ?"));
+                    if nullable(*column) {
+                        text.push_str(&format!(" OR {column_name} IS NULL"));
+                    }
+                    text.push(')');
+                    bound.push(value);
+                }
+            }
+            text.push(')');
+        }
+        text.push(')');
+    }
+
+    /// The one descending sort column, if an index ends with it and the filters fix the columns before it.
+    fn descending_by_index(&self, table: &Table) -> Option<usize> {
+        let [(column, true), (_, false)] = self.sort[..] else {
+            return None;
+        };
+        let is_fixed = |name: &str| {
+            let mut equal = self
+                .filters
+                .iter()
+                .filter(|it| it.operator == Operator::Equal);
+            self.visible.is_some()
+                || equal.any(|it| {
+                    table
+                        .columns
+                        .get(it.column)
+                        .is_some_and(|it| it.name == name)
+                })
+        };
+        let name = &table.columns.get(column)?.name;
+        let serves = table.sql_indexes().any(|index| {
+            let index = index
+                .strip_suffix(std::slice::from_ref(&table.key))
+                .unwrap_or(index);
+            index
+                .split_last()
+                .is_some_and(|(last, before)| last == name && before.iter().all(|it| is_fixed(it)))
+        });
+        let is_plain = self.terms == super::Terms::default() && self.one_of.is_empty();
+        let is_by_key = self
+            .sort
+            .last()
+            .is_some_and(|(last, _)| *last == table.key_at());
+        (serves && is_plain && is_by_key && self.offset().unwrap_or(0) <= MAX_PARTED_OFFSET)
+            .then_some(column)
+    }
+
+    /// The rows among which a descending page lies: the rest of the cursor's ties, those above the page's last value,
+    /// the first ties of that, and the first rows without a value.
+    fn parts<'a>(
+        &'a self,
+        table: &Table,
+        dialect: Dialect,
+        build: BuildId,
+        column: usize,
+    ) -> (String, Vec<&'a Value>) {
+        let (matching, filtered) = self.matching(table, build);
+        let (name, key) = (column_name(table, column), quoted(&table.key));
+        let (columns, rows) = (
+            read_columns(table, dialect),
+            self.offset().unwrap_or(0) + self.limit + 1,
+        );
+        let (mut parts, mut bound) = (Vec::new(), Vec::new());
+        let mut part = |condition: &str, values: &[&'a Value], order: &str| {
+            let select = format!("SELECT {columns} {matching} AND {condition} {order}");
+            parts.push(format!("SELECT * FROM ({select}) AS part{}", parts.len()));
+            bound.extend(filtered.iter().chain(values));
+        };
+        let first_keys = format!("ORDER BY {key} LIMIT {rows}");
+        let (below, limit) = match self.behind.as_deref() {
+            Some([Value::Null, last]) => {
+                part(
+                    &format!("{name} IS NULL AND {key} > ?"),
+                    &[last],
+                    &first_keys,
+                );
+                return (parts.concat(), bound);
+            }
+            Some([value, last]) => {
+                part(
+                    &format!("{name} = ? AND {key} > ?"),
+                    &[value, last],
+                    &first_keys,
+                );
+                (format!("{name} < ?"), vec![value])
+            }
+            _ => (format!("{name} IS NOT NULL"), Vec::new()),
+        };
+        let nullable = table.columns.get(column).is_some_and(|it| it.nullable);
+        let descending = if nullable { "DESC NULLS LAST" } else { "DESC" };
+        let values = format!(
+            "SELECT {name} {matching} AND {below} ORDER BY {name} {descending} LIMIT {rows}"
+        );
+        let last = format!("(SELECT {name} FROM ({values}) AS page ORDER BY {name} LIMIT 1)");
+        let of_last: Vec<&Value> = filtered.iter().chain(&limit).copied().collect();
+        part(
+            &format!("{below} AND {name} > {last}"),
+            &[&limit[..], &of_last].concat(),
+            "",
+        );
+        part(&format!("{name} = {last}"), &of_last, &first_keys);
+        if nullable {
+            part(&format!("{name} IS NULL"), &[], &first_keys);
+        }
+        (parts.join(" UNION ALL "), bound)
+    }
+}

@@ -1,0 +1,95 @@
+//! Copies a build into new tables, which lack the bytes of the rows that were deleted from it. `VACUUM` would
+//! leave many of them in the old ones.
+
+use std::sync::Arc;
+
+use phalanx_actors::projection::{
+    ColumnType, ProjectionDefinition, Table, Value, index_name, quoted,
+};
+
+use super::server::qualified;
+use crate::state::build::Build;
+use crate::state::error::StoreError;
+use crate::state::stored::{BuildState, StoredBuild};
+use crate::store::Store;
+use crate::store::fields::Fields;
+use crate::store::purges::horizon_of;
+
+/// Rows that one statement copies, so that none meets a timeout.
+const PAGE_ROWS: u32 = 10_000;
+
+const COPY_OFFSETS: &str = "UPDATE phalanx_offsets AS copy SET position = original.position \
+     FROM phalanx_offsets AS original WHERE copy.build = ? AND original.build = ? AND copy.shard = original.shard";
+const LETTER_COLUMNS: &str =
+    "shard, stream, sequence_number, position, event_type, time_us, reason, attempts, parked_us";
+
+impl Store {
+    /// A build that is to take the place of a scoped one, with its rows, dead letters and offsets. After an error
+    /// the caller rolls back.
+    pub(crate) async fn copy(
+        &mut self,
+        old: &Build,
+        definition: &Arc<ProjectionDefinition>,
+    ) -> Result<Build, StoreError> {
+        self.may_write()?;
+        self.begin().await?;
+        let new = Box::pin(self.make(definition, BuildState::Building)).await?;
+        for table in &new.tables {
+            let [from, to] = [old, &new].map(|build| build.stored_as(&table.name));
+            self.copy_table(table, &from, &to).await?;
+        }
+        let ids = [new.id, old.id].map(Value::from);
+        self.run(COPY_OFFSETS, &ids).await?;
+        let text = format!(
+            "INSERT INTO phalanx_dead_letters (build, {LETTER_COLUMNS}) \
+             SELECT ?, {LETTER_COLUMNS} FROM phalanx_dead_letters WHERE build = ? ORDER BY id"
+        );
+        self.run(&text, &ids).await?;
+        let notes = self.build_notes(old.id).await?;
+        self.set_build_notes(new.id, &notes).await?;
+        self.set_json(&horizon_of(new.id), &old.horizon()).await?;
+        self.commit().await?;
+        let stored = StoredBuild {
+            id: new.id,
+            name: new.name,
+            version: new.version,
+            state: BuildState::Building,
+            tables: new.tables,
+        };
+        self.load(stored, definition).await
+    }
+
+    /// Every key of a scoped build is a text that is not empty.
+    async fn copy_table(&mut self, table: &Table, from: &str, to: &str) -> Result<(), StoreError> {
+        for (number, _) in (1..).zip(table.sql_indexes()) {
+            // It was dropped for a row that is too long for it.
+            let name = qualified(&index_name(from, number));
+            if self
+                .truth("SELECT to_regclass(?) IS NULL", &[name.into()])
+                .await?
+            {
+                self.run(
+                    &format!("DROP INDEX {}", quoted(&index_name(to, number))),
+                    &[],
+                )
+                .await?;
+            }
+        }
+        let [from, to, key] = [from, to, &table.key].map(quoted);
+        let text = format!(
+            "WITH copied AS (INSERT INTO {to} SELECT * FROM {from} WHERE {key} > ? ORDER BY {key} \
+             LIMIT {PAGE_ROWS} RETURNING {key}) SELECT max({key}) FROM copied"
+        );
+        let mut last = Some(String::new());
+        while let Some(after) = last {
+            let rows = self
+                .rows(&text, &[after.into()], &[ColumnType::Text])
+                .await?;
+            last = rows
+                .into_iter()
+                .next()
+                .and_then(|row| Fields::of(row).text_if_any());
+        }
+        Ok(())
+    }
+}
