@@ -10,7 +10,8 @@ import type { Transport } from "./transport.js";
 export interface Page<R> {
   rows: R[];
   next_cursor: string | null;
-  lag: { events: number; seconds: number };
+  /** `dead_letters` counts the aggregates whose events the view has set aside; nodes before 0.4 omit it. */
+  lag: { events: number; seconds: number; dead_letters?: number };
   /** With `"page[count]": true`. */
   total?: number;
   total_capped?: boolean;

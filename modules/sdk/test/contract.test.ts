@@ -96,6 +96,16 @@ test("a row must fit its columns", () => {
   assert.throws(reading(251), /more than 250 rows/);
 });
 
+test("a scoped view keeps to the keys of its aggregate", () => {
+  const putting = (id: string) => () => {
+    const on = { counter: { Set: (_data: any, _meta: any, rows: any) => rows.put({ id }) } };
+    kit({ views: { own: { scope: "aggregate", key: "id", columns: { id: "text" }, on } } }).view("own").given("counter", "c", [{ type: "Set", data: { n: 1 } }]);
+  };
+  putting("c")();
+  putting("c/1")();
+  assert.throws(putting("cd"), /`cd` is outside the scope/);
+});
+
 test("a bundle gets nothing from the SDK but an identity function", () => {
   const contents = 'import { defineModule } from "phalanx-sdk"; export default defineModule({ api: 1 });';
   const { outputFiles } = buildSync({ stdin: { contents, resolveDir: "." }, bundle: true, minify: true, format: "esm", write: false });

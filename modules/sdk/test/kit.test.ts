@@ -81,6 +81,21 @@ test("a view has the rows of several aggregates", () => {
   assert.deepEqual(view.rows.map((row) => row.id), ["a", "b"]);
 });
 
+test("a view of a state shows its fields, or the row that is made of it", () => {
+  const changed = (by: number) => ({ type: "Changed", data: { by } }) as const;
+  const stocks = kit.view("stocks").given("stock", "tea", [changed(5), changed(-2)]).given("cart", "a", [added("tea")]);
+  stocks.thenRows({ id: "tea", left: 3 }).givenErased("cart", "tea").thenRows({ id: "tea", left: 3 });
+  stocks.givenErased("stock", "tea").thenRows();
+  const carts = kit.view("open_carts").given("cart", "a", [added("tea"), added("jam")]);
+  carts.thenRows({ id: "a", items: 2, events: 2 }).given("cart", "a", [{ type: "Ordered" }]).thenRows();
+});
+
+test("an erasure deletes the rows that the aggregate owns", () => {
+  const lines = kit.view("lines").given("cart", "a", [added("tea"), added("jam")]).given("cart", "ab", [added("oil")]);
+  assert.equal(lines.rows.length, 3);
+  lines.givenErased("cart", "a").thenRows({ id: "ab/1", item: "oil" });
+});
+
 test("a view reads a type outside the module", () => {
   const deposit = { type: "MoneyDeposited", data: { amount_cents: 5 } } as const;
   kit.view("deposits").given("account", "a-1", [deposit, deposit]).thenRows({ id: "a-1", cents: 10 });

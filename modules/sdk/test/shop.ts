@@ -75,6 +75,19 @@ export default defineModule({
   api: 1,
   aggregates: { stock, cart },
   views: {
+    stocks: { from: "stock", key: "id", columns: { id: "text", left: "integer" } },
+    open_carts: {
+      from: "cart",
+      key: "id",
+      columns: { id: "text", items: "integer", events: "integer" },
+      row: (state, meta) => (state.status === "open" ? { items: state.items.length, events: meta.sequence } : null),
+    },
+    lines: {
+      scope: "aggregate",
+      key: "id",
+      columns: { id: "text", item: "text" },
+      on: { cart: { Added: ({ item }, meta, rows) => rows.put({ id: `${meta.id}/${meta.sequence}`, item }) } },
+    },
     carts: {
       key: "id",
       columns: { id: "text", items: "list", events: "integer", ordered_at: { type: "time", nullable: true } },

@@ -162,6 +162,17 @@ defineModule({
         account: { MoneyDeposited: (data) => is<number>()(data.amount_cents, true) },
       },
     },
+    state: {
+      from: "cart",
+      key: "id",
+      columns: { id: "text", count: "integer" },
+      row: ({ items }) => (is<readonly string[]>()(items, true), { count: items.length }),
+    },
+    foreign: { from: "account", key: "id", columns: { id: "text" }, onDemand: true },
+    // @ts-expect-error The type is neither in the module nor in `ForeignEvents`.
+    from: { from: "crat", key: "id", columns: { id: "text" } },
+    // @ts-expect-error `count` is a number.
+    row: { from: "cart", key: "id", columns: { id: "text", count: "integer" }, row: () => ({ count: "1" }) },
     // @ts-expect-error The key is no column.
     key: { key: "name", columns: { id: "text" } },
     // @ts-expect-error The index names no column.

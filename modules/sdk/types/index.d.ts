@@ -1,7 +1,7 @@
 // The form of a module, as `runtime/manifest.js` checks it.
 
 import type { Aggregate, AnyAggregate, Definition, Types } from "./aggregate.js";
-import type { Columns, Publication, Sources, View } from "./readers.js";
+import type { Columns, Publication, Sources, StateSource, View } from "./readers.js";
 
 export type { Aggregate, CommandOf, Context, Effect, EventOf, EventsOf, Send, StateOf } from "./aggregate.js";
 export type { Column, ForeignEvents, Meta, Row, Rows } from "./readers.js";
@@ -12,7 +12,7 @@ export interface Module<Aggregates, Views, Publications> {
   description?: string;
   /** By type: 1 to 64 of a-z, 0-9 and _. Each comes from `defineAggregate`. */
   aggregates?: Aggregates;
-  views?: { [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name]> };
+  views?: { [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name]> & NoInfer<StateSource<Aggregates, Views[Name]>> };
   publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
   /** The versions of other modules' events that the handlers here are ready for: `{seat: {Held: 2}}`. */
   accepts?: Record<string, Record<string, number>>;

@@ -68,11 +68,31 @@ export interface View<From, Cs> {
   columns: Cs;
   key: NoInfer<keyof Cs>;
   indexes?: NoInfer<readonly (readonly (keyof Cs)[])[]>;
+  /** Handlers use only the keys `ID` and `ID/...` of their event's aggregate, and its erasure deletes those rows. */
+  scope?: "aggregate";
+  /** Stores no rows: reading one folds its aggregate's events, and the view cannot be listed. It implies the scope. */
+  onDemand?: boolean;
   on?: NoInfer<{
     [Type in keyof From]?: { [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: Rows<Cs>) => void };
   }>;
   onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: Rows<Cs>) => void }>;
 }
+
+/** The key may be left out. */
+type RowOfState<Cs> = { [Key in keyof Cs]: Omit<NewRow<Cs>, Key> & Partial<Pick<Row<Cs>, Key>> }[keyof Cs];
+
+interface OfState<Type, State, Cs> {
+  /** One row for each aggregate of this type: the key is its id, and other columns are its state's fields. */
+  from: Type;
+  /** Makes the row instead, or none. `meta` is that of the last event. */
+  row?: (state: State, meta: Meta) => RowOfState<Cs> | null;
+}
+
+/** What a view of a state has in place of handlers. */
+export type StateSource<Aggregates, Cs> =
+  | { [Type in keyof Aggregates]: OfState<Type, StateOf<Aggregates[Type]>, Cs> }[keyof Aggregates]
+  | OfState<Exclude<keyof ForeignEvents, keyof Aggregates>, any, Cs>
+  | { from?: undefined; row?: undefined };
 
 type Published<Events> = Returns<keyof Events, OneEvent<Inputs<Events>> | null>;
 type Mappers<Aggregates, Result, WithState> = {

@@ -49,7 +49,7 @@ export interface Erasure<T extends AggregateTypes> {
 
 /** A view or a publication after some events. It never changes, so tests can share it. */
 export interface Reader<From> {
-  /** Adds stored events of one aggregate. A publication `withState` needs the `state` of a type outside the module. */
+  /** Adds stored events of one aggregate. For a type outside the module, `withState` and `from` need its `state`. */
   given<Type extends keyof From>(type: Type, id: string, events: readonly Stored<From[Type]>[], meta?: Recorded): this;
   givenErased(type: keyof From, id: string, meta?: Recorded): this;
 }

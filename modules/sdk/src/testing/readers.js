@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
-import { MAX_ROWS_READ } from "../../runtime/runner.js";
 import { expectedEvents } from "./aggregate.js";
 
 /** @typedef {import("./module.js").LoadedModule} LoadedModule */
@@ -11,7 +10,7 @@ import { expectedEvents } from "./aggregate.js";
 /** @typedef {import("../../runtime/runner.js").Event} Event */
 /** @typedef {import("../../types/testing.js").Recorded} Recorded */
 /** @typedef {{type: string, id: string, stored: Event | null, recorded: Recorded}} Entry No event stands for an erasure. */
-/** @typedef {{type: string, event: Event | null, meta: object, state: unknown}} Input What a handler gets. */
+/** @typedef {{type: string, event: Event | null, meta: {id: string}, state: unknown}} Input What a handler gets. */
 
 /** @type {Record<string, (value: unknown) => boolean>} */
 const HOLDS = {
@@ -23,6 +22,16 @@ const HOLDS = {
   list: (value) => Array.isArray(value) && value.every((item) => typeof item === "string"),
   json: () => true,
 };
+
+/**
+ * A state may hold a time as RFC 3339 text.
+ * @param {Described} column
+ * @param {unknown} field
+ */
+function fieldValue(column, field) {
+  const isTimestamp = column.type === "time" && typeof field === "string" && /^\d{4}-\d\d-\d\d[T ].*(Z|[+-]\d\d(:?\d\d)?)$/i.test(field);
+  return isTimestamp ? Date.parse(field) : field;
+}
 
 /** A reader and the events that it has been given. */
 class ReaderTest {
@@ -84,19 +93,21 @@ class ReaderTest {
     /** @type {Map<string, {sequence: number, state: unknown}>} */
     const streams = new Map();
     for (const { type, id, stored, recorded } of this.entries) {
-      const folds = reader.withState && module.has(type);
+      const source = this.#source(type);
+      const needsState = source !== undefined && (reader.withState || reader.isOfState);
+      const folds = needsState && module.has(type);
       const stream = streams.get(`${type}/${id}`) ?? { sequence: 0, state: folds ? module.initial(type) : null };
       streams.set(`${type}/${id}`, stream);
       const { time = 0, principal = null, occurredAt = null } = recorded;
       const meta = { id, sequence: ++stream.sequence, time, principal, occurredAt };
       if (!stored) {
-        if (this.#source(type)?.handlesErasure) yield { type, event: null, meta, state: null };
+        if (source?.handlesErasure || (source && reader.isScoped)) yield { type, event: null, meta, state: null };
         continue;
       }
       for (const event of module.read(type, stored)) {
         if (folds) stream.state = module.run((runner) => runner.fold(type, stream.state, [event], false));
-        if (!this.#source(type)?.events.includes(event.type)) continue;
-        if (reader.withState && !folds) stream.state = seal(recorded.state, `the \`state\` that is given for ${type}`);
+        if (!source || !(reader.isOfState || source.events.includes(event.type))) continue;
+        if (needsState && !folds) stream.state = seal(recorded.state, `the \`state\` that is given for ${type}`);
         yield { type, event, meta, state: stream.state };
       }
     }
@@ -115,7 +126,11 @@ export class ViewTest extends ReaderTest {
   constructor(module, view, entries = []) {
     super(module, view, entries);
     for (const name of [view.key, ...view.indexes.flat()]) this.#column(name);
-    for (const input of this.inputs()) this.#apply(input);
+    for (const input of this.inputs()) {
+      if (view.isScoped && !input.event) this.#erase(input.meta.id);
+      else if (view.isOfState) this.#show(input);
+      else this.#apply(input);
+    }
   }
 
   get rows() {
@@ -128,27 +143,43 @@ export class ViewTest extends ReaderTest {
     return this;
   }
 
+  /** @param {string} id */
+  #erase(id) {
+    for (const key of this.#rows.keys()) {
+      if (key === id || String(key).startsWith(`${id}/`)) this.#rows.delete(key);
+    }
+  }
+
+  /** @param {Input} input */
+  #show({ meta, state }) {
+    const { name, key, columns, hasRow } = this.reader;
+    const fields = Object(state);
+    const row = hasRow
+      ? this.module.run((runner) => runner.row(name, state, meta))
+      : { ...Object.fromEntries(columns.map((/** @type {Described} */ it) => [it.name, fieldValue(it, fields[it.name])])), [key]: meta.id };
+    if (row && row[key] !== meta.id) throw new ContractError(`the column \`${key}\` of the view ${name} must be the aggregate's id`);
+    if (row) this.#rows.set(meta.id, this.#complete(row));
+    else this.#rows.delete(meta.id);
+  }
+
   /**
    * As in a node, a handler runs again for each row that it reads.
    * @param {Input} input
    */
   #apply({ type, event, meta }) {
     const { name, key } = this.reader;
+    const events = [{ type, parts: event ? [event] : [], meta }];
     /** @type {[unknown, unknown][]} */
     const known = [];
-    while (known.length <= MAX_ROWS_READ) {
-      const reply = this.module.run((runner) => runner.project(name, type, event, meta, known));
-      if ("needs" in reply) {
-        known.push([reply.needs, this.#rows.get(this.#checked(key, reply.needs)) ?? null]);
-        continue;
-      }
-      for (const change of reply.changes) {
+    for (;;) {
+      const { done, needs } = this.module.run((runner) => runner.project(name, events, known, () => true));
+      for (const [, needed] of needs) known.push([needed, this.#rows.get(this.#checked(key, needed)) ?? null]);
+      for (const change of done.flat()) {
         if (change.put) this.#rows.set(change.put[key], this.#complete(change.put));
         else this.#rows.delete(this.#checked(key, change.delete));
       }
-      return;
+      if (needs.length === 0) return;
     }
-    throw new ContractError(`a handler of the view ${name} reads more than ${MAX_ROWS_READ} rows for one event`);
   }
 
   /** @param {Record<string, any>} row */
