@@ -1,4 +1,4 @@
-//! The domain: a guest list, and a projection over all lists.
+//! The domain: a guest list, and two views of all lists.
 
 // Besides the traits, this imports `jiff` and `schemars`; `#[derive(JsonSchema)]` needs the latter.
 use phalanx_actors::prelude::*;
@@ -107,7 +107,26 @@ impl Aggregate for GuestList {
     }
 
     fn views() -> Vec<&'static str> {
-        vec!["guests"]
+        vec!["lists", "guests"]
+    }
+}
+
+/// A read model with one row per list, whose columns are the state's fields.
+#[derive(Debug)]
+pub struct Lists;
+
+impl Projection for Lists {
+    const NAME: &'static str = "lists";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "Every list, with its places and guests.";
+
+    fn tables() -> Vec<Table> {
+        let table = Table::new("lists", "id").text("id");
+        vec![table.integer("places").list("guests")]
+    }
+
+    fn subscriptions() -> Subscriptions {
+        Subscriptions::default().of_state::<GuestList>()
     }
 }
 

@@ -4,12 +4,13 @@ use std::process::ExitCode;
 
 use phalanx::prelude::*;
 
-use guest_list::{GuestList, Guests};
+use guest_list::{GuestList, Guests, Lists};
 
 fn main() -> ExitCode {
     phalanx::cli::run(std::env::args_os(), || {
         Node::builder()
             .aggregate::<GuestList>()
+            .projection::<Lists>()
             .projection::<Guests>()
             .validate_commands()
     })

@@ -1,4 +1,4 @@
-//! The domain: a guest list, and a projection over all lists.
+//! The domain: a guest list, and two views of all lists.
 
 // Besides the traits, this imports `jiff` and `schemars`; `#[derive(JsonSchema)]` needs the latter.
 use phalanx_actors::prelude::*;
@@ -180,7 +180,26 @@ impl Aggregate for GuestList {
     }
 
     fn views() -> Vec<&'static str> {
-        vec!["guests"]
+        vec!["lists", "guests"]
+    }
+}
+
+/// A read model with one row per list, whose columns are the state's fields.
+#[derive(Debug)]
+pub struct Lists;
+
+impl Projection for Lists {
+    const NAME: &'static str = "lists";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "Every list, with its places and guests.";
+
+    fn tables() -> Vec<Table> {
+        let table = Table::new("lists", "id").text("id");
+        vec![table.integer("places").list("guests")]
+    }
+
+    fn subscriptions() -> Subscriptions {
+        Subscriptions::default().of_state::<GuestList>()
     }
 }
 
@@ -242,21 +261,10 @@ impl Projection for Evenings {
     }
 
     fn subscriptions() -> Subscriptions {
-        Subscriptions::default().on::<GuestList>(|event, meta, rows| {
-            let (mut invited, mut inside) = match rows.get("evenings", meta.aggregate_id)? {
-                Some(row) => (row.integer("invited")?, row.integer("inside")?),
-                None => (0, 0),
-            };
-            match event {
-                GuestListEvent::GuestInvited { .. } => invited += 1,
-                GuestListEvent::GuestAdmitted { .. } => inside += 1,
-                _ => {}
-            }
-            let row = Row::default()
-                .with("id", meta.aggregate_id)
-                .with("invited", invited)
-                .with("inside", inside);
-            rows.put("evenings", row)
+        Subscriptions::default().of_state_as::<GuestList>(|state, _meta| {
+            let count = |names: &[String]| i64::try_from(names.len()).unwrap_or(i64::MAX);
+            let row = Row::default().with("invited", count(&state.guests));
+            Some(row.with("inside", count(&state.inside)))
         })
     }
 }
