@@ -72,10 +72,12 @@ test-full: ## Run every test at full counts, and lint the build without Kafka an
 # SEEDS says how many, FIRST where to begin. A seed that fails is printed with its replay.
 SEEDS ?= 2000
 FIRST ?= 1
+ORACLE_SEEDS ?= 50
 .PHONY: soak
-soak: setup ## Simulate many more clusters: make soak SEEDS=20000 FIRST=1
+soak: setup ## Simulate many more clusters, and check the views of real ones: make soak SEEDS=20000 ORACLE_SEEDS=200 FIRST=1
 	PHALANX_SEEDS=$(SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test \
 		--test simulation no_seed_breaks_a_promise -- --exact --nocapture
+	PHALANX_ORACLE_SEEDS=$(ORACLE_SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test --test cluster views::oracle
 
 # Replaces a cluster of the commit FROM node by node under load.
 FROM ?= HEAD~1

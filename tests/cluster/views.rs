@@ -4,13 +4,17 @@
 //! `PHALANX_VIEW_KILLS` (default 30) and `PHALANX_TOKENS` (default 3000) make longer runs by hand;
 //! `PHALANX_SEED` repeats the choices of a run.
 
+mod bills;
 mod catch_up;
 mod dead_letters;
 mod everywhere;
 mod fewer_nodes;
 mod guard;
 mod kills;
+mod oracle;
+mod order;
 mod postgres;
+mod retries;
 mod roles;
 mod start_check;
 mod tokens;

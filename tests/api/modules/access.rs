@@ -162,3 +162,27 @@ fn a_node_that_allows_no_deployment_runs_what_is_deployed() {
     site.add("tally/a", 1);
     assert_eq!(site.get("/v1/modules/tally")["version"], 2);
 }
+
+#[test]
+fn a_row_filter_holds_for_a_view_on_demand() {
+    let directory = temp_dir();
+    let file = directory.path().join("policy.toml");
+    std::fs::write(&file, policy()).unwrap();
+    let site = Fixture::with(|setup| two_shards(setup).set("AUTH__POLICY_FILE", file.display()));
+    site.ok(&by(
+        "root",
+        put("tally", tally("tally", "view.onDemand = true;")),
+    ));
+    for id in ["ada", "bob"] {
+        let add = command(&format!("tally/{id}"), "Add", json!({"amount": 1}));
+        site.ok(&by("root", add));
+    }
+    let read = |principal, id: &str| {
+        let request = Request::get(&format!("/v1/views/tally_totals/{id}"));
+        site.answer(&by(principal, request)).status
+    };
+    assert_eq!(
+        [read("root", "bob"), read("ada", "ada"), read("ada", "bob")],
+        [200, 200, 404]
+    );
+}

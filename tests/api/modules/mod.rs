@@ -4,18 +4,23 @@
 
 mod access;
 mod backup;
+mod bills;
 mod commands;
 mod effects;
 mod engines;
 mod erasure;
 mod evolution;
 mod failures;
+mod isolation;
 mod large;
+mod measurements;
 mod parity;
 mod publications;
 mod reads;
 mod refusals;
 mod routes;
+mod scopes;
+mod shared_rows;
 mod views;
 mod warnings;
 

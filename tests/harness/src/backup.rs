@@ -35,6 +35,15 @@ impl Ran {
         }
     }
 
+    /// Runs a command that asks the node at this address.
+    pub fn asking(node: std::net::SocketAddr, arguments: &[&str]) -> Self {
+        let mut command = Command::new(crate::node::binary());
+        command
+            .args(arguments)
+            .args(["--url", &format!("http://{node}")]);
+        Self::of(command)
+    }
+
     /// Its standard output, if it succeeded.
     #[track_caller]
     pub fn ok(self) -> String {

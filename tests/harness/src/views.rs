@@ -33,6 +33,15 @@ pub fn rows(http: &mut Client, view: &str, after: &[String]) -> Vec<Value> {
     }
 }
 
+/// A position in each of the default shards that is behind everything stored so far. It opens an account in each.
+pub fn present(http: &mut Client) -> Vec<String> {
+    let name = format!("probe-{:x}", rand::random::<u64>());
+    let open = |shard| client::open(&client::id_in(shard, "account", &name));
+    (0..crate::node::SHARDS)
+        .map(|shard| client::store(http, &open(shard)))
+        .collect()
+}
+
 /// The histories of accounts, by id.
 pub fn histories(http: &mut Client, accounts: &[String]) -> BTreeMap<String, Vec<Entry>> {
     let history = |id: &String| {

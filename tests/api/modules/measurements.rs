@@ -1,0 +1,97 @@
+//! The figures of `docs/performance.md` about views. With `PHALANX_OLDER`, that binary runs too.
+
+use std::time::{Duration, Instant};
+
+use harness::client::{deposit, open};
+use harness::{measured, wait};
+use serde_json::json;
+
+use super::bills::{bills, build_of, charge, charge_many, rows, send_all};
+use super::{Modules as _, item, post};
+use crate::cases::Fixture;
+
+const PEOPLE: &str = "m.views.people = {key: 'id', columns: {id: 'text'},
+    on: {person: {Named: (_, {id}, rows) => rows.put({id})}}};";
+const BILLS: usize = 10_000;
+const EVENTS: u32 = 100_000;
+const ROUNDS: usize = 5;
+
+#[test]
+#[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_OLDER=<another>"]
+fn the_costs_of_views() {
+    let older = std::env::var("PHALANX_OLDER").ok();
+    for binary in std::iter::once(None).chain(older.map(Some)) {
+        let name = if binary.is_some() { "older" } else { "this" };
+        let site = Fixture::with(|setup| match &binary {
+            Some(binary) => setup.built_as(binary),
+            None => setup,
+        });
+        site.deploy("bills", &bills(PEOPLE));
+        let named = |n| item(&format!("person/p{n}"), "Name", json!({"name": ""}));
+        send_all(&site, &(0..1000).map(named).collect::<Vec<_>>());
+        (0..10).for_each(|_| charge_many(&site, BILLS));
+        rows(&site, "person_totals");
+        let report = |what: &str, value: String| measured(&format!("{name}: {what}"), value);
+
+        let took = median(|| rebuild(&site, "bill_totals", pause));
+        let rate = f64::from(EVENTS) / took.as_secs_f64();
+        report(
+            "events a second in a module's rebuild",
+            format!("{rate:.0}"),
+        );
+
+        site.ok(&open("a"));
+        let mut longest = Duration::ZERO;
+        rebuild(&site, "bill_totals", || {
+            let (reply, began) = (site.ok(&deposit("a", 1)), Instant::now());
+            site.row("accounts/a", &reply);
+            longest = longest.max(began.elapsed());
+        });
+        report(
+            "the longest read of an own write beside it",
+            format!("{longest:?}"),
+        );
+
+        for query in ["limit=20", "limit=20&sort=-total"] {
+            let before = site.node.processor_time();
+            (0..500).for_each(|_| drop(site.get(&format!("/v1/views/bill_totals?{query}"))));
+            let spent = site.node.processor_time().saturating_sub(before) / 500;
+            report(&format!("processor time of {query}"), format!("{spent:?}"));
+        }
+
+        let rare = || median(|| rebuild(&site, "people", pause));
+        let before = rare();
+        let one = item("account/a", "Deposit", json!({"amount_cents": 1}));
+        send_all(&site, &vec![one; 9 * EVENTS as usize]);
+        site.row("bill_totals/a", &charge(&site, "a", "ada", 1));
+        rows(&site, "accounts");
+        let after = rare();
+        report(
+            "a rare type, then beside ten times the log",
+            format!("{before:?}, {after:?}"),
+        );
+    }
+}
+
+fn pause() {
+    wait::let_pass(Duration::from_millis(2));
+}
+
+fn rebuild(site: &Fixture, view: &str, mut meanwhile: impl FnMut()) -> Duration {
+    let (before, began) = (build_of(site, view), Instant::now());
+    site.ok(&post(&format!("/v1/projections/{view}/rebuild"), json!({})));
+    while build_of(site, view) == before {
+        assert!(
+            began.elapsed() < 5 * super::SOON,
+            "the rebuild does not end"
+        );
+        meanwhile();
+    }
+    began.elapsed()
+}
+
+fn median(mut measure: impl FnMut() -> Duration) -> Duration {
+    let mut times: Vec<_> = (0..ROUNDS).map(|_| measure()).collect();
+    times.sort();
+    times[ROUNDS / 2]
+}

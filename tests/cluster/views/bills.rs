@@ -1,0 +1,105 @@
+//! A cluster that serves the bills of `tests/api/modules/js`, whose handlers fail at [`UNLUCKY`].
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use harness::cluster::{Cluster, SOON};
+use harness::http::{Client, Request};
+use harness::node::NodeSetup;
+use harness::postgres::Postgres;
+use harness::{load, ports, repository, views, wait};
+use serde_json::{Value, json};
+
+pub(super) const UNLUCKY: i64 = 13;
+/// For questions that go to all members.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn module_path(name: &str) -> PathBuf {
+    repository().join(format!("tests/api/modules/js/{name}.js"))
+}
+
+/// The setting `projections.store` for a new database, if PostgreSQL runs here.
+pub(super) fn postgres(test: &str) -> Option<String> {
+    let server = Postgres::shared().map_err(|why| harness::skipped(test, &why));
+    server.map(|it| it.url(&it.database())).ok()
+}
+
+/// `statements` are appended to the module.
+pub(super) fn put(name: &str, statements: &str) -> Request {
+    let source = std::fs::read_to_string(module_path(name)).expect("the module is there");
+    Request::new("PUT", &format!("/v1/modules/{name}"))
+        .header("Content-Type", "text/javascript")
+        .body(source + statements)
+}
+
+pub(super) fn deploy(cluster: &Cluster, name: &str, statements: &str) {
+    cluster.store_at(1, &put(name, statements));
+}
+
+pub(super) fn charge(bill: &str, person: &str, amount: i64) -> Request {
+    let body = json!({"person": person, "amount": amount}).to_string();
+    Request::command("bill", bill, "Charge", body).key(&new_key())
+}
+
+pub(super) fn new_key() -> String {
+    format!("{:x}", rand::random::<u64>())
+}
+
+/// A node's rows, once they have every stored event.
+pub(super) fn rows(cluster: &Cluster, node: u64, view: &str) -> Vec<Value> {
+    let mut http = Client::new(cluster.address(node));
+    let present = views::present(&mut http);
+    // Otherwise another node may answer.
+    let mut status = Value::Null;
+    let is_whole = wait::poll(SOON, || {
+        status = cluster
+            .ask(node, &Request::get(&format!("/v1/projections/{view}")))
+            .json();
+        (status["whole"] == true).then_some(())
+    });
+    assert!(
+        is_whole.is_some(),
+        "{}\nnode {node}: {status}",
+        cluster.logs()
+    );
+    views::rows(&mut http, view, &present)
+}
+
+/// Starts one more node, with the settings that `change` makes, and waits until it is a member.
+pub(super) fn join(
+    cluster: &mut Cluster,
+    directory: &Path,
+    change: impl Fn(NodeSetup) -> NodeSetup,
+) {
+    let (id, address) = (cluster.setups.len() as u64 + 1, ports::free_address());
+    let members = [(1, cluster.setups[0].cluster_address), (id, address)];
+    let setup = change(load::patient(NodeSetup::member(directory, id, &members)));
+    cluster.setups.push(setup.set("CLUSTER__BOOTSTRAP", false));
+    cluster.nodes.push(None);
+    admit(cluster, id);
+}
+
+/// Starts a node with an empty directory, and waits until it has its replicas.
+pub(super) fn admit(cluster: &mut Cluster, id: u64) {
+    cluster.start(id);
+    let address = cluster.setups[usize::try_from(id).expect("it fits") - 1]
+        .cluster_address
+        .to_string();
+    let join = Request::post(
+        "/v1/nodes",
+        json!({"id": id, "address": address}).to_string(),
+    );
+    wait::until("a node has joined", SOON, || {
+        wait::let_pass(POLL_INTERVAL);
+        (cluster.ask(1, &join).status == 200).then_some(())
+    });
+    wait::until("all replicas have moved", SOON, || {
+        wait::let_pass(POLL_INTERVAL);
+        let status = cluster.ask(1, &Request::get("/v1/cluster")).json();
+        let is_joining = |member: &Value| member["role"] == "joining";
+        let is_settled =
+            status["pending_moves"] == 0 && !status["members"].as_array()?.iter().any(is_joining);
+        is_settled.then_some(())
+    });
+    cluster.wait_ready(id);
+}

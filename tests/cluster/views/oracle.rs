@@ -1,0 +1,100 @@
+//! After a random mix of operations on real nodes, every node's states and rows equal a plain fold of the exported
+//! events, less the skips.
+//!
+//! `PHALANX_ORACLE_SEEDS` (default 6) says how many seeds run, and `PHALANX_FIRST_SEED` (default 1) where they begin.
+//! Even seeds use PostgreSQL. A seed repeats the choices, but not the timing.
+
+mod fold;
+mod operations;
+
+use harness::cluster::SOON;
+use harness::http::Request;
+use harness::{number_from_env, report, temp_dir, wait};
+use rand::seq::SliceRandom as _;
+use serde_json::Value;
+
+use self::fold::{Expected, VIEWS};
+use self::operations::{OPERATIONS, Run};
+use super::bills::{postgres, rows};
+
+#[test]
+fn views_in_sqlite_equal_a_fold_of_the_export() {
+    seeds(1).for_each(|seed| run(seed, "sqlite".to_owned()));
+}
+
+#[test]
+fn views_in_postgres_equal_a_fold_of_the_export() {
+    for (seed, store) in
+        seeds(0).map_while(|seed| Some((seed, postgres("the oracle with PostgreSQL")?)))
+    {
+        run(seed, store);
+    }
+}
+
+fn seeds(remainder: u64) -> impl Iterator<Item = u64> {
+    let first = number_from_env("PHALANX_FIRST_SEED", 1);
+    let all = first..first + number_from_env("PHALANX_ORACLE_SEEDS", 6);
+    all.filter(move |seed| seed % 2 == remainder)
+}
+
+fn run(seed: u64, store: String) {
+    report(&format!(
+        "SEED: the oracle: PHALANX_FIRST_SEED={seed} PHALANX_ORACLE_SEEDS=1"
+    ));
+    let directory = temp_dir();
+    let mut run = Run::start(seed, directory.path(), store);
+    let mut operations = OPERATIONS;
+    operations.shuffle(&mut run.random);
+    for (name, operation) in operations {
+        run.done.push(name);
+        run.write();
+        operation(&mut run);
+        run.write();
+        check(&run);
+    }
+}
+
+fn check(run: &Run) {
+    let expected = Expected::of(&run.export(), &run.skips);
+    assert!(!expected.states.is_empty());
+    for node in run.nodes() {
+        // Without `onErased`, shared rows keep an erased aggregate until the purge.
+        for view in VIEWS.iter().filter(|it| it.is_scoped || !run.has_unpurged) {
+            let (wanted, mut found) = (expected.view(view.name), (Vec::new(), Value::Null));
+            // A position does not cover a skip that was made at another node.
+            let is_equal = wait::poll(SOON, || {
+                let rows = rows(&run.cluster, node, view.name);
+                let page = Request::get(&format!("/v1/views/{}?limit=1", view.name));
+                found = (
+                    rows,
+                    run.cluster.store_at(node, &page).json()["lag"]["dead_letters"].take(),
+                );
+                let letters = found.1.as_u64().unwrap_or(wanted.1);
+                (found.0 == wanted.0 && letters == wanted.1).then_some(())
+            });
+            let logs = || run.cluster.logs();
+            assert!(
+                is_equal.is_some(),
+                "{}\n{} at node {node} after {:?}:\n{found:?}\nnot\n{wanted:?}",
+                logs(),
+                view.name,
+                run.done
+            );
+        }
+        for (id, state) in &expected.states {
+            let read = Request::get(&format!("/v1/aggregates/bill/{id}"))
+                .header("Phalanx-Justification", "operator");
+            assert_eq!(
+                run.cluster.store_at(node, &read).json()["state"],
+                *state,
+                "{id} at node {node}"
+            );
+            let row = Request::get(&format!("/v1/views/bill_states_now/{id}"));
+            assert_eq!(
+                run.cluster.store_at(node, &row).json()["total"],
+                state["total"],
+                "{id} at node {node}"
+            );
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! What the oracle does to a cluster. Each operation leaves all of its nodes running.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use harness::backup::{Ran, file_url, point, restore, resume_effects};
+use harness::cluster::{Cluster, SOON};
+use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
+use harness::http::{Client, Request};
+use harness::node::NodeSetup;
+use harness::{load, wait};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::fold::{Skips, VIEWS};
+use crate::views::bills::{
+    UNLUCKY, admit, charge, deploy, join, module_path, new_key, postgres, rows,
+};
+
+type Operation = (&'static str, fn(&mut Run));
+
+/// Each seed runs all of them, in an order of its own.
+pub(super) const OPERATIONS: [Operation; 12] = [
+    ("rebuild", Run::rebuild),
+    ("rebuild and kill", |run| {
+        run.rebuild();
+        run.kill();
+    }),
+    ("skip", Run::skip),
+    ("skip and rebuild", |run| {
+        run.skip();
+        run.rebuild();
+    }),
+    ("skip and kill", |run| {
+        run.skip();
+        run.kill();
+    }),
+    ("erase", |run| drop(run.erase())),
+    ("purge", |run| run.purge(|_| ())),
+    ("purge and kill", |run| run.purge(Run::kill)),
+    ("kill", Run::kill),
+    ("join", Run::join),
+    ("restore", Run::restore),
+    ("import", Run::import),
+];
+
+const PARTITIONS: usize = 8;
+const BILLS: usize = 24;
+const WRITES: usize = 20;
+
+pub(super) struct Run {
+    pub(super) random: StdRng,
+    pub(super) cluster: Cluster,
+    pub(super) skips: Skips,
+    pub(super) has_unpurged: bool,
+    /// The operations so far.
+    pub(super) done: Vec<&'static str>,
+    directory: PathBuf,
+    store: String,
+    /// Bill `n` is in the partition `n % PARTITIONS`. An erased one is replaced.
+    bills: Vec<String>,
+}
+
+impl Run {
+    pub(super) fn start(seed: u64, directory: &Path, store: String) -> Self {
+        let mut run = Self {
+            random: StdRng::seed_from_u64(seed),
+            cluster: Cluster::new(directory),
+            skips: Skips::new(),
+            has_unpurged: false,
+            done: Vec::new(),
+            directory: directory.to_owned(),
+            store,
+            bills: (0..BILLS)
+                .map(|n| format!("p{}!b{n}", n % PARTITIONS))
+                .collect(),
+        };
+        run.cluster.set_up(run.settings());
+        run.cluster.start_ready();
+        deploy(&run.cluster, "bills", "");
+        deploy(&run.cluster, "owned", "");
+        for bill in &run.bills {
+            run.cluster.store_at(1, &charge(bill, "ada", 1));
+        }
+        run
+    }
+
+    fn backup(&self) -> String {
+        file_url(&self.directory.join("backup"))
+    }
+
+    fn settings(&self) -> impl Fn(NodeSetup) -> NodeSetup + use<> {
+        let (store, backup) = (self.store.clone(), self.backup());
+        move |setup| {
+            load::patient(setup)
+                .set("PROJECTIONS__STORE", &store)
+                .set("BACKUP__URL", &backup)
+                .set("BACKUP__INTERVAL_S", 1)
+        }
+    }
+
+    /// Those that run.
+    pub(super) fn nodes(&self) -> Vec<u64> {
+        let running = (1..)
+            .zip(&self.cluster.nodes)
+            .filter(|(_, it)| it.is_some());
+        running.map(|(id, _)| id).collect()
+    }
+
+    fn any_node(&mut self) -> u64 {
+        *self.nodes().choose(&mut self.random).expect("a node runs")
+    }
+
+    fn http(&self) -> Client {
+        Client::new(self.cluster.address(1))
+    }
+
+    pub(super) fn export(&self) -> String {
+        Ran::asking(self.cluster.address(1), &["export"]).ok()
+    }
+
+    /// Commands and transactions.
+    pub(super) fn write(&mut self) {
+        for _ in 0..WRITES {
+            let (node, at) = (self.any_node(), self.random.random_range(0..BILLS));
+            let person = *["ada", "bob", "eve"]
+                .choose(&mut self.random)
+                .expect("a person");
+            let amount = match self.random.random_ratio(1, 25) {
+                true => UNLUCKY,
+                false => self.random.random_range(-3..=3),
+            };
+            let item = |at: usize, amount| {
+                let body = json!({"person": person, "amount": amount});
+                json!({"aggregate_type": "bill", "aggregate_id": self.bills[at % BILLS], "command": "Charge", "body": body})
+            };
+            let request = match self.random.random_ratio(1, 3) {
+                true => {
+                    let body =
+                        json!({"commands": [item(at, amount), item(at + PARTITIONS, -amount)]});
+                    Request::post("/v1/transactions", body.to_string()).key(&new_key())
+                }
+                false => charge(&self.bills[at], person, amount),
+            };
+            self.cluster.store_at(node, &request);
+        }
+    }
+
+    /// Does not wait for the rebuilds.
+    fn rebuild(&mut self) {
+        for view in &VIEWS {
+            let node = self.any_node();
+            let rebuild = Request::new("POST", &format!("/v1/projections/{}/rebuild", view.name));
+            let answer = self.cluster.ask(node, &rebuild);
+            assert!(
+                matches!(answer.status, 200 | 409 | 503),
+                "{}",
+                answer.text()
+            );
+        }
+    }
+
+    /// Skips the dead letter of one new unlucky charge, or an earlier one of that bill, in each view that has it.
+    fn skip(&mut self) {
+        let bill = self.bills.choose(&mut self.random).expect("a bill").clone();
+        self.cluster.store_at(1, &charge(&bill, "ada", UNLUCKY));
+        self.cluster.store_at(1, &charge(&bill, "ada", 100));
+        for view in VIEWS.iter().filter(|it| it.fails) {
+            let (node, target) = (
+                self.any_node(),
+                format!("/v1/projections/{}/dead-letters", view.name),
+            );
+            rows(&self.cluster, node, view.name);
+            let letter = || -> Option<Value> {
+                let mut list = self.cluster.store_at(node, &Request::get(&target)).json();
+                let mut letters = list["dead_letters"].as_array_mut()?.drain(..);
+                letters.find(|it| it["aggregate_id"] == bill)
+            };
+            let sequence = letter().expect("a dead letter")["sequence_number"].take();
+            // A rebuild gives the letter another id, and an attempt without an answer may have taken effect.
+            wait::until("a dead letter is skipped", SOON, || {
+                let Some(letter) = letter().filter(|it| it["sequence_number"] == sequence) else {
+                    return Some(());
+                };
+                let skip = Request::new("POST", &format!("{target}/{}/skip", letter["id"]));
+                let answer = self.cluster.ask(node, &skip);
+                assert!(
+                    matches!(answer.status, 200 | 404 | 503 | 504),
+                    "{}",
+                    answer.text()
+                );
+                (answer.status == 200).then_some(())
+            });
+            self.skips.insert((
+                view.name,
+                bill.clone(),
+                sequence.as_u64().expect("a number"),
+            ));
+        }
+    }
+
+    fn erase(&mut self) -> String {
+        let at = self.random.random_range(0..BILLS);
+        let aggregate = format!("bill/{}", self.bills[at]);
+        self.cluster.store_at(1, &erase_request(&aggregate));
+        self.bills[at].push('x');
+        self.cluster.store_at(1, &charge(&self.bills[at], "ada", 1));
+        self.has_unpurged = true;
+        aggregate
+    }
+
+    fn purge(&mut self, meanwhile: fn(&mut Self)) {
+        let aggregate = self.erase();
+        erase_and_start_purge(&mut self.http(), &[&aggregate]);
+        meanwhile(self);
+        wait_for_only(&mut self.http(), &[&aggregate], &[]);
+        self.has_unpurged = false;
+    }
+
+    fn kill(&mut self) {
+        let node = self.any_node();
+        self.cluster.kill(node);
+        self.write();
+        self.cluster.start(node);
+        self.cluster.wait_ready(node);
+    }
+
+    fn join(&mut self) {
+        let settings = self.settings();
+        join(&mut self.cluster, &self.directory, settings);
+    }
+
+    fn restore(&mut self) {
+        point(&mut self.http(), &new_key());
+        let backup = self.backup();
+        let timelines = fs::read_dir(self.directory.join("backup")).expect("a backup");
+        let timelines: Vec<_> = timelines
+            .flatten()
+            .map(|it| it.path())
+            .filter(|it| it.is_dir())
+            .collect();
+        self.refound(|setup| restore(setup, &backup, &[]));
+        // A purge waits for that.
+        for timeline in timelines {
+            fs::remove_dir_all(timeline).expect("the old timeline is deleted");
+        }
+        resume_effects(&mut self.http());
+    }
+
+    fn import(&mut self) {
+        let file = self.directory.join("export.ndjson");
+        fs::write(&file, self.export()).expect("the export is written");
+        let paths =
+            [file, module_path("bills"), module_path("owned")].map(|it| it.display().to_string());
+        let arguments = [
+            "import", &paths[0], "--module", &paths[1], "--module", &paths[2],
+        ];
+        let backup = self.directory.join("backup");
+        self.refound(|setup| {
+            fs::remove_dir_all(&backup).expect("the backup is deleted");
+            Ran::of(setup.subcommand(&arguments))
+        });
+        // An export has neither skips nor erased aggregates.
+        self.skips.clear();
+        self.has_unpurged = false;
+    }
+
+    /// Deletes all data directories, fills the first again, and grows that node to three.
+    fn refound(&mut self, fill: impl FnOnce(&NodeSetup) -> Ran) {
+        for node in self.nodes() {
+            self.cluster.kill(node);
+        }
+        for setup in &self.cluster.setups {
+            fs::remove_dir_all(&setup.data_dir).expect("the data is deleted");
+        }
+        self.cluster.setups.truncate(3);
+        self.cluster.nodes.truncate(3);
+        // A database belongs to one timeline.
+        if self.store != "sqlite" {
+            self.store = postgres("the oracle with PostgreSQL").expect("it runs");
+            self.cluster.set_up(self.settings());
+        }
+        fill(&self.cluster.setups[0]).ok();
+        self.cluster.start(1);
+        self.cluster.wait_ready(1);
+        for (at, id) in [(1, 2), (2, 3)] {
+            self.cluster.setups[at] = self.cluster.setups[at]
+                .clone()
+                .set("CLUSTER__BOOTSTRAP", false);
+            admit(&mut self.cluster, id);
+        }
+    }
+}

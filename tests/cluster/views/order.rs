@@ -1,0 +1,43 @@
+//! Every node's view gets acknowledged events in their order, although its replicas lag by different moments.
+
+use harness::cluster::Cluster;
+use harness::http::Request;
+use harness::{load, temp_dir};
+use serde_json::json;
+
+use super::bills::{charge, deploy, rows};
+
+/// Counts the bills that came right behind their predecessor.
+const IN_TURN: &str = "Charged: ({amount}, _, rows) => {
+    const {last, count} = rows.get('all') ?? {last: 99, count: 0};
+    rows.put({id: 'all', last: amount, count: count + (amount === last + 1)});
+}";
+
+#[test]
+fn a_view_that_is_being_read_gets_consecutive_commands_in_their_order() {
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(load::patient);
+    cluster.start_ready();
+    deploy(&cluster, "bills", "");
+    let columns = "{id: 'text', last: 'integer', count: 'integer'}";
+    let view = format!("{{key: 'id', columns: {columns}, on: {{bill: {{{IN_TURN}}}}}}}");
+    let put = Request::new("PUT", "/v1/modules/turns").header("Content-Type", "text/javascript");
+    cluster.store_at(
+        1,
+        &put.body(format!(
+            "export default {{api: 1, views: {{turns: {view}}}}};"
+        )),
+    );
+
+    for amount in 100..400_u32 {
+        let node = amount % 3 + 1;
+        cluster.store_at(1, &charge(&format!("b{amount}"), "ada", amount.into()));
+        // A view that nobody reads takes its time.
+        cluster.ask(u64::from(node), &Request::get("/v1/views/turns"));
+    }
+    for node in 1..=3 {
+        let wanted = json!({"id": "all", "last": 399, "count": 300});
+        assert_eq!(rows(&cluster, node, "turns"), [wanted], "node {node}");
+    }
+}

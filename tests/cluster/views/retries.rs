@@ -1,0 +1,116 @@
+//! What becomes of a dead letter holds on every node.
+
+use std::path::Path;
+
+use harness::backup::Ran;
+use harness::cluster::{Cluster, SOON};
+use harness::{build, load, temp_dir, wait};
+use serde_json::json;
+
+use super::bills::{UNLUCKY, charge, deploy, join, postgres, put, rows};
+
+/// Three nodes, on each of which the bill `a` has the total 5 and a dead letter.
+fn with_dead_letter(directory: &Path, store: &str) -> Cluster {
+    let mut cluster = Cluster::new(directory);
+    cluster.set_up(|setup| load::patient(setup).set("PROJECTIONS__STORE", store));
+    cluster.start_ready();
+    deploy(&cluster, "bills", "");
+    for amount in [5, UNLUCKY, 7] {
+        cluster.store_at(1, &charge("a", "ada", amount));
+    }
+    assert_totals(&cluster, 5);
+    cluster
+}
+
+#[track_caller]
+fn assert_totals(cluster: &Cluster, total: i64) {
+    for node in 1..=cluster.nodes.len() as u64 {
+        let mut found = Vec::new();
+        let is_right = wait::poll(SOON, || {
+            found = rows(cluster, node, "bill_totals");
+            (found == [json!({"id": "a", "total": total})]).then_some(())
+        });
+        assert!(is_right.is_some(), "node {node} has {found:?}");
+    }
+}
+
+fn attempt_all(cluster: &Cluster, what: &str) {
+    let ran = Ran::asking(
+        cluster.address(1),
+        &["projections", what, "bill_totals", "--all"],
+    );
+    assert_eq!((ran.code, &*ran.err), (Some(0), ""), "{ran:?}");
+}
+
+fn stores(test: &str) -> impl Iterator<Item = String> {
+    std::iter::once("sqlite".to_owned()).chain(postgres(test))
+}
+
+#[test]
+fn a_mended_handler_gets_the_dead_letters_on_every_node() {
+    for store in stores("a mended handler with PostgreSQL") {
+        let directory = temp_dir();
+        let cluster = with_dead_letter(directory.path(), &store);
+        deploy(
+            &cluster,
+            "bills",
+            &format!("checked = (amount) => amount % {UNLUCKY};"),
+        );
+        attempt_all(&cluster, "retry");
+        assert_totals(&cluster, 12);
+    }
+}
+
+#[test]
+fn a_skip_holds_on_a_node_that_was_down_and_on_a_new_member() {
+    for store in stores("a skip with PostgreSQL") {
+        let directory = temp_dir();
+        let mut cluster = with_dead_letter(directory.path(), &store);
+        cluster.kill(3);
+        rows(&cluster, 1, "bill_totals");
+        attempt_all(&cluster, "skip");
+        cluster.start(3);
+        cluster.wait_ready(3);
+        join(&mut cluster, directory.path(), |setup| {
+            setup.set("PROJECTIONS__STORE", &store)
+        });
+        assert_totals(&cluster, 12);
+    }
+}
+
+#[test]
+fn beside_a_member_of_an_older_release_a_skip_says_that_it_is_local_and_scopes_are_refused() {
+    if build::lacks_failpoints("the version gate of skips and scopes") {
+        return;
+    }
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    cluster.set_up(load::patient);
+    let upgraded = cluster.setups[2].clone();
+    cluster.setups[2] = upgraded
+        .clone()
+        .variable("FAILPOINTS", "cluster::protocol=return(5-8)");
+    cluster.start_ready();
+    deploy(&cluster, "bills", "");
+    for amount in [5, UNLUCKY, 7] {
+        cluster.store_at(1, &charge("a", "ada", amount));
+    }
+    assert_totals(&cluster, 5);
+    let skip = ["projections", "skip", "bill_totals", "--all"];
+    Ran::asking(cluster.address(1), &skip).fails(0, "only for the rows that this node uses");
+    let totals = [1, 2].map(|node| rows(&cluster, node, "bill_totals")[0]["total"].clone());
+    assert_eq!(totals, [12, 5]);
+    let refused = cluster.ask(1, &put("owned", ""));
+    assert!(
+        refused.status == 503 && refused.text().contains("format 4"),
+        "{}",
+        refused.text()
+    );
+
+    cluster.kill(3);
+    cluster.setups[2] = upgraded;
+    cluster.start(3);
+    cluster.wait_ready(3);
+    deploy(&cluster, "owned", "");
+    assert_eq!(rows(&cluster, 3, "bill_states")[0]["total"], 12 + UNLUCKY);
+}
