@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::bills::{billing, bills, build_of, charge, charge_many, on_both_stores, rows, send_all};
+use super::bills::{billing, bills, build_of, charge, on_both_stores, rows, send_all};
 use super::{Modules as _, item, post};
 
 #[test]
@@ -33,23 +33,20 @@ fn a_row_whose_key_is_in_another_row_is_read_for_thousands_of_events() {
     const CHAINED: &str = "m.views.chained = {key: 'id', columns: {id: 'text', next: 'text'}, on: {
         bill: {Charged: ({person}, {id}, rows) => {
             const own = rows.get(id);
-            rows.put({id, next: own ? `${rows.get(own.next)?.next}` : `b${Number(person.slice(1)) + 5000}`});
+            rows.put({id, next: own ? `${rows.get(own.next)?.next}` : person.toUpperCase()});
         }},
     }};";
     on_both_stores(|store| {
-        let mut site = billing(store, CHAINED);
-        charge_many(&site, 2000);
-        rows(&site, "chained");
-        site.ok(&post("/v1/projections/chained/pause", json!({})));
-        // So that no row is cached.
-        site.stop_and_restart();
-        charge_many(&site, 2000);
-        site.ok(&post("/v1/projections/chained/resume", json!({})));
-        let rows = rows(&site, "chained");
-        assert_eq!(
-            rows.iter().filter(|it| it["next"] == "undefined").count(),
-            2000
-        );
+        let site = billing(store, "m.views = {};");
+        let one = |n| {
+            let body = json!({"person": format!("p{}", n / 2), "amount": 1});
+            item(&format!("bill/b{}", n / 2), "Charge", body)
+        };
+        send_all(&site, &(0..20_000).map(one).collect::<Vec<_>>());
+        site.deploy("bills", &bills(&format!("m.views = {{}}; {CHAINED}")));
+        site.wait_for("/v1/projections/chained", "/whole", json!(true));
+        let page = site.get("/v1/views/chained?next=undefined&page[count]=true");
+        assert_eq!(page["total"], 10_000, "{page}");
     });
 }
 

@@ -6,7 +6,7 @@ use harness::client::{deposit, open};
 use harness::{measured, wait};
 use serde_json::json;
 
-use super::bills::{bills, build_of, charge, charge_many, rows, send_all};
+use super::bills::{bills, build_of, charge_many, rows, send_all};
 use super::{Modules as _, item, post};
 use crate::cases::Fixture;
 
@@ -14,7 +14,7 @@ const PEOPLE: &str = "m.views.people = {key: 'id', columns: {id: 'text'},
     on: {person: {Named: (_, {id}, rows) => rows.put({id})}}};";
 const BILLS: usize = 10_000;
 const EVENTS: u32 = 100_000;
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
 
 #[test]
 #[ignore = "a measurement: PHALANX_BINARY=<optimised node> PHALANX_OLDER=<another>"]
@@ -29,9 +29,19 @@ fn the_costs_of_views() {
         site.deploy("bills", &bills(PEOPLE));
         let named = |n| item(&format!("person/p{n}"), "Name", json!({"name": ""}));
         send_all(&site, &(0..1000).map(named).collect::<Vec<_>>());
-        (0..10).for_each(|_| charge_many(&site, BILLS));
-        rows(&site, "person_totals");
         let report = |what: &str, value: String| measured(&format!("{name}: {what}"), value);
+
+        let rare = [1, 9].map(|rounds| {
+            (0..rounds).for_each(|_| charge_many(&site, BILLS));
+            for view in ["bill_totals", "person_totals", "newest_bills"] {
+                rows(&site, view);
+            }
+            median(|| rebuild(&site, "people", pause))
+        });
+        report(
+            "a rare type's rebuild, then beside ten times the log",
+            format!("{rare:?}"),
+        );
 
         let took = median(|| rebuild(&site, "bill_totals", pause));
         let rate = f64::from(EVENTS) / took.as_secs_f64();
@@ -54,22 +64,10 @@ fn the_costs_of_views() {
 
         for query in ["limit=20", "limit=20&sort=-total"] {
             let before = site.node.processor_time();
-            (0..500).for_each(|_| drop(site.get(&format!("/v1/views/bill_totals?{query}"))));
-            let spent = site.node.processor_time().saturating_sub(before) / 500;
+            (0..200).for_each(|_| drop(site.get(&format!("/v1/views/bill_totals?{query}"))));
+            let spent = site.node.processor_time().saturating_sub(before) / 200;
             report(&format!("processor time of {query}"), format!("{spent:?}"));
         }
-
-        let rare = || median(|| rebuild(&site, "people", pause));
-        let before = rare();
-        let one = item("account/a", "Deposit", json!({"amount_cents": 1}));
-        send_all(&site, &vec![one; 9 * EVENTS as usize]);
-        site.row("bill_totals/a", &charge(&site, "a", "ada", 1));
-        rows(&site, "accounts");
-        let after = rare();
-        report(
-            "a rare type, then beside ten times the log",
-            format!("{before:?}, {after:?}"),
-        );
     }
 }
 
