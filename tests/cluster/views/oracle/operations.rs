@@ -98,6 +98,8 @@ impl Run {
                 .set("PROJECTIONS__STORE", &store)
                 .set("BACKUP__URL", &backup)
                 .set("BACKUP__INTERVAL_S", 1)
+                // A purge waits for those.
+                .set("JOURNAL__KEEP_MOVED_REPLICAS_S", 1)
         }
     }
 
