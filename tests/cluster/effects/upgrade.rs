@@ -93,7 +93,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
         );
     } else {
         cluster.start(3);
-        cluster.wait_log(1, "versions 8 to 8");
+        cluster.wait_log(1, "versions 9 to 9");
     }
     // The gate stays open without that member, also across a restart.
     cluster.kill(1);
