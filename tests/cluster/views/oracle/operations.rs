@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use harness::backup::{Ran, file_url, point, restore, resume_effects};
+use harness::backup::{Ran, file_url, point, restore};
 use harness::cluster::{Cluster, SOON};
 use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use harness::http::{Client, Request};
@@ -248,7 +248,8 @@ impl Run {
         for timeline in timelines {
             fs::remove_dir_all(timeline).expect("the old timeline is deleted");
         }
-        resume_effects(&mut self.http());
+        self.cluster
+            .store_at(1, &Request::new("POST", "/v1/effects/resume"));
     }
 
     fn import(&mut self) {
