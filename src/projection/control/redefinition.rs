@@ -124,7 +124,7 @@ impl Shared {
             reply,
         });
         match planned.await.unwrap_or(Err(StoreError::Stopping)) {
-            // This node has lost the writer lock, and whoever takes it plans all views.
+            // This node has lost the writer lock. The next writer plans all views.
             Err(_) if self.wanted.is_some() => Ok(Vec::new()),
             planned => planned,
         }

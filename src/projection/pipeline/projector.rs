@@ -185,7 +185,7 @@ impl Actor for Projector {
         message: ProjectorMessage,
         state: &mut ProjectorState,
     ) -> Result<(), ActorProcessingErr> {
-        // Whoever asked may be gone.
+        // A reply is dropped if its caller has stopped waiting.
         match message {
             ProjectorMessage::Wake => {
                 let next = Box::pin(state.advance()).await?;
