@@ -27,9 +27,14 @@ pub(super) fn postgres(test: &str) -> Option<String> {
 /// `statements` are appended to the module.
 pub(super) fn put(name: &str, statements: &str) -> Request {
     let source = std::fs::read_to_string(module_path(name)).expect("the module is there");
+    put_source(name, source + statements)
+}
+
+/// `name` may end in a query.
+pub(super) fn put_source(name: &str, source: String) -> Request {
     Request::new("PUT", &format!("/v1/modules/{name}"))
         .header("Content-Type", "text/javascript")
-        .body(source + statements)
+        .body(source)
 }
 
 pub(super) fn deploy(cluster: &Cluster, name: &str, statements: &str) {
@@ -47,8 +52,16 @@ pub(super) fn new_key() -> String {
 
 /// A node's rows, once they have every stored event.
 pub(super) fn rows(cluster: &Cluster, node: u64, view: &str) -> Vec<Value> {
-    let mut http = Client::new(cluster.address(node));
-    let present = views::present(&mut http);
+    let present = views::present(&mut Client::new(cluster.address(node)));
+    rows_after(cluster, node, view, &present)
+}
+
+pub(super) fn rows_after(
+    cluster: &Cluster,
+    node: u64,
+    view: &str,
+    positions: &[String],
+) -> Vec<Value> {
     // Otherwise another node may answer.
     let mut status = Value::Null;
     let is_whole = wait::poll(SOON, || {
@@ -62,7 +75,7 @@ pub(super) fn rows(cluster: &Cluster, node: u64, view: &str) -> Vec<Value> {
         "{}\nnode {node}: {status}",
         cluster.logs()
     );
-    views::rows(&mut http, view, &present)
+    views::rows(&mut Client::new(cluster.address(node)), view, positions)
 }
 
 /// Starts one more node, with the settings that `change` makes, and waits until it is a member.

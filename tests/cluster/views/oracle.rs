@@ -1,21 +1,23 @@
 //! After a random mix of operations on real nodes, every node's states and rows equal a plain fold of the exported
-//! events, less the skips.
+//! events under the active rules, less the skips.
 //!
 //! `PHALANX_ORACLE_SEEDS` (default 6) says how many seeds run, and `PHALANX_FIRST_SEED` (default 1) where they begin.
 //! Even seeds use PostgreSQL. A seed repeats the choices, but not the timing.
 
 mod fold;
 mod operations;
+mod rules;
 
 use harness::cluster::SOON;
 use harness::http::Request;
-use harness::{number_from_env, report, temp_dir, wait};
+use harness::{number_from_env, report, temp_dir, views, wait};
 use rand::seq::SliceRandom as _;
 use serde_json::Value;
 
 use self::fold::{Expected, VIEWS};
 use self::operations::{OPERATIONS, Run};
-use super::bills::{postgres, rows};
+use self::rules::MODULES;
+use super::bills::{postgres, rows_after};
 
 #[test]
 fn views_in_sqlite_equal_a_fold_of_the_export() {
@@ -46,7 +48,7 @@ fn run(seed: u64, store: String) {
     let mut operations = OPERATIONS;
     operations.shuffle(&mut run.random);
     for (name, operation) in operations {
-        run.done.push(name);
+        run.done.push(name.to_owned());
         run.write();
         operation(&mut run);
         run.write();
@@ -54,16 +56,38 @@ fn run(seed: u64, store: String) {
     }
 }
 
+fn wait_for_background_checks(run: &Run) {
+    for module in MODULES {
+        let (show, mut shown) = (Request::get(&format!("/v1/modules/{module}")), Value::Null);
+        let done = wait::poll(SOON, || {
+            shown = run.cluster.store_at(1, &show).json();
+            (shown["check"]["state"] == "done").then_some(())
+        });
+        assert!(
+            done.is_some(),
+            "{}\nafter {:?}: {shown}",
+            run.cluster.logs(),
+            run.done
+        );
+    }
+}
+
 fn check(run: &Run) {
-    let expected = Expected::of(&run.export(), &run.skips);
-    assert!(!expected.states.is_empty());
+    wait_for_background_checks(run);
+    let expected = Expected::of(&run.export(), &run.skips, run.rules);
+    // The export has passed through the upcaster.
+    assert_eq!(
+        expected.first_amount(run.long_bill()),
+        run.imported_amount.unwrap_or(run.rules.upcaster)
+    );
+    let present = views::present(&mut run.cluster.anywhere());
     for node in run.nodes() {
         // Without `onErased`, shared rows keep an erased aggregate until the purge.
         for view in VIEWS.iter().filter(|it| it.is_scoped || !run.has_unpurged) {
             let (wanted, mut found) = (expected.view(view.name), (Vec::new(), Value::Null));
             // A position does not cover a skip that was made at another node.
             let is_equal = wait::poll(SOON, || {
-                let rows = rows(&run.cluster, node, view.name);
+                let rows = rows_after(&run.cluster, node, view.name, &present);
                 let page = Request::get(&format!("/v1/views/{}?limit=1", view.name));
                 found = (
                     rows,
@@ -87,13 +111,15 @@ fn check(run: &Run) {
             assert_eq!(
                 run.cluster.store_at(node, &read).json()["state"],
                 *state,
-                "{id} at node {node}"
+                "{id} at node {node} after {:?}",
+                run.done
             );
             let row = Request::get(&format!("/v1/views/bill_states_now/{id}"));
             assert_eq!(
                 run.cluster.store_at(node, &row).json()["total"],
                 state["total"],
-                "{id} at node {node}"
+                "{id} at node {node} after {:?}",
+                run.done
             );
         }
     }

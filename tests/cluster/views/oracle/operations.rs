@@ -2,27 +2,42 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use harness::backup::{Ran, file_url, point, restore};
 use harness::cluster::{Cluster, SOON};
 use harness::erasure::{erase_and_start_purge, erase_request, wait_for_only};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::{load, wait};
+use harness::{engines, load, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::fold::{Skips, VIEWS};
+use super::rules::{MODULES, Rules};
 use crate::views::bills::{
-    UNLUCKY, admit, charge, deploy, join, module_path, new_key, postgres, rows,
+    UNLUCKY, admit, charge, deploy, join, new_key, postgres, put_source, rows,
 };
 
 type Operation = (&'static str, fn(&mut Run));
 
 /// Each seed runs all of them, in an order of its own.
-pub(super) const OPERATIONS: [Operation; 12] = [
+pub(super) const OPERATIONS: [Operation; 15] = [
+    ("edit twice", |run| {
+        run.edit();
+        run.write();
+        run.edit();
+    }),
+    ("edit and roll back", |run| {
+        run.edit();
+        run.write();
+        run.roll_back();
+    }),
+    ("edit while engines die", |run| {
+        run.kill_engines_during(Run::edit)
+    }),
     ("rebuild", Run::rebuild),
     ("rebuild and kill", |run| {
         run.rebuild();
@@ -40,15 +55,25 @@ pub(super) const OPERATIONS: [Operation; 12] = [
     ("erase", |run| drop(run.erase())),
     ("purge", |run| run.purge(|_| ())),
     ("purge and kill", |run| run.purge(Run::kill)),
-    ("kill", Run::kill),
+    ("edit and kill", |run| {
+        run.edit();
+        run.kill();
+    }),
     ("join", Run::join),
-    ("restore", Run::restore),
+    ("edit and restore", |run| {
+        run.edit();
+        run.restore();
+    }),
     ("import", Run::import),
 ];
 
 const PARTITIONS: usize = 8;
 const BILLS: usize = 24;
 const WRITES: usize = 20;
+/// Of 64 events each. Beyond 1,024 events, a snapshot of other code is used until it is verified.
+const PADS: usize = 17;
+const ENGINE_KILLS: usize = 10;
+const ENGINE_KILL_INTERVAL: Duration = Duration::from_millis(30);
 
 pub(super) struct Run {
     pub(super) random: StdRng,
@@ -56,7 +81,13 @@ pub(super) struct Run {
     pub(super) skips: Skips,
     pub(super) has_unpurged: bool,
     /// The operations so far.
-    pub(super) done: Vec<&'static str>,
+    pub(super) done: Vec<String>,
+    pub(super) rules: Rules,
+    /// What an import has stored for the charges that the upcaster had changed until then.
+    pub(super) imported_amount: Option<i64>,
+    /// Each activation's module, version and rules.
+    activations: Vec<(&'static str, Value, Rules)>,
+    verify_sample: u64,
     directory: PathBuf,
     store: String,
     /// Bill `n` is in the partition `n % PARTITIONS`. An erased one is replaced.
@@ -71,6 +102,10 @@ impl Run {
             skips: Skips::new(),
             has_unpurged: false,
             done: Vec::new(),
+            rules: Rules::FIRST,
+            imported_amount: None,
+            activations: Vec::new(),
+            verify_sample: if seed.is_multiple_of(3) { 1000 } else { 0 },
             directory: directory.to_owned(),
             store,
             bills: (0..BILLS)
@@ -80,11 +115,23 @@ impl Run {
         run.cluster.set_up(run.settings());
         run.cluster.start_ready();
         deploy(&run.cluster, "bills", "");
-        deploy(&run.cluster, "owned", "");
         for bill in &run.bills {
             run.cluster.store_at(1, &charge(bill, "ada", 1));
         }
+        for module in MODULES {
+            run.deploy(module);
+        }
+        for _ in 0..PADS {
+            let pad = Request::command("bill", run.long_bill(), "Pad", "{}");
+            run.cluster.store_at(1, &pad.key(&new_key()));
+        }
+        run.cluster.store_at(1, &charge(run.long_bill(), "ada", 1));
         run
+    }
+
+    /// It is never erased.
+    pub(super) fn long_bill(&self) -> &str {
+        &self.bills[0]
     }
 
     fn backup(&self) -> String {
@@ -93,8 +140,11 @@ impl Run {
 
     fn settings(&self) -> impl Fn(NodeSetup) -> NodeSetup + use<> {
         let (store, backup) = (self.store.clone(), self.backup());
+        let verify_sample = self.verify_sample;
         move |setup| {
             load::patient(setup)
+                .set("MODULES__VERIFY_SAMPLE", verify_sample)
+                .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 16)
                 .set("PROJECTIONS__STORE", &store)
                 .set("BACKUP__URL", &backup)
                 .set("BACKUP__INTERVAL_S", 1)
@@ -147,6 +197,80 @@ impl Run {
                 false => charge(&self.bills[at], person, amount),
             };
             self.cluster.store_at(node, &request);
+        }
+    }
+
+    /// Edits `bills`, and half of the time `owned` too. Does not wait for checks or rebuilds.
+    fn edit(&mut self) {
+        for module in &MODULES[..self.random.random_range(1..=2)] {
+            self.rules.edit(module, &mut self.random);
+            self.deploy(module);
+        }
+    }
+
+    fn deploy(&mut self, module: &'static str) {
+        let source = self.rules.source(module);
+        self.activate(module, |query| {
+            put_source(&format!("{module}{query}"), source.clone())
+        });
+    }
+
+    /// Takes each module back to a random earlier activation.
+    fn roll_back(&mut self) {
+        for module in MODULES {
+            let mut earlier = self.activations.clone();
+            earlier.retain(|it| it.0 == module);
+            earlier.pop();
+            if let Some((_, version, rules)) = earlier.choose(&mut self.random) {
+                self.rules.revert(module, *rules);
+                let body = json!({"version": version}).to_string();
+                self.activate(module, |query| {
+                    Request::post(&format!("/v1/modules/{module}/activate{query}"), &*body)
+                });
+            }
+        }
+    }
+
+    /// Adds `refold` to the request's query only if a refusal asks for it.
+    fn activate(&mut self, module: &'static str, request: impl Fn(&str) -> Request) {
+        let (node, mut query) = (self.any_node(), "");
+        let version = wait::until("a version is active", SOON, || {
+            let answer = self.cluster.ask(node, &request(query));
+            if answer.status == 409 && query.is_empty() && answer.text().contains("--refold") {
+                query = "?refold=true";
+                return None;
+            }
+            assert!(
+                matches!(answer.status, 200 | 201 | 503 | 504),
+                "after {:?}: {}",
+                self.done,
+                answer.text()
+            );
+            (answer.status < 300).then(|| answer.json()["version"].take())
+        });
+        self.done.push(format!(
+            "{module} {version}{query} at {node}: {:?}",
+            self.rules
+        ));
+        self.activations.push((module, version, self.rules));
+    }
+
+    /// Kills the engines of all nodes again and again, during an operation and during the writes after it.
+    fn kill_engines_during(&mut self, operation: fn(&mut Self)) {
+        let nodes = self.cluster.nodes.iter().flatten();
+        let processes: Vec<u32> = nodes.map(|it| it.process()).collect();
+        for step in [operation, Self::write] {
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    for _ in 0..ENGINE_KILLS {
+                        for node in &processes {
+                            engines::kill(*node);
+                        }
+                        wait::let_pass(ENGINE_KILL_INTERVAL);
+                    }
+                });
+                step(self);
+            });
         }
     }
 
@@ -204,7 +328,7 @@ impl Run {
     }
 
     fn erase(&mut self) -> String {
-        let at = self.random.random_range(0..BILLS);
+        let at = self.random.random_range(1..BILLS);
         let aggregate = format!("bill/{}", self.bills[at]);
         self.cluster.store_at(1, &erase_request(&aggregate));
         self.bills[at].push('x');
@@ -255,8 +379,12 @@ impl Run {
     fn import(&mut self) {
         let file = self.directory.join("export.ndjson");
         fs::write(&file, self.export()).expect("the export is written");
-        let paths =
-            [file, module_path("bills"), module_path("owned")].map(|it| it.display().to_string());
+        let [bills, owned] = MODULES.map(|module| {
+            let path = self.directory.join(format!("{module}.js"));
+            fs::write(&path, self.rules.source(module)).expect("the module is written");
+            path
+        });
+        let paths = [file, bills, owned].map(|it| it.display().to_string());
         let arguments = [
             "import", &paths[0], "--module", &paths[1], "--module", &paths[2],
         ];
@@ -265,6 +393,8 @@ impl Run {
             fs::remove_dir_all(&backup).expect("the backup is deleted");
             Ran::of(setup.subcommand(&arguments))
         });
+        self.imported_amount.get_or_insert(self.rules.upcaster);
+        self.activations = MODULES.map(|module| (module, json!(1), self.rules)).into();
         // An export has neither skips nor erased aggregates.
         self.skips.clear();
         self.has_unpurged = false;
