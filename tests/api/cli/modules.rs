@@ -121,6 +121,7 @@ fn a_refusal_says_why_and_leaves_the_active_version() {
     let good = greeter("'hello'");
     project.write("doors.js", &good);
     project.run(&fixture, "deploy doors.js").ok();
+    assert_eq!(greeting(fixture.node.address), "hello");
     project.write("broken.js", greeter("'hello' 'world'"));
     project.write("renamed.js", good.replace("Greeted", "Welcomed"));
     project.write("typed.ts", &good);

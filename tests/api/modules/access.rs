@@ -5,7 +5,7 @@ use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{
-    Modules as _, SOON, activate, command, each, fixture, put, serving, tally, two_shards,
+    Modules as _, SOON, activate, command, each, fixture, post, put, serving, tally, two_shards,
 };
 use crate::cases::{self, Fixture, assert_problem, case};
 
@@ -33,6 +33,12 @@ fn policy() -> String {
 
 fn by(principal: &str, request: Request) -> Request {
     request.header("Authorization", &format!("Bearer {principal}"))
+}
+
+/// One deployment of these fixtures.
+fn together(query: &str, names: &[&str]) -> Request {
+    let modules: Value = names.iter().map(|name| (*name, fixture(name))).collect();
+    post(&format!("/v1/modules{query}"), json!({"modules": modules}))
 }
 
 #[test]
@@ -67,6 +73,31 @@ fn deploying_needs_its_permission_and_is_audited_and_roles_cover_types_that_come
                 "deployer",
                 put("script", fixture("script")),
             ),
+            case(
+                "several without a token",
+                together("", &["tally"]),
+                401,
+                "unauthenticated",
+            ),
+            forbidden("several by an operator", "ops", together("", &["tally"])),
+            forbidden(
+                "its own and another",
+                "deployer",
+                together("", &["script", "tally"]),
+            ),
+            forbidden(
+                "a dry run of those",
+                "deployer",
+                together("?dry_run=true", &["script", "tally"]),
+            ),
+            forbidden(
+                "another after its own",
+                "deployer",
+                post(
+                    "/v1/modules",
+                    json!({"modules": {"tally": fixture("tally"), "z": ""}}),
+                ),
+            ),
             allowed("its module", "deployer", deploy(), 201),
             allowed(
                 "a second version",
@@ -76,6 +107,7 @@ fn deploying_needs_its_permission_and_is_audited_and_roles_cover_types_that_come
             ),
             forbidden("a rollback", "ops", activate("tally", 1)),
             allowed("its rollback", "deployer", activate("tally", 1), 200),
+            allowed("only its own", "deployer", together("", &["tally"]), 200),
             forbidden("the source", "ada", source()),
             allowed("its source", "deployer", source(), 200),
             allowed("everything", "root", put("script", fixture("script")), 201),
@@ -123,6 +155,7 @@ fn deploying_needs_its_permission_and_is_audited_and_roles_cover_types_that_come
     let expected = [
         json!(["deployer", "PUT", "/v1/modules/tally", 201]),
         json!(["deployer", "POST", "/v1/modules/tally/activate", 200]),
+        json!(["deployer", "POST", "/v1/modules", 200]),
         json!(["root", "PUT", "/v1/modules/script", 201]),
     ];
     let mut recorded: Vec<Value> = Vec::new();
@@ -149,6 +182,7 @@ fn a_node_that_allows_no_deployment_runs_what_is_deployed() {
         put("script?dry_run=true", fixture("script")),
         put("tally", fixture("tally")),
         activate("tally", 1),
+        together("", &["script", "tally"]),
     ];
     for request in requests {
         let refused = site.answer(&request);

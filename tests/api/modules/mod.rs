@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod bills;
 mod commands;
+mod deployments;
 mod effects;
 mod engines;
 mod erasure;

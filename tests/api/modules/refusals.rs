@@ -8,7 +8,8 @@ use super::{
 };
 use crate::cases::{Fixture, assert_problem};
 
-const RAISE_ADDED: &str = "t.events.Added.version = 2; t.events.Added.upcast = {1: it => it};";
+pub(super) const RAISE_ADDED: &str =
+    "t.events.Added.version = 2; t.events.Added.upcast = {1: it => it};";
 const NEW_EVENT: &str = "t.events.Cleared = {evolve: () => ({total: 0})};";
 const DOUBLE: &str =
     "t.events.Added.evolve = (state, data) => ({total: state.total + 2 * data.amount});";
@@ -42,8 +43,6 @@ fn a_version_that_would_misread_history_or_strand_a_timer_is_refused() {
             "event-unreadable",
         ),
         ("", "delete t.events.ReminderSet;", "event-unreadable"),
-        // Although none is stored.
-        (NEW_EVENT, "", "event-unreadable"),
         (RAISE_ADDED, "", "event-unreadable"),
         (
             "",
@@ -81,6 +80,8 @@ fn a_version_that_would_misread_history_or_strand_a_timer_is_refused() {
             "pending-command",
         ),
         ("", NEW_EVENT, ""),
+        // None is stored.
+        (NEW_EVENT, "", ""),
         ("", RAISE_ADDED, ""),
         ("", &format!("t.stateVersion = 2; {DOUBLE}"), ""),
         ("", "t.events.Added.schema.properties.by = integer;", ""),
@@ -139,12 +140,6 @@ fn a_rollback_gets_the_same_checks() {
     let site = serving(&["tally"]);
     site.add("tally/a", 5);
     site.deploy("tally", &tally("tally", NEW_EVENT));
-    assert_eq!(
-        reasons(&site.answer(&activate("tally", 1))),
-        ["event-unreadable"]
-    );
-    let again = site.answer(&put("tally", super::fixture("tally")));
-    assert_eq!(reasons(&again), ["event-unreadable"]);
 
     // A schedule of a command that only the third version has.
     let clear = "t.commands.Clear = {decide: () => [{type: 'Cleared'}]};";

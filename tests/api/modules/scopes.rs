@@ -217,7 +217,7 @@ fn an_erasure_deletes_the_owned_rows_and_a_purge_every_trace_without_a_replay() 
 
         // A replay would give other rows.
         let changed = "m.views.bill_lines.on.bill.Charged = () => {};";
-        site.deploy("owned", &patched(&fixture("owned"), changed));
+        site.deploy("owned?keep_rows=true", &patched(&fixture("owned"), changed));
         site.ok(&post("/v1/projections/bill_lines/pause", json!({})));
         let build = build_of(&site, "bill_states");
         assert!(has_marker(&site, store));

@@ -150,14 +150,9 @@ fn a_failing_handler_makes_a_dead_letter_that_is_retried_after_a_fix() {
         json!(["ok"])
     );
 
-    let fixed = site.deploy(
-        "readers",
+    site.deploy(
+        "readers?keep_rows=true",
         &fixture("readers").replace("if (data.fail)", "if (data.never)"),
-    );
-    let warnings = fixed["warnings"].as_array().unwrap();
-    assert!(
-        warnings.len() == 1 && warnings[0].to_string().contains("things"),
-        "{fixed}"
     );
     let retried = site.ok(&Request::new(
         "POST",
@@ -218,12 +213,9 @@ fn a_changed_definition_rebuilds_a_view_while_queries_and_change_streams_go_on()
         });
         for (request, factor) in &steps {
             site.ok(request);
-            // Only the new rows can have this event.
             sum += 1;
-            assert_eq!(
-                site.row("tally_totals/a", &site.add("tally/a", 1))["total"],
-                sum * factor
-            );
+            site.row("tally_totals/a", &site.add("tally/a", 1));
+            site.wait_for("/v1/views/tally_totals/a", "/total", json!(sum * factor));
             while changes.told().kind != "reset" {}
         }
         is_done.store(true, Ordering::Relaxed);
@@ -231,12 +223,7 @@ fn a_changed_definition_rebuilds_a_view_while_queries_and_change_streams_go_on()
     site.add("tally/b", 1);
     while !changes.told().data.contains("\"b\"") {}
 
-    // New handlers alone keep the rows.
-    let reply = site.deploy("tally", &scaled(100, ""));
-    assert!(
-        reply["warnings"].to_string().contains("tally_totals"),
-        "{reply}"
-    );
+    site.deploy("tally?keep_rows=true", &scaled(100, ""));
     let added = site.add("tally/a", 1);
     assert_eq!(site.row("tally_totals/a", &added)["total"], sum + 100);
     site.stop_and_restart();

@@ -22,12 +22,7 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
     let rare = "t.events.ReminderSet.evolve = it => ({total: it.total + 1});";
     // The active version, the candidate, its aggregates, and words of the only warning.
     let table = [
-        (
-            field("note", "integer"),
-            field("remark", "integer"),
-            1,
-            "the field `/note`",
-        ),
+        (field("note", "integer"), field("remark", "integer"), 1, ""),
         (
             kinds("'a', 'b'"),
             kinds("'a', 'c'"),
@@ -52,12 +47,8 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
             1,
             "removes the view",
         ),
-        (scaled(1), scaled(2), 1, "its existing rows stay"),
-        (scaled(1), scaled(2) + "view.version = 2;", 1, ""),
-        (scaled(1), scaled(1) + "m.description = 'new';", 3, ""),
-        (String::new(), rare.into(), 3, "only a sample was replayed"),
-        (String::new(), rare.into(), 2, ""),
-        (String::new(), format!("{rare} t.stateVersion = 2;"), 3, ""),
+        (scaled(1), scaled(2), 1, ""),
+        (String::new(), rare.into(), 3, ""),
     ];
     let mut failures = Vec::new();
     for (index, (active, candidate, aggregates, words)) in table.into_iter().enumerate() {
@@ -77,4 +68,27 @@ fn a_change_that_no_check_can_judge_gets_a_warning() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_changed_or_removed_command_names_the_modules_that_send_it() {
+    let site = super::serving(&["tally", "bills"]);
+    let sender = |name: &str| {
+        let effect = "{send: 'tally', id: 'a', command: 'Add', body: {amount: 1}}";
+        let events = format!("{{Sent: {{evolve: it => it, effects: () => [{effect}]}}}}");
+        format!("export default {{api: 1, aggregates: {{{name}: {{events: {events}}}}}}};")
+    };
+    for name in ["shop", "kiosk"] {
+        site.deploy(name, &sender(name));
+    }
+    for (edit, is_sent) in [
+        ("t.commands.Add.schema = object({cents: integer});", true),
+        ("delete t.commands.Add;", true),
+        ("delete t.commands.Remind;", false),
+    ] {
+        let warnings =
+            site.deploy("tally?dry_run=true", &tally("tally", edit))["warnings"].to_string();
+        let named = ["shop", "kiosk", "bills"].map(|it| warnings.contains(it));
+        assert_eq!(named, [is_sent, is_sent, false], "{edit}: {warnings}");
+    }
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use harness::cluster::SOON;
-use harness::http::{Client, Request};
+use harness::http::{Client, Connection, Request};
 use harness::load::{Load, assert_unharmed, audit};
 use harness::{temp_dir, wait};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{assert_decided_by, deploy, get, put, source, tally, three};
@@ -179,4 +180,35 @@ fn looping_commands_cause_no_election() {
     }
     let count = Request::command("faulty", "1", "Count", "{}").key("count");
     assert_eq!(cluster.store_at(1, &count).json()["sequence_number"], 1);
+}
+
+#[test]
+fn a_put_that_hung_at_a_stopped_node_does_not_revive_a_withdrawn_version() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    cluster.start_ready();
+    deploy(&cluster, 3, "tally", &tally("tally", 1, ""));
+    let (second, address) = (put("tally", &tally("tally", 2, "")), cluster.address(3));
+    cluster.node(3).freeze();
+    let mut hanging = Connection::open(address).expect("the kernel accepts it");
+    hanging
+        .write(&second.to_bytes(address))
+        .expect("the kernel buffers it");
+    cluster.store_at(1, &second);
+    cluster.store_at(
+        1,
+        &Request::post("/v1/modules/tally/activate", r#"{"version": 1}"#),
+    );
+
+    cluster.node(3).signal(Signal::CONT);
+    let answer = hanging.read_response(false).expect("it is answered");
+    let is_superseded = answer.status == 409 && answer.json()["reasons"][0]["code"] == "superseded";
+    // The node may find no leader in time.
+    assert!(is_superseded || answer.status == 503, "{}", answer.text());
+    for node in 1..=3 {
+        assert_decided_by(&cluster, node, "tally", 1);
+    }
+    // A new request means it.
+    cluster.store_at(1, &second);
+    assert_decided_by(&cluster, 3, "tally", 2);
 }

@@ -263,6 +263,7 @@ impl<'a> Operation<'a> {
             "If-None-Match" => "*",
             "Prefer" => "return=representation",
             "traceparent" => "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01",
+            "modules" => return json!({"shop": "export default {api: 1};"}),
             "insert" => return json!([]),
             "commands" if self.template == "/v1/transactions" => {
                 return json!([

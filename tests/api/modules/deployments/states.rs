@@ -1,0 +1,128 @@
+//! States under an `evolve` that changed without a new `stateVersion`, and the background check that finds them.
+
+use harness::backup::Ran;
+use serde_json::json;
+
+use super::{
+    LONG, add_to_many, assert_refused, check, finished_check, repeat, until_overlapping,
+    wait_for_total, with_helpers, without_sample,
+};
+use crate::cases::Fixture;
+use crate::modules::{Modules as _, put, reasons, two_shards};
+
+const HALVE_TENS: &str = "weigh = it => it === 10 ? 5 : it;";
+const UNVERIFIED: &str = "phalanx_unverified_aggregates";
+
+#[test]
+fn a_helper_that_matters_only_for_the_last_of_many_aggregates_leaves_no_mixture() {
+    for sample in [1000, 0] {
+        let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", sample));
+        site.deploy("tally", &with_helpers("tally", ""));
+        add_to_many(&site, "tally", 1199);
+        repeat(&site, "tally/last", 10, 300);
+        let answer = site.answer(&put("tally", with_helpers("tally", HALVE_TENS)));
+        if answer.status == 409 && sample > 0 {
+            assert_eq!(reasons(&answer), ["replay-diverged"]);
+            assert_eq!(site.state("tally/last")["total"], 3000);
+            continue;
+        }
+        // The snapshot at 256 events would give 2780.
+        assert_eq!(site.state("tally/last")["total"], 1500, "{}", answer.text());
+        let check = finished_check(&site, "tally");
+        assert_eq!(
+            [&check["percent"], &check["aggregates"], &check["differing"]],
+            [100, 1200, 1]
+        );
+        assert!(
+            check["findings"][0].to_string().contains("tally/last"),
+            "{check}"
+        );
+        assert!(site.node.metric("phalanx_state_differences_total") >= Some(1.0));
+        let shown = Ran::asking(site.node.address, &["modules", "show", "tally"]).ok();
+        assert!(shown.contains("tally/last"), "{shown}");
+        assert_eq!(site.get("/v1/modules")["modules"][0].get("check"), None);
+    }
+}
+
+#[test]
+fn the_sample_has_the_newest_aggregate() {
+    let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 8));
+    site.deploy("tally", &with_helpers("tally", ""));
+    add_to_many(&site, "tally", 300);
+    site.add("tally/015x", 10);
+    let halved = put("tally", with_helpers("tally", HALVE_TENS));
+    assert_refused(&site, &halved, "replay-diverged", "015x");
+}
+
+#[test]
+fn a_check_counts_every_difference_names_twenty_and_outlasts_a_restart() {
+    let mut site = without_sample();
+    site.deploy("tally", &with_helpers("tally", ""));
+    add_to_many(&site, "tally", 50);
+    let reply = site.deploy("tally", &with_helpers("tally", "weigh = it => 2 * it;"));
+    assert_eq!(reply["sampled"], 0);
+    for _ in 0..2 {
+        let check = finished_check(&site, "tally");
+        assert_eq!(check["differing"], 50, "{check}");
+        assert_eq!(check["findings"].as_array().unwrap().len(), 20);
+        site.deploy("other", &with_helpers("other", ""));
+        site.kill_and_restart();
+    }
+}
+
+#[test]
+fn a_resident_long_stream_is_unverified_until_it_reloads_the_replayed_state() {
+    let mut site = without_sample();
+    until_overlapping(|name| {
+        let id = format!("{name}/long");
+        site.deploy(name, &with_helpers(name, ""));
+        repeat(&site, &id, 10, LONG);
+        site.deploy(name, &with_helpers(name, HALVE_TENS));
+        site.add(&id, 1);
+        let unverified = site.node.metric(UNVERIFIED);
+        let was_mixed = site.state(&id)["total"] != 5 * LONG + 1;
+        assert!(!was_mixed || unverified == Some(1.0), "{unverified:?}");
+        // Past the next snapshot, which must not pass for a verified one.
+        repeat(&site, &id, 1, 299);
+
+        finished_check(&site, name);
+        for more in 1..=2 {
+            let reply = site.run(&id, "Add?state=true", json!({"amount": 1}));
+            assert_eq!(reply["state"]["total"], 5 * LONG + 300 + more);
+            let past = site.get(&format!("/v1/aggregates/{id}?at_sequence={LONG}"));
+            assert_eq!(past["state"]["total"], 5 * LONG);
+            assert_eq!(site.node.metric(UNVERIFIED), Some(0.0));
+            site.stop_and_restart();
+        }
+        was_mixed
+    });
+}
+
+/// Edits the helpers of `evolve` and of the view, and interrupts the check of that.
+fn check_outlasts(interrupt: fn(&mut Fixture, &str, &str)) {
+    let mut site = without_sample();
+    until_overlapping(|name| {
+        let (id, row) = (format!("{name}/long"), format!("{name}_totals/long"));
+        site.deploy(name, &with_helpers(name, ""));
+        add_to_many(&site, name, 200);
+        site.row(&row, &repeat(&site, &id, 10, LONG));
+        let edited = with_helpers(name, &format!("{HALVE_TENS} scale = weigh;"));
+        site.deploy(name, &edited);
+        let was_running = check(&site, name)["state"] != "done";
+        interrupt(&mut site, name, &edited);
+        let check = finished_check(&site, name);
+        assert_eq!(site.state(&id)["total"], 5 * LONG, "{check}");
+        wait_for_total(&site, &row, 5 * LONG);
+        was_running
+    });
+}
+
+#[test]
+fn a_check_outlasts_a_kill() {
+    check_outlasts(|site, _, _| site.kill_and_restart());
+}
+
+#[test]
+fn a_check_outlasts_a_deployment_that_changes_nothing_more() {
+    check_outlasts(|site, name, source| drop(site.deploy(name, &format!("{source}// again"))));
+}

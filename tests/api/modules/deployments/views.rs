@@ -1,0 +1,243 @@
+//! Views follow their code without a new `version`.
+
+use harness::backup::Ran;
+use harness::temp_dir;
+use serde_json::{Value, json};
+
+use super::{
+    LONG, add_to_many, finished_check, repeat, until_overlapping, wait_for_total, with_helpers,
+    without_sample,
+};
+use crate::cases::Fixture;
+use crate::modules::bills::{bills, build_of, charge, in_store, on_both_stores, rebuild};
+use crate::modules::{Modules as _, fixture, serving, tally};
+
+const HUNDREDFOLD: &str = "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount * 100});";
+const READER: &str = "export default {api: 1, views: {
+    states: {from: 'tally', key: 'id', columns: {id: 'text', total: 'integer'}},
+    sums: {key: 'id', columns: {id: 'text', total: 'integer'}, on: {tally: {
+      Added: (data, {id}, rows) => rows.put({id, total: (rows.get(id)?.total ?? 0) + data.amount}),
+    }}},
+}};";
+
+#[test]
+fn a_changed_handler_rebuilds_its_view() {
+    let site = serving(&["tally"]);
+    site.row("tally_totals/a", &site.add("tally/a", 5));
+    for target in ["tally?dry_run=true", "tally"] {
+        assert_eq!(site.get("/v1/views/tally_totals/a")["total"], 5);
+        let reply = site.deploy(target, &tally("tally", HUNDREDFOLD));
+        assert_eq!(reply["rebuilds"], json!(["tally_totals"]));
+        assert_eq!(reply["warnings"], json!([]));
+    }
+    assert_eq!(
+        site.row("tally_totals/b", &site.add("tally/b", 5))["total"],
+        500
+    );
+    wait_for_total(&site, "tally_totals/a", 500);
+}
+
+#[test]
+fn the_outdated_rows_follow_under_the_new_handler_until_the_swap() {
+    let slow = HUNDREDFOLD.replace(
+        "data.amount",
+        "(Array(3000).fill(0).map(it => it), data.amount)",
+    );
+    on_both_stores(|store| {
+        let site = Fixture::with(|setup| in_store(setup, store));
+        until_overlapping(|name| {
+            let (id, row) = (format!("{name}/a"), format!("{name}_totals/a"));
+            site.deploy(name, &with_helpers(name, ""));
+            site.row(&row, &repeat(&site, &id, 1, LONG));
+            site.deploy(name, &with_helpers(name, &slow));
+            let total = site.row(&row, &site.add(&id, 1))["total"].take();
+            let status = site.get(&format!("/v1/projections/{name}_totals"));
+            assert!(total == LONG + 100 || total == (LONG + 1) * 100, "{total}");
+            wait_for_total(&site, &row, (LONG + 1) * 100);
+            total == LONG + 100 && status["state"] == "outdated"
+        });
+    });
+}
+
+#[test]
+fn an_upcaster_that_corrects_one_event_reaches_the_state_and_every_modules_views() {
+    let upcasting = |body: &str, more: &str| {
+        let event = format!("{{version: 2, upcast: {{1: (data, meta) => {body}}}}}");
+        with_helpers(
+            "tally",
+            &format!("Object.assign(t.events.Added, {event}); {more}"),
+        )
+    };
+    let corrected = "meta.id === 'a' && meta.sequence === 21 ? {amount: 1099} : data";
+    let by_helper = |body| {
+        upcasting(
+            "fix(data, meta)",
+            &format!("const fix = (data, meta) => {body};"),
+        )
+    };
+    for (before, after) in [
+        (upcasting("data", ""), upcasting(corrected, "")),
+        (by_helper("data"), by_helper(corrected)),
+    ] {
+        let site = without_sample();
+        site.deploy("tally", &with_helpers("tally", ""));
+        repeat(&site, "tally/a", 5, 20);
+        site.add("tally/a", 100_000);
+        site.deploy("tally", &before);
+        site.deploy("reader", READER);
+        for (source, total) in [(before, 100_100), (after, 1199)] {
+            site.deploy("tally", &source);
+            assert_eq!(site.state("tally/a")["total"], total);
+            for row in ["tally_totals/a", "states/a", "sums/a"] {
+                wait_for_total(&site, row, total);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_changed_helper_rebuilds_only_the_scoped_views_that_it_affects() {
+    let site = without_sample();
+    let scoped = |edit: &str| with_helpers("tally", &format!("view.scope = 'aggregate'; {edit}"));
+    site.deploy("tally", &scoped(""));
+    site.deploy("reader", READER);
+    repeat(&site, "tally/a", 1, 300);
+    let reply = site.add("tally/a", 10);
+    for row in ["tally_totals/a", "states/a", "sums/a"] {
+        site.row(row, &reply);
+    }
+    let unaffected = build_of(&site, "sums");
+    site.deploy("tally", &scoped("scale = it => it % 10;"));
+    assert_eq!(
+        finished_check(&site, "tally")["views"],
+        json!(["tally_totals"])
+    );
+    wait_for_total(&site, "tally_totals/a", 300);
+    site.deploy("tally", &scoped("weigh = scale = it => it % 10;"));
+    wait_for_total(&site, "states/a", 300);
+    assert_eq!(build_of(&site, "sums"), unaffected);
+}
+
+#[test]
+fn a_helper_that_matters_only_for_a_total_over_all_shards_rebuilds_it() {
+    let site = serving(&[]);
+    let capped = |cap: u32| {
+        let handler = "(data, _, rows) => rows.put({id: 'all', total: cap((rows.get('all')?.total ?? 0) + data.amount)})";
+        tally(
+            "tally",
+            &format!("const cap = it => Math.min(it, {cap}); view.on.tally.Added = {handler};"),
+        )
+    };
+    site.deploy("tally", &capped(1000));
+    add_to_many(&site, "tally", 300);
+    wait_for_total(&site, "tally_totals/all", 300);
+    site.deploy("tally", &capped(299));
+    wait_for_total(&site, "tally_totals/all", 299);
+}
+
+#[test]
+fn a_helper_that_matters_only_for_a_join_of_two_types_rebuilds_it() {
+    let joining = |label: &str| {
+        format!(
+            "const label = name => {label};
+            export default {{api: 1, views: {{labels: {{key: 'id', columns: {{id: 'text', name: 'text'}}, on: {{
+              person: {{Named: ({{name}}, {{id}}, rows) => rows.put({{id, name}})}},
+              bill: {{Charged: ({{person}}, {{id}}, rows) => {{
+                const known = rows.get(person);
+                if (known) rows.put({{id, name: label(known.name)}});
+              }}}},
+            }}}}}}}};"
+        )
+    };
+    let site = Fixture::new();
+    site.deploy("bills", &bills(""));
+    site.deploy("joins", &joining("name"));
+    // Shard by shard, the bill would come before its person.
+    let [person, bill] =
+        [(3, "person"), (0, "bill")].map(|(shard, kind)| harness::client::id_in(shard, kind, kind));
+    let named = site.run(&format!("person/{person}"), "Name", json!({"name": "Ada"}));
+    site.row(&format!("labels/{person}"), &named);
+    let row = format!("labels/{bill}");
+    assert_eq!(
+        site.row(&row, &charge(&site, &bill, &person, 1))["name"],
+        "Ada"
+    );
+    site.deploy("joins", &joining("name.toUpperCase()"));
+    site.wait_for(&format!("/v1/views/{row}"), "/name", json!("ADA"));
+}
+
+#[test]
+fn a_comment_rebuilds_nothing() {
+    let site = serving(&["bills", "owned"]);
+    // One of them makes dead letters, whose line numbers change.
+    for amount in 1..=20 {
+        charge(&site, &format!("b{}", amount % 7), "ada", amount);
+    }
+    let builds = || {
+        [
+            "bill_totals",
+            "person_totals",
+            "newest_bills",
+            "bill_states",
+            "bill_lines",
+            "open_bills",
+        ]
+        .map(|view| {
+            let target = format!("/v1/projections/{view}");
+            site.wait_for(&target, "/whole", json!(true));
+            site.wait_for(&target, "/state", json!("running"));
+            build_of(&site, view)
+        })
+    };
+    let before = builds();
+    for name in ["bills", "owned"] {
+        let reply = site.deploy(name, &format!("// A comment.\n{}", fixture(name)));
+        let check = finished_check(&site, name);
+        let found = json!([
+            reply["rebuilds"],
+            check["views"],
+            check["findings"],
+            check["differing"]
+        ]);
+        assert_eq!(found, json!([[], [], [], 0]));
+    }
+    assert_eq!(builds(), before);
+}
+
+#[test]
+fn kept_rows_are_marked_until_the_next_rebuild() {
+    let (mut site, directory) = (without_sample(), temp_dir());
+    for (name, edit) in [
+        ("handler", HUNDREDFOLD),
+        ("helper", "scale = it => it * 100;"),
+    ] {
+        let (id, view) = (format!("{name}/a"), format!("{name}_totals"));
+        let row = format!("{view}/a");
+        let mark = |site: &Fixture| {
+            site.get(&format!("/v1/projections/{view}"))
+                .get("kept_rows")
+                .cloned()
+        };
+        site.deploy(name, &with_helpers(name, ""));
+        site.row(&row, &site.add(&id, 5));
+        assert_eq!(mark(&site), None);
+
+        let file = directory.path().join(format!("{name}.js"));
+        std::fs::write(&file, with_helpers(name, edit)).unwrap();
+        Ran::asking(
+            site.node.address,
+            &["deploy", file.to_str().unwrap(), "--keep-rows"],
+        )
+        .ok();
+        finished_check(&site, name);
+        site.deploy(name, &with_helpers(name, &format!("{edit} // again")));
+        finished_check(&site, name);
+        site.kill_and_restart();
+        assert_eq!(site.row(&row, &site.add(&id, 5))["total"], 505, "{name}");
+        assert_eq!(mark(&site), Some(Value::Bool(true)), "{name}");
+
+        rebuild(&site, &view);
+        wait_for_total(&site, &row, 1000);
+        assert_eq!(mark(&site), None, "{name}");
+    }
+}
