@@ -32,13 +32,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
-use phalanx_actors::modules::Revision;
+use phalanx_actors::modules::Revisions;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
 use phalanx_actors::request::{Answer, Failure, FailureKind, StateView};
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry};
 use tokio::sync::watch;
 
 use self::forwarding::{ForwardingAttempts, Span, until};
@@ -147,16 +147,40 @@ impl Router {
         self.0.cluster.is_some()
     }
 
-    /// The types that are served.
+    /// The types that are served. See [`CommandModel::types`].
     #[must_use]
     pub fn types(&self) -> &TypeRegistry {
         self.0.model.types()
     }
 
-    /// The newest set of modules that this node has installed.
+    /// See [`CommandModel::current_types`].
     #[doc(hidden)]
-    pub fn revision(&self) -> Option<&Revision> {
-        self.0.model.revisions().current()
+    #[must_use]
+    pub fn current_types(&self) -> Arc<TypeRegistry> {
+        self.0.model.current_types()
+    }
+
+    /// See [`CommandModel::compiled_types`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compiled_types(&self) -> &TypeRegistry {
+        self.0.model.compiled_types()
+    }
+
+    /// Reads the description of a type that is not hidden. For a type in Rust, it writes no shared memory.
+    #[doc(hidden)]
+    pub fn with_type<T>(&self, name: &str, read: impl FnOnce(&TypeDescription) -> T) -> Option<T> {
+        match self.compiled_types().get(name) {
+            Some(description) => Some(read(description)),
+            None => self.current_types().get(name).map(read),
+        }
+    }
+
+    /// See [`CommandModel::revisions`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revisions(&self) -> &Arc<Revisions> {
+        self.0.model.revisions()
     }
 
     /// This node.

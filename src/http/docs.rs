@@ -71,6 +71,6 @@ async fn openapi_json(State(app): AppState) -> Reply {
 
 async fn asyncapi_json(State(app): AppState) -> Answered {
     rendered(&asyncapi::document(
-        subscriptions::operations(&app)?.publications(),
+        &subscriptions::operations(&app)?.publications(),
     ))
 }

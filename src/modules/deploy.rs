@@ -146,7 +146,7 @@ impl Modules {
             };
             let (next, texts) =
                 self.loader
-                    .propose(&before, revision, new, Some(self.model.types()))?;
+                    .propose(&before, revision, new, Some(&self.model.current_types()))?;
             let findings = self.check(name, &before, &next, &texts, outbox).await?;
             (deployed.sampled, deployed.warnings) = (findings.sampled, findings.warnings);
             if !deployment.dry_run {

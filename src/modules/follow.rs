@@ -41,8 +41,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How long a request for an unknown name waits to learn whether this node is behind.
 const DOUBT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the source of a replaced version is kept for the calls that are under way.
-const RELEASE_DELAY: Duration = Duration::from_secs(60);
 
 /// What modules stand on.
 #[derive(Debug)]
@@ -219,7 +217,6 @@ impl Modules {
         install(revisions, revision);
         let started = views.start(&projections).await;
         phalanx_base::info!(revision = head.revision, "modules are activated");
-        release_replaced(&before, &next);
         self.installed.send_replace(next);
         Ok(started?)
     }
@@ -321,18 +318,4 @@ fn install(revisions: &Revisions, revision: Revision) {
     describe_gauge!(REVISION, "The set of modules that this node serves.");
     gauge!(REVISION).set(revision.number as f64);
     revisions.install(revision);
-}
-
-/// Earlier revisions stay in memory, but their sources need not.
-fn release_replaced(before: &Installed, next: &Installed) {
-    for (name, active) in &before.active {
-        if next
-            .active
-            .get(name)
-            .is_none_or(|it| !Arc::ptr_eq(&it.program, &active.program))
-        {
-            let program = Arc::clone(&active.program);
-            tokio::spawn(tokio::time::sleep(RELEASE_DELAY).map(move |()| program.release()));
-        }
-    }
 }

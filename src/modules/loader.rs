@@ -43,28 +43,18 @@ pub struct Installed {
     pub index: Index,
     /// The hash of the index.
     pub(super) sha256: String,
-    pub(super) active: BTreeMap<String, Active>,
+    pub(super) active: BTreeMap<String, Arc<Module>>,
     /// The index, and the active sources and manifests.
     pub(super) texts: Texts,
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct Active {
-    pub(super) module: Arc<Module>,
-    pub(super) program: Arc<Program>,
-}
-
 impl Installed {
     pub fn module(&self, name: &str) -> Option<&Module> {
-        self.active.get(name).map(|it| &*it.module)
+        self.active.get(name).map(|it| &**it)
     }
 
     pub(super) fn assemble(&self, revisions: &Arc<Revisions>) -> Result<Revision, LoadError> {
-        let modules: Vec<_> = self
-            .active
-            .values()
-            .map(|it| Arc::clone(&it.module))
-            .collect();
+        let modules: Vec<_> = self.active.values().cloned().collect();
         (revisions.assemble(self.index.revision, &modules)).map_err(LoadError::Conflicts)
     }
 }
@@ -158,15 +148,14 @@ impl Loader {
                 .active()
                 .ok_or_else(|| LoadError::Missing(sha256.to_owned()))?;
             let (source, manifest) = (text(&version.sha256)?, text(&version.manifest)?);
-            let is_same = |it: &&Active| it.module.revision() == entry.revision;
+            let is_same = |it: &&Arc<Module>| it.revision() == entry.revision;
             if let Some(same) = before.active.get(name).filter(is_same) {
-                active.insert(name.clone(), same.clone());
+                active.insert(name.clone(), Arc::clone(same));
                 continue;
             }
-            let program = Arc::new(program(name, &source));
             let script = InEngines {
                 engines: Arc::clone(&self.engines),
-                program: Arc::clone(&program),
+                program: program(name, &source),
             };
             let manifest = serde_json::from_str(&manifest)?;
             let mut activation =
@@ -175,7 +164,7 @@ impl Loader {
             activation.view_versions = index.view_versions();
             activation.is_development = self.is_development;
             let module = Arc::new(Module::new(activation)?);
-            active.insert(name.clone(), Active { module, program });
+            active.insert(name.clone(), module);
         }
         Ok(Installed {
             index,
@@ -195,7 +184,7 @@ fn program(name: &str, source: &Arc<str>) -> Program {
 #[derive(Debug)]
 struct InEngines {
     engines: Arc<Engines>,
-    program: Arc<Program>,
+    program: Program,
 }
 
 impl Script for InEngines {

@@ -40,14 +40,11 @@ pub struct OfflineModules {
 
 /// The types of a program and of its modules.
 #[derive(Debug)]
-pub struct OfflineTypes {
-    program: Arc<TypeRegistry>,
-    revisions: Arc<Revisions>,
-}
+pub struct OfflineTypes(Arc<TypeRegistry>);
 
 impl OfflineTypes {
     pub fn get(&self) -> &TypeRegistry {
-        (self.revisions.current()).map_or(&self.program, |revision| &revision.types)
+        &self.0
     }
 }
 
@@ -79,20 +76,17 @@ impl OfflineModules {
     }
 
     pub fn manifests(&self) -> impl Iterator<Item = &Manifest> {
-        self.installed
-            .active
-            .values()
-            .map(|it| it.module.manifest())
+        self.installed.active.values().map(|it| it.manifest())
     }
 
     /// Their types together with the program's.
     pub fn types(&self, program: TypeRegistry) -> Result<OfflineTypes, LoadError> {
         let program = Arc::new(program);
-        let revisions = Revisions::offline(Arc::clone(&program));
-        if self.installed.index.revision > 0 {
-            revisions.install(self.installed.assemble(&revisions)?);
+        if self.installed.index.revision == 0 {
+            return Ok(OfflineTypes(program));
         }
-        Ok(OfflineTypes { program, revisions })
+        let revision = self.installed.assemble(&Revisions::offline(program))?;
+        Ok(OfflineTypes(revision.types))
     }
 
     /// The streams of `_modules` that make a new cluster begin with these modules, the head last.

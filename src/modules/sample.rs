@@ -88,15 +88,13 @@ impl Modules {
             let none = Manifest::default();
             let [old, new] = [&*before, &next]
                 .map(|it| it.module(&trial.module).map_or(&none, |it| it.manifest()));
+            let (types, active) = (model.current_types(), model.revisions().current());
             let mut sampler = Sampler {
                 journal: &journal,
                 shard,
-                active: model.types(),
+                active: &types,
                 candidate: &revision.types,
-                revisions: model
-                    .revisions()
-                    .current()
-                    .map(|active| [active, &revision]),
+                revisions: active.as_deref().map(|active| [active, &revision]),
                 found: Findings::default(),
             };
             let [built, to_build] = [&*before, &next].map(|it| it.index.view_versions());

@@ -42,6 +42,7 @@ impl Modules {
     /// The marker is written in the term that has installed the revision. Any later one reads it first.
     async fn mark(&self, term: &Leadership, revision: u64) -> Result<(), Failure> {
         let installed = self.reach(revision, INSTALL_TIMEOUT).await?;
+        term.passivate_texts();
         let stream = marker_stream(term.shard(), self.router.shards()).map_err(internal)?;
         let command = log::store(installed.index.revision, &installed.sha256);
         let command = CommandEnvelope::new(command_request(&command)?);

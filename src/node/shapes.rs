@@ -108,7 +108,7 @@ impl ShapeCheck {
         journal: Journal,
         peers: Arc<dyn Peers>,
     ) -> Result<(), ShapeFailure> {
-        let shapes = router.types().shapes();
+        let shapes = router.compiled_types().shapes();
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
         if !self.is_shared {
             return Ok(());
@@ -147,7 +147,7 @@ impl ShapeCheck {
                 Err(error) => return Ok(Err(error)),
             },
         };
-        let shapes = router.types().shapes();
+        let shapes = router.compiled_types().shapes();
         let mut known = recorded.clone();
         known.extend(&self.cached);
         let admitted = shapes.admit(&known)?;

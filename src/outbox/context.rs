@@ -38,9 +38,10 @@ pub struct Context {
 
 impl Context {
     /// With those of the active modules.
-    pub(super) fn publications(&self) -> &PublicationRegistry {
+    pub(super) fn publications(&self) -> PublicationRegistry {
         let deployed = self.model.revisions().current();
-        deployed.map_or(&self.own_publications, |revision| &revision.publications)
+        let deployed = deployed.as_ref().map(|revision| &revision.publications);
+        deployed.unwrap_or(&self.own_publications).clone()
     }
 
     pub(super) fn call<T: DeserializeOwned>(

@@ -151,7 +151,8 @@ impl Mapper {
             tokio::time::sleep(REVISION_POLL_INTERVAL).await;
         }
         let current = revisions.current();
-        if let Some(current) = current.and_then(|it| it.publications.get(self.publication.name))
+        if let Some(current) =
+            (current.as_ref()).and_then(|it| it.publications.get(self.publication.name))
             && !Arc::ptr_eq(current, &self.publication)
         {
             self.publisher = publisher(current, &self.model, self.shard);
@@ -194,7 +195,7 @@ impl Mapper {
                 ..Attributes::default()
             }
         } else {
-            let internal = match self.model.types().events(self.shard, record) {
+            let internal = match self.model.current_types().events(self.shard, record) {
                 Ok(internal) => internal,
                 Err(reason) => return unmappable(reason),
             };

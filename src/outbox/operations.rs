@@ -131,7 +131,7 @@ impl Operations {
         }
     }
 
-    pub fn publications(&self) -> &PublicationRegistry {
+    pub fn publications(&self) -> PublicationRegistry {
         self.context.publications()
     }
 

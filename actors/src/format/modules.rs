@@ -60,6 +60,11 @@ pub fn is_code(record: &Record) -> bool {
     record.stream.as_str().as_bytes().starts_with(CODE_PREFIX)
 }
 
+/// Whether it is the stream of a text.
+pub(crate) fn is_text(stream: &StreamName) -> bool {
+    stream.as_str().as_bytes().starts_with(CODE_PREFIX) && stream.id() != HEAD_ID
+}
+
 /// The hash that places the head or a text; `None` for any other name.
 pub(crate) fn code_hash(name: &[u8]) -> Option<u64> {
     name.starts_with(CODE_PREFIX)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 
@@ -75,7 +75,7 @@ pub struct Revision {
     /// From 1.
     pub number: u64,
     /// Its aggregate types.
-    pub types: TypeRegistry,
+    pub types: Arc<TypeRegistry>,
     /// Its views.
     pub projections: ProjectionRegistry,
     /// Its publications.
@@ -113,9 +113,11 @@ struct Program {
 pub struct Revisions {
     /// Unset where nothing follows deployments.
     program: OnceLock<Program>,
-    /// Earlier ones are kept, because released functions lend out their types.
-    installed: boxcar::Vec<Revision>,
-    number: watch::Sender<u64>,
+    /// An earlier one is freed when its last user is done.
+    current: RwLock<Option<Arc<Revision>>>,
+    /// Of `current`, so that it can be compared without a lock. It is written under the lock.
+    number: AtomicU64,
+    installed: watch::Sender<u64>,
     /// The newest revision that is known to exist.
     wanted: AtomicU64,
     /// Unknown types of erased aggregates, whose records name no revision. `true` once it is sure that no
@@ -159,13 +161,16 @@ impl Revisions {
     }
 
     /// The newest installed one.
-    pub fn current(&self) -> Option<&Revision> {
-        self.installed.get(self.installed.count().checked_sub(1)?)
+    pub fn current(&self) -> Option<Arc<Revision>> {
+        if self.number() == 0 {
+            return None;
+        }
+        self.current.read().clone()
     }
 
     /// Its number; 0 before the first.
     pub fn number(&self) -> u64 {
-        self.current().map_or(0, |revision| revision.number)
+        self.number.load(Ordering::Acquire)
     }
 
     /// Puts modules together with the program.
@@ -206,7 +211,7 @@ impl Revisions {
         }
         Ok(Revision {
             number,
-            types,
+            types: Arc::new(types),
             projections,
             publications,
             views,
@@ -216,14 +221,17 @@ impl Revisions {
     /// Makes a revision the current one. Calls must not overlap.
     pub fn install(&self, revision: Revision) {
         let number = revision.number;
-        self.installed.push(revision);
-        self.number.send_replace(number);
+        let mut current = self.current.write();
+        let _retired = current.replace(Arc::new(revision));
+        self.number.store(number, Ordering::Release);
+        drop(current);
+        self.installed.send_replace(number);
     }
 
     /// Waits until a revision after this one is installed.
     pub async fn passed(&self, number: u64) {
         // The sender lives as long as `self`.
-        drop(self.number.subscribe().wait_for(|it| *it > number).await);
+        drop(self.installed.subscribe().wait_for(|it| *it > number).await);
     }
 
     /// Notes that a revision exists. Returns whether it is installed.

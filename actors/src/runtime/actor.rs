@@ -179,7 +179,7 @@ impl Actor for AggregateActor {
 impl AggregateState {
     /// If the aggregate must be loaded again for this message, the ticket that must be committed first.
     fn reloads_after(&self, message: &AggregateMessage) -> Option<u64> {
-        let is_newer = |current: &Arc<dyn Decider>| current.revision() != self.rules.revision();
+        let is_newer = |current: Arc<dyn Decider>| current.revision() != self.rules.revision();
         let is_outdated = (self.rules.is_module() || self.is_stand_in())
             && self.current_rules().is_some_and(is_newer);
         match &self.phase {
@@ -195,9 +195,11 @@ impl AggregateState {
     }
 
     /// The code that the stream's type has now, if this node has the type.
-    fn current_rules(&self) -> Option<&Arc<dyn Decider>> {
+    fn current_rules(&self) -> Option<Arc<dyn Decider>> {
         let types = self.shard_term.services().types()?;
-        Some(&types.erased(self.stream.aggregate_type())?.rules)
+        Some(Arc::clone(
+            &types.erased(self.stream.aggregate_type())?.rules,
+        ))
     }
 
     fn is_stand_in(&self) -> bool {
@@ -206,9 +208,7 @@ impl AggregateState {
 
     async fn activate(&mut self) -> Result<(), Failure> {
         if let Some((rules, types)) = self.current_rules().zip(self.shard_term.services().types()) {
-            self.rules = rules
-                .with_reactors(types)
-                .unwrap_or_else(|| Arc::clone(rules));
+            self.rules = rules.with_reactors(&types).unwrap_or(rules);
         }
         if self.is_stand_in() {
             return self.stand_in().await;

@@ -17,6 +17,7 @@ use crate::api::request::{Accepted, Answer, Failure, FailureKind};
 use crate::format::codec::CodecError;
 use crate::format::effects::{self, BOOKKEEPING_TYPE, BookkeepingEvent, UPDATE_FLAGS, Update};
 use crate::format::erasure;
+use crate::format::modules::is_text;
 use crate::format::record::{Draft, hash_key};
 
 /// One term in which this node serves a shard. Cheap to clone.
@@ -52,6 +53,15 @@ impl Leadership {
     pub fn require_revision(&self, revision: u64) {
         self.term.marked_revision.get_or_init(|| revision);
         self.term.services().revisions.has(revision);
+    }
+
+    /// Frees the idle actors that hold the texts of modules. Each member reads a text once.
+    pub fn passivate_texts(&self) {
+        let residents = self.term.registry.iter().filter(|it| is_text(it.key()));
+        let texts: Vec<_> = residents.map(|it| it.key().clone()).collect();
+        for text in &texts {
+            self.term.passivate(text);
+        }
     }
 
     /// Waits until everything appended so far is committed and indexed, and this node is known to have led

@@ -6,6 +6,7 @@
 mod past;
 mod transact;
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,6 +50,8 @@ pub struct CommandModel(Arc<Inner>);
 struct Inner {
     node_id: u64,
     types: Arc<TypeRegistry>,
+    /// What [`CommandModel::types`] has returned.
+    lent_types: boxcar::Vec<Arc<TypeRegistry>>,
     shards: Vec<ShardHandle>,
     services: Arc<Services>,
     stopping: AtomicBool,
@@ -60,7 +63,7 @@ struct Inner {
 /// A request that may enter its aggregate's mailbox.
 struct Admitted<'a> {
     shard_term: Arc<ShardTerm>,
-    erased: &'a Arc<ErasedType>,
+    erased: Cow<'a, Arc<ErasedType>>,
     reply: Reply,
     receiver: AnswerReceiver,
     /// Kept until it has entered: later requests for the stream come after it.
@@ -70,7 +73,7 @@ struct Admitted<'a> {
 impl Admitted<'_> {
     /// Gives what the answer comes through.
     fn enter(self, enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply)) -> AnswerReceiver {
-        enter(self.erased, &self.shard_term, self.reply);
+        enter(&self.erased, &self.shard_term, self.reply);
         self.receiver
     }
 }
@@ -92,6 +95,7 @@ impl CommandModel {
         Self(Arc::new(Inner {
             node_id,
             types,
+            lent_types: boxcar::Vec::new(),
             shards,
             services,
             stopping: AtomicBool::new(false),
@@ -129,11 +133,31 @@ impl CommandModel {
         }
     }
 
-    /// The types it serves now, those of modules included.
+    /// The types it serves now, those of modules included. Each set of modules for which this is called stays in
+    /// memory for as long as the model.
     #[must_use]
     pub fn types(&self) -> &TypeRegistry {
-        let deployed = self.0.services.revisions.current();
-        deployed.map_or(&self.0.types, |revision| &revision.types)
+        let (types, lent) = (self.current_types(), &self.0.lent_types);
+        let newest = lent.count().checked_sub(1).and_then(|last| lent.get(last));
+        match newest.filter(|it| Arc::ptr_eq(it, &types)) {
+            Some(same) => same,
+            None => &lent[lent.push(types)],
+        }
+    }
+
+    /// [`Self::types`], which are freed once they are replaced and dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn current_types(&self) -> Arc<TypeRegistry> {
+        let deployed = self.revisions().current();
+        Arc::clone(deployed.as_ref().map_or(&self.0.types, |it| &it.types))
+    }
+
+    /// The types in Rust, which no deployment changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compiled_types(&self) -> &TypeRegistry {
+        &self.0.types
     }
 
     /// The sets of modules that this node has installed.
@@ -318,8 +342,8 @@ impl CommandModel {
         let mut kind = stream.aggregate_type();
         // A refusal needs none of the aggregate's code, so the actor of any type can store it.
         if lasting.is_some()
-            && self.types().erased(kind).is_none()
             && Refusal::asked_by(&request).is_some()
+            && self.current_types().erased(kind).is_none()
         {
             kind = BOOKKEEPING_TYPE;
         }
@@ -461,10 +485,10 @@ impl CommandModel {
     }
 
     /// The code of a type for a request to this stream, unless its events may not be read yet.
-    fn erased(&self, name: &str, stream: &StreamName) -> Result<&Arc<ErasedType>, Failure> {
+    fn erased(&self, name: &str, stream: &StreamName) -> Result<Cow<'_, Arc<ErasedType>>, Failure> {
         let erased = match self.0.types.erased(name) {
-            Some(erased) => erased,
-            None => self.deployed(name, stream)?,
+            Some(erased) => Cow::Borrowed(erased),
+            None => Cow::Owned(self.deployed(name, stream)?),
         };
         if !name.starts_with('_') {
             self.0.types.shapes().check()?;
@@ -473,13 +497,13 @@ impl CommandModel {
     }
 
     /// The same for a module's type. Only the shard's leader knows which revision it needs.
-    fn deployed(&self, name: &str, stream: &StreamName) -> Result<&Arc<ErasedType>, Failure> {
+    fn deployed(&self, name: &str, stream: &StreamName) -> Result<Arc<ErasedType>, Failure> {
         let serving = self.serving(stream);
         if let Ok((_, term)) = &serving {
             term.check_revision()?;
         }
-        match self.types().erased(name) {
-            Some(erased) => serving.map(|_| erased),
+        match self.current_types().erased(name) {
+            Some(erased) => serving.map(|_| Arc::clone(erased)),
             None if self.revisions().is_followed() => {
                 Err(serving.err().unwrap_or_else(|| unknown_type(name)))
             }

@@ -154,9 +154,9 @@ impl Services {
         }
     }
 
-    pub(crate) fn types(&self) -> Option<&TypeRegistry> {
-        let deployed = self.revisions.current().map(|revision| &revision.types);
-        deployed.or_else(|| self.types.get().map(|types| &**types))
+    pub(crate) fn types(&self) -> Option<Arc<TypeRegistry>> {
+        let deployed = self.revisions.current().map(|it| Arc::clone(&it.types));
+        deployed.or_else(|| self.types.get().cloned())
     }
 
     /// The most effects that one command may have.

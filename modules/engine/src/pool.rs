@@ -39,7 +39,7 @@ pub enum Host {
 pub struct Program {
     id: u64,
     name: String,
-    source: Mutex<Option<Arc<str>>>,
+    source: Arc<str>,
 }
 
 impl Program {
@@ -49,18 +49,13 @@ impl Program {
         Self {
             id,
             name: name.to_owned(),
-            source: Mutex::new(Some(source)),
+            source,
         }
     }
 
     /// The module's name.
     pub fn name(&self) -> &str {
         &self.name
-    }
-
-    /// Frees the source. Engines that have not loaded it refuse further calls.
-    pub fn release(&self) {
-        *self.source.lock() = None;
     }
 }
 
@@ -95,9 +90,6 @@ pub enum EngineError {
     /// Too many calls are waiting.
     #[error("all engines for modules are busy (modules.engines)")]
     Busy,
-    /// The program was released.
-    #[error("this version of the module is no longer active")]
-    Released,
     /// The system has refused a process or a thread.
     #[error("failed to start an engine for modules: {0}")]
     Start(#[source] io::Error),
@@ -189,11 +181,10 @@ impl Engines {
     }
 
     fn load_into(&self, lease: &mut Lease<'_>, program: &Program) -> Result<Loaded, EngineError> {
-        let source = program.source.lock().clone().ok_or(EngineError::Released)?;
         let request = Request::Load {
             id: program.id,
             name: program.name.as_str().into(),
-            source: (&*source).into(),
+            source: (&*program.source).into(),
             limits: self.limits,
         };
         // The source exceeds the socket's buffer, so even writing it may block.

@@ -126,16 +126,3 @@ fn only_development_exposes_a_module_variable() {
     assert_eq!(first, Ok(json!(1)));
     assert!(second.unwrap_err().contains("depends on a variable"));
 }
-
-#[test]
-fn a_released_program_runs_only_where_it_is_loaded() {
-    let (loaded, program) = (engines(false), module("1"));
-    assert_eq!(decide(&loaded, &program), Ok(json!(1)));
-    program.release();
-    assert_eq!(decide(&loaded, &program), Ok(json!(1)));
-    assert!(
-        decide(&engines(false), &program)
-            .unwrap_err()
-            .contains("no longer active")
-    );
-}

@@ -246,7 +246,12 @@ impl Deliverer {
             }
             for reply in delivery.sample_replies(output.as_deref()) {
                 let kind = effect.id.source.aggregate_type();
-                (router.types()).check_command(kind, &reply.name, reply.body.as_bytes(), true)?;
+                (router.current_types()).check_command(
+                    kind,
+                    &reply.name,
+                    reply.body.as_bytes(),
+                    true,
+                )?;
             }
             if delivery.done.is_some() || delivery.rejected.is_some() {
                 let (source, _) =

@@ -24,5 +24,8 @@ pub(super) async fn apply(
         }
     };
     let (source, delivery) = (&effect.id.source, &effect.delivery);
-    router.types().apply_guard(source, delivery, read).await
+    router
+        .current_types()
+        .apply_guard(source, delivery, read)
+        .await
 }

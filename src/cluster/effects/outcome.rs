@@ -341,7 +341,7 @@ async fn report(
         }
         sent.push(Sent::of(*effect));
     }
-    let types = service.deliverer.router.types();
+    let types = service.deliverer.router.current_types();
     let is_named = names_events
         && !erasure::is_erased(&record)
         && types.get(record.stream.aggregate_type()).is_some();

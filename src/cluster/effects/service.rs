@@ -71,7 +71,11 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
     let router = deps.router.clone();
     let effects = Arc::new(Effects {
         deliverer: Deliverer {
-            calls: Calls::new(router.types(), &deps.calls, Arc::clone(&deps.clock)),
+            calls: Calls::new(
+                router.compiled_types(),
+                &deps.calls,
+                Arc::clone(&deps.clock),
+            ),
             router: deps.router,
             clock: deps.clock,
             max_depth: settings.max_depth,

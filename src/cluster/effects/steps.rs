@@ -275,7 +275,11 @@ pub(super) async fn read(
             });
         }
     }
-    let events = service.deliverer.router.types().events(shard, &record);
+    let events = service
+        .deliverer
+        .router
+        .current_types()
+        .events(shard, &record);
     let last_event = events.ok().and_then(|mut all| all.pop());
     Ok(Stored::Events(Events {
         time_us,

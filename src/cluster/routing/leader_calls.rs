@@ -64,7 +64,7 @@ impl Router {
         mut work: impl FnMut(Leadership) -> F,
     ) {
         // The work may read events.
-        self.types().shapes().released().await;
+        self.compiled_types().shapes().released().await;
         loop {
             let leadership = self.0.model.wait_for_leadership(shard).await;
             tokio::select! {

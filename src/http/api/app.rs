@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use phalanx_actors::projection::ProjectionDefinition;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -110,9 +110,8 @@ pub struct App {
     definitions: Vec<Arc<ProjectionDefinition>>,
     /// Whether it answers for the views of modules, too.
     pub describes_views: bool,
-    /// Of each revision that a request has met.
-    served: boxcar::Vec<Served>,
-    /// Of the newest one, and held while it is added to `served`.
+    /// Of the newest revision that a request has met.
+    served: RwLock<Option<Arc<Served>>>,
     documents: Mutex<Option<(u64, Documents)>>,
     pub(crate) feed: Option<Arc<dyn Feed>>,
     /// Tells watchers of their aggregates.
@@ -165,7 +164,7 @@ impl App {
             metrics: HttpMetrics::new(),
             definitions: app.definitions,
             describes_views: false,
-            served: boxcar::Vec::new(),
+            served: RwLock::default(),
             documents: Mutex::default(),
             feed: app.feed,
             hub,
@@ -188,26 +187,26 @@ impl App {
     }
 
     /// The number of the current revision of the modules, with all types and views.
-    fn current(&self) -> (u64, &TypeRegistry, Vec<Arc<ProjectionDefinition>>) {
-        let Some(revision) = self.router.revision() else {
-            return (0, self.router.types(), self.definitions.clone());
+    fn current(&self) -> (u64, Arc<TypeRegistry>, Vec<Arc<ProjectionDefinition>>) {
+        let Some(revision) = self.router.revisions().current() else {
+            return (0, self.router.current_types(), self.definitions.clone());
         };
         let views = revision.projections.iter().filter(|_| self.describes_views);
-        (revision.number, &revision.types, views.cloned().collect())
+        let types = Arc::clone(&revision.types);
+        (revision.number, types, views.cloned().collect())
     }
 
     /// What follows from the types and views that this node has now.
-    pub fn served(&self) -> &Served {
-        let newest = || self.served.get(self.served.count().checked_sub(1)?);
-        let number = self.router.revision().map_or(0, |revision| revision.number);
-        let is_current = |served: &&Served| served.revision >= number;
-        if let Some(served) = newest().filter(is_current) {
+    pub fn served(&self) -> Arc<Served> {
+        let number = self.router.revisions().number();
+        let is_current = |served: &Arc<Served>| served.revision >= number;
+        if let Some(served) = self.served.read().clone().filter(is_current) {
             return served;
         }
-        let _alone = self.documents.lock();
-        newest().filter(is_current).unwrap_or_else(|| {
+        let mut served = self.served.write();
+        served.clone().filter(is_current).unwrap_or_else(|| {
             let (revision, types, views) = self.current();
-            &self.served[self.served.push(Served::new(revision, types, &views))]
+            Arc::clone(served.insert(Arc::new(Served::new(revision, &types, &views))))
         })
     }
 
@@ -222,9 +221,9 @@ impl App {
         {
             return documents.clone();
         }
-        let openapi = openapi::document(types, &views, &self.callers, &self.public_url);
+        let openapi = openapi::document(&types, &views, &self.callers, &self.public_url);
         let documents = Documents {
-            types: types::render_all(types, self.router.shards()).into(),
+            types: types::render_all(&types, self.router.shards()).into(),
             openapi: openapi.to_string().into(),
         };
         *self.documents.lock() = Some((revision, documents.clone()));

@@ -140,7 +140,8 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     let names = ["aggregate_type", "after", "until"];
     let [wanted, after, until] = query::parse(head.uri.query(), names)?;
     let wanted = wanted.as_deref().unwrap_or_default();
-    let mut exporter = Exporter::new(app.router.types(), wanted, app.public_url.as_str())
+    let types = app.router.current_types();
+    let mut exporter = Exporter::new(&types, wanted, app.public_url.as_str())
         .map_err(|error| Problem::query("aggregate_type", error.to_string()))?;
     let mut ids = EventFilter::new(&head, &exporter.wanted);
     let shards = app.router.shards();
@@ -174,7 +175,8 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
             records.retain(|record| ids.allows(&record.stream));
         }
         // A module may have been deployed while they were read.
-        exporter.types = app.router.types();
+        let types = app.router.current_types();
+        exporter.types = &types;
         for record in records.iter().filter(|r| r.first_position <= until) {
             omitted.count_claims(record);
             let put = exporter.put(&mut lines, shard, record);

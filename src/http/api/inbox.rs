@@ -24,6 +24,7 @@ use phalanx_auth::Need;
 use phalanx_net::webhook_signature;
 
 use self::run::{CommandResult, Run};
+use crate::api::aggregates::command::is_public;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery, Segments};
 use crate::api::{Endpoint, access};
@@ -188,8 +189,7 @@ fn map_all(
         let commands = inbox.commands(&event.attributes, &event.data.clone()?);
         for command in commands.map_err(|error| unmapped(inbox, event, error))? {
             let (kind, name) = (command.target.aggregate_type(), &command.command.name);
-            let described = app.router.types().get(kind);
-            if !described.is_some_and(|it| it.commands.iter().any(|known| known.name == *name)) {
+            if !is_public(app, &command.target, name) {
                 let reason = format!("this node takes no command `{name}` for `{kind}`");
                 return Err(unmapped(inbox, event, MappingError::Failed(reason)));
             }

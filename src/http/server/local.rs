@@ -87,7 +87,7 @@ impl LocalApi {
 
     /// The stream of an aggregate whose type is registered and not hidden.
     pub fn stream(&self, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
-        if self.app.router.types().get(aggregate_type).is_none() {
+        if self.app.router.with_type(aggregate_type, |_| ()).is_none() {
             let detail = format!("this node has no aggregate type `{aggregate_type}`");
             return Err(Problem::new(Code::UnknownAggregateType, detail));
         }

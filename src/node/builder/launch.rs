@@ -110,7 +110,8 @@ impl NodeBuilder {
         let model = launch.core.model.clone();
         let catalog = move || {
             let views = current_views(&model, &projections);
-            Catalog::new(model.types(), views, &declared_inboxes, routes.clone())
+            let types = model.current_types();
+            Catalog::new(&types, &views, &declared_inboxes, routes.clone())
         };
         launch.keep(access.start(&mut app.callers, catalog));
         let mut limits = HttpLimits::from(&settings.http);
@@ -279,7 +280,7 @@ impl<'a> Launch<'a> {
             },
         });
         let views = current_views(&self.core.model, own);
-        read_side.start(views).await?;
+        read_side.start(&views).await?;
         Ok(read_side)
     }
 
@@ -372,11 +373,9 @@ impl<'a> Launch<'a> {
 }
 
 /// The program's views, with those of the active modules.
-fn current_views<'a>(
-    model: &'a CommandModel,
-    own: &'a ProjectionRegistry,
-) -> &'a ProjectionRegistry {
-    (model.revisions().current()).map_or(own, |revision| &revision.projections)
+fn current_views(model: &CommandModel, own: &ProjectionRegistry) -> ProjectionRegistry {
+    let deployed = model.revisions().current();
+    deployed.as_ref().map_or(own, |it| &it.projections).clone()
 }
 
 fn announce(settings: &Settings, http_address: SocketAddr) {

@@ -62,7 +62,7 @@ impl Snapshotter {
 
     /// Works until it is dropped.
     pub(crate) async fn run(mut self) {
-        self.model.types().shapes().released().await;
+        self.model.compiled_types().shapes().released().await;
         let (mut sweep, mut needs_sweep) = (None, true);
         loop {
             sleep(ROUND_INTERVAL).await;
@@ -112,7 +112,7 @@ impl Snapshotter {
         if matches!(self.journal.read(is_erased).await, Ok(true)) {
             return;
         }
-        let types = self.model.types();
+        let types = self.model.current_types();
         let Some(mut refresh) = types.refresh_snapshots(shard, &stream, sequence, self.interval)
         else {
             return;

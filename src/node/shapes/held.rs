@@ -35,7 +35,7 @@ impl<T: ?Sized> Held<T> {
     }
 
     fn shapes(&self) -> &Shapes {
-        self.model.types().shapes()
+        self.model.compiled_types().shapes()
     }
 }
 

@@ -92,7 +92,8 @@ impl<'a> Worker<'a> {
         });
         let (context, assignment) = (&deps.context, &deps.assignment);
         let node = context.model.node_id();
-        let Some(publication) = context.publications().get(&assignment.publication) else {
+        let publications = context.publications();
+        let Some(publication) = publications.get(&assignment.publication) else {
             return Err(WorkerError::NoPublication(
                 node,
                 assignment.publication.clone(),

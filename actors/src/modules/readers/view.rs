@@ -21,7 +21,7 @@ use crate::modules::manifest::ViewManifest;
 use crate::modules::module::{Code, InvalidModule};
 use crate::modules::names::intern;
 use crate::modules::request::{EventRef, Request, ScriptMeta, ViewInput};
-use crate::modules::revision::{Conflict, Revisions};
+use crate::modules::revision::{Conflict, Revision, Revisions};
 use crate::replay::history::RecordedEvent;
 use crate::replay::rules::{DynState, Rules};
 use crate::runtime::types::TypeRegistry;
@@ -201,25 +201,21 @@ struct ViewHandler {
 
 impl ViewHandler {
     /// `None` once a deployment has replaced the view.
-    fn current<'a>(
-        &self,
-        revisions: &'a Revisions,
-    ) -> Option<(&'a TypeRegistry, &'a Arc<ViewCode>)> {
-        let revision = revisions.current()?;
+    fn current<'a>(&self, revision: &'a Revision) -> Option<(&'a TypeRegistry, &'a Arc<ViewCode>)> {
         let code = revision.views.get(self.view)?;
-        (code.definition.version == self.version).then_some((&revision.types, code))
+        (code.definition.version == self.version).then_some((&*revision.types, code))
     }
 }
 
 impl Handler for ViewHandler {
     fn decode(&self, shard: ShardId, record: &Record, from: u64, out: &mut Vec<DecodedEvent>) {
-        let revisions = self.revisions.upgrade();
+        let revision = self.revisions.upgrade().and_then(|it| it.current());
         let kind = record.stream.aggregate_type();
         let failed = |body| {
             let sequence = record.first_sequence.max(from);
             DecodedEvent::new(shard, record, sequence, Origin::default(), body)
         };
-        let Some((types, code)) = revisions.as_deref().and_then(|it| self.current(it)) else {
+        let Some((types, code)) = revision.as_deref().and_then(|it| self.current(it)) else {
             return out.push(failed(Ok(Box::new(Replaced))));
         };
         if let Some(known) = code.state_type().and_then(|kind| types.erased(kind)) {
@@ -267,8 +263,8 @@ impl Handler for ViewHandler {
     }
 
     fn erasure(&self, aggregate_type: &str) -> Option<Box<dyn Body>> {
-        let revisions = self.revisions.upgrade();
-        let Some((_, code)) = revisions.as_deref().and_then(|it| self.current(it)) else {
+        let revision = self.revisions.upgrade().and_then(|it| it.current());
+        let Some((_, code)) = revision.as_deref().and_then(|it| self.current(it)) else {
             return Some(Box::new(Replaced));
         };
         let source = code.manifest().reader.source(aggregate_type)?;

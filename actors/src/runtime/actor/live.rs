@@ -444,9 +444,9 @@ fn checked_effects(
     source: &StreamName,
     effects: Declared,
 ) -> Result<Vec<StoredEffect>, Failure> {
-    let types = term.services().types().filter(|_| rules.is_module());
+    let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
-        effects if let Some(types) = types => {
+        effects if let Some(types) = &types => {
             let list = effects.and_then(|list| deliverable(term, list));
             Ok(check_targets(types, source, list)?)
         }

@@ -23,7 +23,10 @@ impl CommandModel {
         transaction: TransactionEnvelope,
     ) -> TransactionAnswer {
         let (name, body) = (transaction.name(), &transaction.request.body);
-        let prepared = match self.types().prepare_transaction(name, body, self.shards()) {
+        let prepared = match self
+            .current_types()
+            .prepare_transaction(name, body, self.shards())
+        {
             Ok(prepared) => prepared,
             Err(invalid) => {
                 // It may name what a module has that this node lacks.

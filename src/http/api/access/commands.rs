@@ -6,6 +6,7 @@
 use http::request;
 use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::names::StreamName;
+use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_auth::{Fields, Need};
 use serde_json::Value;
 
@@ -21,8 +22,7 @@ enum Verdict {
 }
 
 /// The schema of the body of a command or a transaction.
-fn schema<'a>(app: &'a App, need: Need<'_>) -> Option<&'a Value> {
-    let types = app.router.types();
+fn schema<'a>(types: &'a TypeRegistry, need: Need<'_>) -> Option<&'a Value> {
     match need {
         Need::Command(kind, _, command) => {
             let mut commands = types.get(kind)?.commands.iter();
@@ -37,7 +37,8 @@ fn decide(app: &App, parts: &request::Parts, need: Need<'_>, body: &[u8]) -> Ver
     if may(app, parts, need) {
         return Verdict::Allowed;
     }
-    let (Some(caller), Some(schema)) = (caller(parts), schema(app, need)) else {
+    let types = app.router.current_types();
+    let (Some(caller), Some(schema)) = (caller(parts), schema(&types, need)) else {
         return Verdict::Refused;
     };
     match Fields::read(schema, body) {
@@ -85,7 +86,10 @@ pub(crate) fn require_body(
     }
     require(app, parts, Need::SomeCommand(kind, id, command))?;
     if matches!(verdict, Verdict::Unreadable) {
-        let checked = app.router.types().check_command(kind, command, body, false);
+        let checked = app
+            .router
+            .current_types()
+            .check_command(kind, command, body, false);
         checked.map_err(Problem::from)?;
     }
     Err(unmet(app, parts, need, "command"))
@@ -112,7 +116,7 @@ pub(crate) fn require_transaction(
     }
     require(app, parts, Need::SomeTransaction(name))?;
     if matches!(verdict, Verdict::Unreadable) {
-        let (types, shards) = (app.router.types(), app.router.shards());
+        let (types, shards) = (app.router.current_types(), app.router.shards());
         types
             .participants(Some(name), body, shards)
             .map_err(Problem::from)?;
@@ -127,7 +131,7 @@ fn require_one_partition(
     name: &str,
     body: &[u8],
 ) -> Result<(), Box<Problem>> {
-    let (types, shards) = (app.router.types(), app.router.shards());
+    let (types, shards) = (app.router.current_types(), app.router.shards());
     let participants = types.participants(Some(name), body, shards);
     let participants = participants.map_err(Problem::from)?;
     let first = participants.first().and_then(StreamName::partition);

@@ -36,7 +36,12 @@ pub(super) fn check_events(
         let mut others = types.filter(|name| !is_narrowed(name));
         return others.try_for_each(|name| check(app, caller, Need::Events(Some(name))));
     }
-    if app.router.types().iter().any(|kind| is_narrowed(kind.name)) {
+    if app
+        .router
+        .current_types()
+        .iter()
+        .any(|kind| is_narrowed(kind.name))
+    {
         return Ok(());
     }
     let hint = |problem: Box<Problem>| Box::new(problem.and("or name types in `aggregate_type`"));

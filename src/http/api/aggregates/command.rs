@@ -364,8 +364,8 @@ fn command_name(app: &App, stream: &StreamName, segment: &str) -> Result<String,
 
 /// Whether HTTP clients may send the aggregate a command of this name.
 pub(crate) fn is_public(app: &App, stream: &StreamName, name: &str) -> bool {
-    let described = app.router.types().get(stream.aggregate_type());
-    described.is_some_and(|d| d.commands.iter().any(|c| c.name == name))
+    let kind = stream.aggregate_type();
+    (app.router).with_type(kind, |it| it.commands.iter().any(|c| c.name == name)) == Some(true)
 }
 
 /// Checks that clients may send the aggregate a command of this name.

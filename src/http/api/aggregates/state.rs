@@ -169,7 +169,8 @@ fn justify(
     justification: Option<&str>,
     caller: Option<&Caller>,
 ) -> Result<Option<Position>, Problem> {
-    let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) else {
+    let served = app.served();
+    let Some(reasons) = served.reasons.of(stream.aggregate_type()) else {
         let detail = "this node has no such aggregate type";
         return Err(Problem::new(Code::UnknownAggregateType, detail));
     };
@@ -203,7 +204,8 @@ async fn justify_by_write(
 ) -> Result<(), Problem> {
     let within = app.limits.answer_within();
     let is_timely = app.after_write.admits(&app.router, view, within).await?;
-    let reasons = app.served().reasons.of(view.stream.aggregate_type());
+    let served = app.served();
+    let reasons = served.reasons.of(view.stream.aggregate_type());
     let (Some(window), Some(reasons)) = (app.after_write.window(), reasons) else {
         return Ok(());
     };

@@ -182,7 +182,7 @@ pub(crate) async fn answer_named(
     // It may take longer than an HTTP/2 connection may be silent.
     let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
     check_media_type(&parts.headers)?;
-    let described = decode(name).and_then(|name| app.router.types().transaction(&name));
+    let described = decode(name).and_then(|name| app.router.compiled_types().transaction(&name));
     let name = described.map(|it| it.name).ok_or_else(|| {
         let detail = "this node has no such transaction; /v1/types lists them";
         Problem::new(Code::UnknownTransaction, detail)
@@ -224,7 +224,7 @@ fn authorize_item(app: &App, parts: &request::Parts, item: &ListItem) -> Result<
         return access::require(app, parts, Need::Read(kind, id));
     };
     access::require(app, parts, Need::SomeCommand(kind, id, name))?;
-    if app.router.types().get(kind).is_some() {
+    if app.router.current_types().get(kind).is_some() {
         command::check_name(app, &item.stream, name)?;
     }
     access::require_body(app, parts, &item.stream, name, &item.body)

@@ -55,7 +55,7 @@ async fn all(State(app): AppState, _: NoQuery) -> Answered {
 
 /// Answers with one type.
 async fn one(State(app): AppState, TypePath(name): TypePath, _: NoQuery) -> Answered {
-    let description = app.router.types().get(name).map(describe);
+    let description = app.router.current_types().get(name).map(describe);
     Ok(json_reply(description.unwrap_or_default().to_string()))
 }
 
@@ -65,11 +65,15 @@ async fn event_schema(
     TypePath(name): TypePath,
     Segments([_, event, version]): Segments<3>,
 ) -> Answered {
-    let schema = app.router.types().get(name).and_then(|description| {
-        let event = decode(&event)?;
-        let found = description.events.iter().find(|e| e.name == event)?;
-        (version == found.version.to_string()).then(|| found.schema.to_string())
-    });
+    let schema = app
+        .router
+        .current_types()
+        .get(name)
+        .and_then(|description| {
+            let event = decode(&event)?;
+            let found = description.events.iter().find(|e| e.name == event)?;
+            (version == found.version.to_string()).then(|| found.schema.to_string())
+        });
     match schema {
         Some(schema) => Ok(typed(StatusCode::OK, SCHEMA_JSON, schema)),
         None => Err(Box::new(Problem::new(

@@ -252,15 +252,14 @@ impl Run<'_> {
         let (app, parts) = (self.app, self.parts);
         let need = Need::SomeCommand(&item.aggregate_type, &item.aggregate_id, &item.command);
         access::require(app, parts, need)?;
-        let described = app
+        let kind = app
             .router
-            .types()
-            .get(&item.aggregate_type)
+            .with_type(&item.aggregate_type, |it| it.name)
             .ok_or_else(|| {
                 let detail = "this node has no such aggregate type; /v1/types lists them";
                 Problem::new(Code::UnknownAggregateType, detail)
             })?;
-        let stream = StreamName::new(described.name, &item.aggregate_id)
+        let stream = StreamName::new(kind, &item.aggregate_id)
             .map_err(|_| Problem::new(Code::InvalidId, InvalidId.to_string()))?;
         command::check_name(app, &stream, &item.command)?;
         let origin = self.headers.origin.as_deref();

@@ -102,7 +102,7 @@ pub(crate) async fn create(
     request: CommandRequest,
     when: When,
 ) -> Answered {
-    let types = app.router.types();
+    let types = app.router.current_types();
     let (kind, name) = (target.aggregate_type(), &request.command);
     let is_erasure = name == ERASE_COMMAND;
     if let Err(failure) = types.check_command(kind, name, &request.body, is_erasure) {

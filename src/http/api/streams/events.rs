@@ -84,7 +84,10 @@ async fn answer(
     let [after, aggregate_type, event_type] = query::parse(Some(&parameters), names)?;
     let feed = app.feed.clone().ok_or_else(nothing_to_read)?;
     let types = words(aggregate_type.as_deref());
-    if let Some(stranger) = types.iter().find(|t| app.router.types().get(t).is_none()) {
+    if let Some(stranger) = types
+        .iter()
+        .find(|t| app.router.current_types().get(t).is_none())
+    {
         let detail = format!("this node has no aggregate type `{stranger}`; /v1/types lists them");
         return Err(Box::new(Problem::query("aggregate_type", detail)));
     }
@@ -204,8 +207,9 @@ pub(crate) fn not_here(shards: &[ShardId]) -> Problem {
 /// Refuses an event that none of the types has, of which nothing would ever be told.
 pub(super) fn check_events(app: &App, types: &[String], events: &[String]) -> Result<(), Problem> {
     let wanted = |name: &str| types.is_empty() || types.iter().any(|t| t == name);
+    let known = app.router.current_types();
     let has = |event: &String| {
-        let mut types = app.router.types().iter().filter(|t| wanted(t.name));
+        let mut types = known.iter().filter(|t| wanted(t.name));
         types.any(|t| t.events.iter().any(|e| e.name == *event))
     };
     match events.iter().find(|event| !has(event)) {
@@ -348,9 +352,10 @@ impl Reader {
         // Before it is decoded: an unreadable record ends the stream with its aggregate's name.
         let wanted = wanted && (self.filter.as_mut()).is_none_or(|it| it.allows(&record.stream));
         // A type that is not registered is none of the domain's.
-        if wanted && self.app.router.types().get(kind).is_some() {
+        let types = wanted.then(|| self.app.router.current_types());
+        if let Some(types) = types.filter(|it| it.get(kind).is_some()) {
             let shard_id = u32::try_from(shard).unwrap_or(u32::MAX);
-            let events = self.app.router.types().events(shard_id, record)?;
+            let events = types.events(shard_id, record)?;
             let mut rest = parts(&events).peekable();
             while let Some((part, event)) = rest.next() {
                 let more = rest.peek().is_some_and(|(part, _)| *part > 0);

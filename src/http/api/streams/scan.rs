@@ -86,7 +86,7 @@ impl<'a> Scope<'a> {
         until: Option<&str>,
     ) -> Result<Self, Problem> {
         let aggregate_type = given(aggregate_type);
-        if aggregate_type.is_some_and(|kind| app.router.types().get(kind).is_none()) {
+        if aggregate_type.is_some_and(|kind| app.router.current_types().get(kind).is_none()) {
             let detail = "this node has no such aggregate type; /v1/types lists them";
             return Err(Problem::query("aggregate_type", detail));
         }

@@ -128,7 +128,7 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
 }
 
 fn decode(app: &App, shard: ShardId, record: &Record) -> Result<Vec<RecordedEvent>, Unreadable> {
-    let types = app.router.types();
+    let types = app.router.current_types();
     let failure = |reason| Unreadable {
         aggregate: record.stream.to_string(),
         sequence_number: record.first_sequence,

@@ -51,8 +51,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 }
 
 async fn list(State(app): AppState, _: NoQuery) -> Answered {
-    let publications = operations(&app)?.publications().iter();
-    let all: Vec<Value> = publications.map(|it| describe(it)).collect();
+    let publications = operations(&app)?.publications();
+    let all: Vec<Value> = publications.iter().map(|it| describe(it)).collect();
     rendered(&json!({"publications": all}))
 }
 
@@ -72,7 +72,8 @@ fn describe(publication: &PublicationDefinition) -> Value {
 /// What the `dataschema` of a public event points to.
 async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) -> Answered {
     let [publication, event, version] = names.each_ref().map(|name| decoded(name));
-    let publication = operations(&app)?.publications().get(&publication);
+    let publications = operations(&app)?.publications();
+    let publication = publications.get(&publication);
     let version: u16 = version.parse().unwrap_or(0);
     let publication = publication.filter(|it| (1..=it.version).contains(&version));
     let event = publication.and_then(|it| it.events.iter().find(|it| it.name == event));

@@ -154,7 +154,8 @@ fn render_events(term: &ShardTerm, record: &Record, result: &mut Accepted) -> Re
     check_not_erased(record).map_err(|error| error.into_failure(&record.stream))?;
     let view = RecordView::open(&record.bytes).map_err(unreadable)?;
     let types = term.services().types();
-    let events = match types.and_then(|types| types.erased(record.stream.aggregate_type())) {
+    let kind = record.stream.aggregate_type();
+    let events = match types.as_ref().and_then(|types| types.erased(kind)) {
         Some(erased) => erased.replayed_events(&view, record.flags & FLAG_REPRESENTATION != 0)?,
         None => nameless_views(record),
     };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Live;
 use crate::api::names::StreamName;
 use crate::api::request::Failure;
+use crate::format::modules::is_text;
 use crate::format::state_hash::{Hasher, StateHash};
 use crate::replay::builds::Maker;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
@@ -143,8 +144,8 @@ impl Live {
         stream: &StreamName,
         term: &ShardTerm,
     ) -> Option<CachedState> {
-        // Requests for ids that do not exist must not displace states.
-        if self.is_stale || self.folded.sequence == 0 {
+        // Requests for ids that do not exist, and the texts of modules, must not displace states.
+        if self.is_stale || self.folded.sequence == 0 || is_text(stream) {
             return None;
         }
         let services = term.services();

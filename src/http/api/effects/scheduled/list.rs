@@ -71,7 +71,7 @@ async fn list(State(app): AppState, parts: request::Parts) -> Answered {
     // As in a form, an empty field asks for nothing.
     let [kind, id, principal] =
         [kind, id, principal].map(|it| it.filter(|it| !it.is_empty()).map(String::from));
-    if (kind.as_deref()).is_some_and(|kind| app.router.types().get(kind).is_none()) {
+    if (kind.as_deref()).is_some_and(|kind| app.router.current_types().get(kind).is_none()) {
         let detail = "this node has no such aggregate type; /v1/types lists them";
         return Err(Problem::query("aggregate_type", detail).into());
     }
