@@ -138,12 +138,7 @@ impl Actor for AggregateActor {
             state.occupancy.count_uses(clock.monotonic_ns());
         }
         if let Some(ticket) = state.reloads_after(&message) {
-            // Loading reads only what is committed. This is rare, so polling will do.
-            let sequencer = state.shard_term.sequencer();
-            while !sequencer.has_committed(ticket) && !sequencer.is_closed() {
-                Box::pin(tokio::time::sleep(Duration::from_millis(1))).await;
-            }
-            state.phase = Phase::Cold;
+            Box::pin(state.unload(ticket)).await;
         }
         if matches!(state.phase, Phase::Cold)
             && let Err(failure) = Box::pin(state.activate()).await
@@ -159,7 +154,7 @@ impl Actor for AggregateActor {
         };
         match (stored, message) {
             (Ok(stored), AggregateMessage::Lend(lend)) => {
-                Box::pin(state.lend(lend, stored)).await?;
+                Box::pin(state.take_part(lend, stored)).await?;
             }
             (Ok(stored), message) if state.rules.is_module() => {
                 let term = Arc::clone(&state.shard_term);
@@ -192,6 +187,16 @@ impl AggregateState {
             }
             _ => None,
         }
+    }
+
+    /// Drops the state once this ticket is committed, because loading reads only what is.
+    async fn unload(&mut self, ticket: u64) {
+        // This is rare, so polling will do.
+        let sequencer = self.shard_term.sequencer();
+        while !sequencer.has_committed(ticket) && !sequencer.is_closed() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        self.phase = Phase::Cold;
     }
 
     /// The code that the stream's type has now, if this node has the type.
@@ -337,7 +342,26 @@ impl AggregateState {
     /// # Errors
     /// When the state does not come back, which takes a panic of the runtime. It may have had events that are
     /// not committed, so the shard must start again from its log.
-    async fn lend(&mut self, lend: Lend, stored: Stored) -> Result<(), ActorProcessingErr> {
+    async fn take_part(&mut self, lend: Lend, stored: Stored) -> Result<(), ActorProcessingErr> {
+        let mut again = self.lend(lend, stored).await?;
+        while let Some((lend, ticket)) = again {
+            self.unload(ticket).await;
+            if let Err(failure) = Box::pin(self.activate()).await {
+                lend.decline(0, failure);
+                break;
+            }
+            // The key is known to be unused.
+            again = self.lend(lend, Stored::default()).await?;
+        }
+        Ok(())
+    }
+
+    /// If a deployment has overtaken the loan, returns the request for another one, and the state's ticket.
+    async fn lend(
+        &mut self,
+        lend: Lend,
+        stored: Stored,
+    ) -> Result<Option<(Lend, u64)>, ActorProcessingErr> {
         let keys = match &self.phase {
             Phase::Live(live) => Some(&live.keys),
             Phase::Quarantined(_, keys, _) => Some(keys),
@@ -350,12 +374,12 @@ impl AggregateState {
             match earlier {
                 Ok(Some(earlier)) if lend.is_answered_by(&earlier) => {
                     lend.answer_again(earlier);
-                    return Ok(());
+                    return Ok(None);
                 }
                 Ok(_) => {}
                 Err(failure) => {
                     lend.decline(0, failure);
-                    return Ok(());
+                    return Ok(None);
                 }
             }
         }
@@ -363,8 +387,10 @@ impl AggregateState {
             Phase::Live(live) => {
                 let (loan, returned) = live.lend(&self.stream, &self.metrics, &self.occupancy);
                 lend.grant(loan);
-                let live = returned.await?;
+                let (live, again) = returned.await?;
+                let ticket = live.ticket;
                 self.phase = Phase::Live(live);
+                return Ok(again.map(|lend| (lend, ticket)));
             }
             Phase::Quarantined(reason, keys, ticket) => {
                 let detail = format!("{} is quarantined: {reason}", self.stream);
@@ -377,7 +403,7 @@ impl AggregateState {
             }
             Phase::Cold => lend.decline(0, Failure::new(FailureKind::Internal, "not activated")),
         }
-        Ok(())
+        Ok(None)
     }
 
     fn quarantine(&mut self, reason: String) {

@@ -301,6 +301,13 @@ impl TypeRegistry {
         known.map_or(0, |known| known.event_version(event))
     }
 
+    /// The revision that has activated a type's code; `None` unless a module has the type.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn activated_by(&self, aggregate_type: &str) -> Option<u64> {
+        self.erased(aggregate_type)?.rules.revision()
+    }
+
     pub(crate) fn erased(&self, name: &str) -> Option<&Arc<ErasedType>> {
         let public = self.types.get(name).map(|(_, erased)| erased);
         public.or_else(|| self.hidden.get(name))

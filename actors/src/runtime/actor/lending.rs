@@ -4,8 +4,12 @@
 //! decides the transaction in its own handler and hands the states back. No task is spawned, and nothing
 //! depends on the caller.
 //!
+//! One revision of the modules decides: a participant whose code was replaced while it waited loads again, and
+//! arrives once more before it takes its next message.
+//!
 //! Invariant: every `Lend` arrives exactly once, if need be when it is dropped, so nobody waits for ever.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -85,12 +89,7 @@ impl Lend {
                 missing: count,
             })),
         });
-        let message = |place| Self {
-            barrier: Arc::clone(&barrier),
-            place,
-            has_arrived: false,
-        };
-        (0..count).map(message).collect()
+        (0..count).map(|place| barrier.lend(place)).collect()
     }
 
     /// The request, for a participant that may have its key: the first of this attempt or of an earlier one.
@@ -126,7 +125,7 @@ impl Lend {
             waiting.missing -= 1;
             waiting.missing == 0
         });
-        if let Some(waiting) = complete {
+        if let Some(waiting) = complete.and_then(|it| self.barrier.recall_outdated(it)) {
             self.barrier.conclude(waiting);
         }
     }
@@ -142,6 +141,43 @@ impl Drop for Lend {
 }
 
 impl Barrier {
+    /// Hands back the loans of replaced code, and waits for their owners again. Returns `waiting` if there are none.
+    fn recall_outdated(self: &Arc<Self>, mut waiting: Waiting) -> Option<Waiting> {
+        let types = LazyCell::new(|| self.term.services().types());
+        let current = |loan: &Loan| {
+            (*types)
+                .as_ref()?
+                .activated_by(loan.stream().aggregate_type())
+        };
+        let is_outdated = |arrival: &mut Arrival| match arrival {
+            Arrival::Lent(loan) => loan.revision().is_some_and(|own| current(loan) > Some(own)),
+            Arrival::Declined(..) | Arrival::Answered(_) => false,
+        };
+        let mut outdated = Vec::new();
+        for (place, arrival) in waiting.arrivals.iter_mut().enumerate() {
+            if let Some(Arrival::Lent(loan)) = arrival.take_if(is_outdated) {
+                outdated.push((place, loan));
+            }
+        }
+        if outdated.is_empty() {
+            return Some(waiting);
+        }
+        waiting.missing = outdated.len();
+        *self.waiting.lock() = Some(waiting);
+        for (place, loan) in outdated {
+            loan.hand_back(Some(self.lend(place)));
+        }
+        None
+    }
+
+    fn lend(self: &Arc<Self>, place: usize) -> Lend {
+        Lend {
+            barrier: Arc::clone(self),
+            place,
+            has_arrived: false,
+        }
+    }
+
     fn conclude(&self, waiting: Waiting) {
         let Waiting {
             prepared,
@@ -178,7 +214,7 @@ impl Barrier {
             decision::decide(&self.term, &self.request, prepared, &mut loans, reply);
         }
         for loan in loans {
-            loan.hand_back();
+            loan.hand_back(None);
         }
     }
 

@@ -15,6 +15,7 @@ use crate::api::transaction::members::{AnyCommand, internal};
 use crate::format::effects::StoredEffect;
 use crate::format::state_hash::Hasher;
 use crate::replay::fold::{self, Replayed};
+use crate::runtime::actor::Lend;
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::request::Request;
 use crate::runtime::actor::size::StateSize;
@@ -31,6 +32,9 @@ pub(in crate::runtime::actor) struct Progress {
     pub(in crate::runtime::actor) ticket: u64,
 }
 
+/// The aggregate, and the transaction's request if it needs it again under newer code.
+type Returned = (Box<Live>, Option<Lend>);
+
 /// A participant of a transaction.
 pub(in crate::runtime::actor) struct Loan {
     live: Box<Live>,
@@ -38,7 +42,7 @@ pub(in crate::runtime::actor) struct Loan {
     metrics: Arc<CommandMetrics>,
     occupancy: Arc<Occupancy>,
     before: Option<Before>,
-    owner: oneshot::Sender<Box<Live>>,
+    owner: oneshot::Sender<Returned>,
 }
 
 /// Everything that [`Live::plan`] changes.
@@ -56,7 +60,7 @@ impl Live {
         stream: &StreamName,
         metrics: &Arc<CommandMetrics>,
         occupancy: &Arc<Occupancy>,
-    ) -> (Box<Loan>, oneshot::Receiver<Box<Self>>) {
+    ) -> (Box<Loan>, oneshot::Receiver<Returned>) {
         let (owner, returned) = oneshot::channel();
         let loan = Box::new(Loan {
             live: self,
@@ -94,6 +98,11 @@ impl Loan {
 
     pub(in crate::runtime::actor) fn keys(&mut self) -> &mut Keys {
         &mut self.live.keys
+    }
+
+    /// The revision that has activated its code; `None` for a type in Rust.
+    pub(in crate::runtime::actor) fn revision(&self) -> Option<u64> {
+        self.live.rules.revision()
     }
 
     /// The state, with the events of the commands so far.
@@ -147,7 +156,7 @@ impl Loan {
     }
 
     /// Undoes what was not kept, and lets the actor go on.
-    pub(in crate::runtime::actor) fn hand_back(self) {
+    pub(in crate::runtime::actor) fn hand_back(self, again: Option<Lend>) {
         let Self {
             mut live,
             before,
@@ -161,7 +170,7 @@ impl Loan {
             live.is_stale = before.is_stale;
         }
         // An actor that is gone has taken its term with it.
-        let _gone = owner.send(live);
+        let _gone = owner.send((live, again));
     }
 }
 
