@@ -20,6 +20,7 @@ pub mod calls;
 mod forwarding;
 mod head;
 mod leader_calls;
+mod markers;
 mod readiness;
 mod receive;
 mod released;

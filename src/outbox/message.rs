@@ -45,6 +45,8 @@ pub(super) struct Message {
     pub(super) body: Bytes,
     /// Why it cannot be sent. It parks its aggregate when its turn comes.
     pub(super) defect: Option<String>,
+    /// The modules that have mapped it were of this revision, or of a later one.
+    pub(super) revision: u64,
     /// The `traceparent` that is stored with the event.
     pub(super) trace: Option<TraceContext>,
     /// The `traceparent` header of one attempt; only while tracing is on.
@@ -167,7 +169,19 @@ impl Mapper {
         record: &Record,
         from: Place,
     ) -> Result<Vec<Message>, JournalError> {
+        let revision = self.model.revisions().number();
         self.follow_deployments(record).await;
+        let mut messages = self.map(journal, record, from).await?;
+        messages.iter_mut().for_each(|it| it.revision = revision);
+        Ok(messages)
+    }
+
+    async fn map(
+        &mut self,
+        journal: &dyn Journal,
+        record: &Record,
+        from: Place,
+    ) -> Result<Vec<Message>, JournalError> {
         if erasure::is_stub(record) && !erasure::is_tombstone(record) {
             self.count_erased(record, from);
         }
@@ -288,6 +302,7 @@ impl Mapper {
             defect,
             trace: TraceContext::parse(&metadata.traceparent),
             outgoing_trace: None,
+            revision: 0,
         }
     }
 }
@@ -317,6 +332,7 @@ fn unmappable(record: &Record, from_sequence: u64, reason: String) -> Message {
         defect: Some(format!("the event cannot be mapped: {reason}")),
         trace: None,
         outgoing_trace: None,
+        revision: 0,
     }
 }
 

@@ -36,6 +36,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const GIVEN_UP: &str = "given-up";
 /// Starts the reason of an effect that resumes by itself. It is stored: never change it.
 const AWAITS_DEPLOYMENT: &str = "it waits for a deployment, and then resumes by itself: ";
+/// Starts the reason of an effect that a module has failed on; a revision follows. It is stored: never change it.
+const AWAITS_REVISION: &str = "it is tried again once the modules are newer than revision ";
 
 /// Sends the commands of effects.
 #[derive(Debug)]
@@ -71,6 +73,9 @@ pub(super) enum Undeliverable {
     Overdue,
     #[error("the handler of the call has returned what cannot be stored: {0}")]
     Unstorable(String),
+    /// The code that has failed was of this revision, or of a later one.
+    #[error("{AWAITS_REVISION}{0}: {1}")]
+    UnderRevision(u64, Box<Self>),
 }
 
 /// A parked effect keeps nothing of its failure but this text, so that is a stored form.
@@ -89,6 +94,7 @@ impl Undeliverable {
         match self {
             Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
             Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
+            Self::UnderRevision(_, failure) => failure.summary(),
             Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
             Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue => self.to_string(),
         }
@@ -96,6 +102,15 @@ impl Undeliverable {
 
     pub(super) fn is_behind(reason: &str) -> bool {
         reason == Self::Behind.to_string()
+    }
+
+    /// The revision of [`Self::UnderRevision`]. Release 0.3.0 stored such failures without one.
+    pub(super) fn failed_revision(reason: &str) -> Option<u64> {
+        match reason.split_once(": ")?.0 {
+            "its target cannot take it"
+            | "it has its outcome, but its source cannot take the reply" => Some(0),
+            start => start.strip_prefix(AWAITS_REVISION)?.parse().ok(),
+        }
     }
 
     pub(super) fn awaits_deployment(source_type: &str, reason: &str) -> bool {
@@ -112,6 +127,48 @@ impl Undeliverable {
 impl Deliverer {
     /// Tries until the effect has its outcome, however long an outage lasts. Returns where that is stored.
     pub(super) async fn deliver(
+        &self,
+        shard: ShardId,
+        effect: &PendingEffect,
+    ) -> Result<Position, Undeliverable> {
+        let is_of_code = |failure: &Undeliverable| match failure {
+            Undeliverable::Target(error) | Undeliverable::Reply(error) => {
+                !is_undeployed(error) && self.involves_module(effect)
+            }
+            _ => false,
+        };
+        let mut revision = None;
+        loop {
+            let failure = match self.run_traced(shard, effect).await {
+                Err(failure) if is_of_code(&failure) => failure,
+                delivered => return delivered,
+            };
+            match revision {
+                Some(revision) => {
+                    return Err(Undeliverable::UnderRevision(revision, Box::new(failure)));
+                }
+                // A deployment may be under way, so only a later failure is known to be of this revision.
+                None => revision = Some(Box::pin(self.marked_revision(effect)).await),
+            }
+        }
+    }
+
+    pub(super) fn involves_module(&self, effect: &PendingEffect) -> bool {
+        let types = self.router.current_types();
+        let is_deployed = |it: &StreamName| types.activated_by(it.aggregate_type()).is_some();
+        is_deployed(&effect.id.source) || is_deployed(&effect.delivery.target)
+    }
+
+    /// A revision that the leaders of both source and target have reached; 0 if one does not answer.
+    pub(super) async fn marked_revision(&self, effect: &PendingEffect) -> u64 {
+        let router = &self.router;
+        let marked =
+            |it: &StreamName| router.marked_revision(it.shard(router.shards()), PROBE_TIMEOUT);
+        let source = marked(&effect.id.source).await.unwrap_or(0);
+        source.min(marked(&effect.delivery.target).await.unwrap_or(0))
+    }
+
+    async fn run_traced(
         &self,
         shard: ShardId,
         effect: &PendingEffect,
@@ -481,6 +538,24 @@ mod tests {
             Undeliverable::Unstorable("Ada".to_owned()),
         ] {
             assert!(parked.reason().contains("Ada") && !parked.summary().contains("Ada"));
+        }
+    }
+
+    #[test]
+    fn stored_reasons_tell_which_revision_has_failed() {
+        for (reason, revision) in [
+            (
+                "it is tried again once the modules are newer than revision 7: a: b",
+                Some(7),
+            ),
+            ("its target cannot take it: a.js:1: b", Some(0)),
+            (
+                "it has its outcome, but its source cannot take the reply: a",
+                Some(0),
+            ),
+            (&Undeliverable::TooWide.reason(), None),
+        ] {
+            assert_eq!(Undeliverable::failed_revision(reason), revision, "{reason}");
         }
     }
 

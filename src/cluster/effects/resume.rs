@@ -1,8 +1,9 @@
 //! Unparks the effects that waited for a deployment, once the leader of their target has it.
 //!
-//! It asks with a dry run, so an effect stays parked, and nothing is stored, for as long as it would fail.
+//! It asks with a dry run, so an effect stays parked, and nothing is stored, for as long as it would fail. One that
+//! a module has failed on is tried once under each later revision.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use phalanx_actors::format::effects::PendingEffect;
@@ -14,7 +15,7 @@ use phalanx_journal::EffectRange;
 
 use super::backlog::hash;
 use super::client::unreadable;
-use super::delivery::Undeliverable;
+use super::delivery::{Deliverer, Undeliverable};
 use super::parked;
 use super::service::Effects;
 
@@ -60,11 +61,14 @@ async fn round(
     let page = page.map_err(unreadable)?;
     *from = page.next.filter(|_| page.has_more).unwrap_or_default();
     let (mut ready, mut failing) = (Vec::new(), HashSet::new());
+    let mut marked = HashMap::new();
     for effect in page.effects {
         let reason = effect.parked.as_deref().unwrap_or_default();
         let source_type = effect.id.source.aggregate_type();
         let is_ready = if Undeliverable::awaits_deployment(source_type, reason) {
             is_deployed(effects, shard, &effect, &mut failing).await
+        } else if let Some(failed) = Undeliverable::failed_revision(reason) {
+            has_newer_code(&effects.deliverer, &effect, failed, &mut marked).await
         } else if Undeliverable::is_behind(reason) {
             // A leader may have been deposed halfway through unparking a lane.
             let is_behind = parked::is_behind(journal, shard, &effect).await;
@@ -80,6 +84,25 @@ async fn round(
         phalanx_base::info!(shard, count = ready.len(), "parked effects are resumed");
     }
     Ok(true)
+}
+
+/// `marked` remembers the revisions by the target's shard.
+async fn has_newer_code(
+    deliverer: &Deliverer,
+    effect: &PendingEffect,
+    failed: u64,
+    marked: &mut HashMap<ShardId, u64>,
+) -> bool {
+    if deliverer.router.revisions().number() <= failed || !deliverer.involves_module(effect) {
+        return false;
+    }
+    let shard = effect.delivery.target.shard(deliverer.router.shards());
+    let revision = match marked.get(&shard) {
+        Some(revision) => *revision,
+        None => deliverer.marked_revision(effect).await,
+    };
+    marked.insert(shard, revision);
+    revision > failed
 }
 
 /// `failing` remembers the questions whose answer holds for other effects too.

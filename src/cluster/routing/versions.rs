@@ -76,6 +76,13 @@ impl Router {
         }
     }
 
+    /// Whether a member is known to run a release without modules, so that the cluster has none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn predates_modules(&self) -> bool {
+        self.refuse_beside_older_member("modules").is_err()
+    }
+
     fn refuse_beside_older_member(&self, what: &str) -> Result<(), Failure> {
         // Once the gate is open, an older version is only what a member spoke before its upgrade.
         let is_closed = self.0.model.accepted_format() < 3;

@@ -3,7 +3,8 @@
 //! A retry reads the aggregate's stream up to where the worker has read the feed, and then hands the
 //! aggregate back to the feed. The dead letter stays until all that it covers is acknowledged.
 //!
-//! A provisional letter is also retried by itself. Until such a *probe* passes, the letter stays parked.
+//! A provisional letter is also retried by itself, and so is a failed mapping after a deployment.
+//! Until such a *probe* passes, the letter stays parked.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,8 @@ struct Letter {
     has_caught_up: bool,
     probe_at: Option<Instant>,
     is_probing: bool,
+    /// The revision of the modules that has failed to map the message; 0 if an earlier worker has parked it.
+    unmapped_by: Option<u64>,
     /// What the first message of the next retry starts with.
     attempts: Option<Attempts>,
 }
@@ -41,6 +44,7 @@ struct Letter {
 impl Letter {
     fn new(parked: Parked) -> Self {
         Self {
+            unmapped_by: parked.event_type.is_none().then_some(0),
             parked,
             read_to: None,
             has_caught_up: false,
@@ -134,6 +138,7 @@ impl DeadLetters {
         let letter = Letter {
             probe_at,
             attempts: probe_at.map(|_| attempts.parked()),
+            unmapped_by: message.defect.as_ref().map(|_| message.revision),
             ..Letter::new(parked)
         };
         self.letters.insert(stream.clone(), letter);
@@ -197,6 +202,19 @@ impl DeadLetters {
         for letter in self.letters.values_mut() {
             letter.is_probing |= letter.probe_at.take_if(|at| *at <= now).is_some();
         }
+    }
+
+    /// Probes the letters that an earlier revision has failed to map. Returns whether there were any.
+    pub(super) fn probe_unmapped(&mut self, revision: u64) -> bool {
+        let mut has_started = false;
+        for letter in self.letters.values_mut() {
+            if !letter.parked.is_retrying
+                && letter.unmapped_by.take_if(|it| *it < revision).is_some()
+            {
+                (letter.is_probing, has_started) = (true, true);
+            }
+        }
+        has_started
     }
 
     /// Takes each retry one step further. `read` is how far the feed has been read. Returns whether

@@ -135,6 +135,11 @@ impl<'a> Worker<'a> {
     pub(super) async fn run(&mut self) -> Result<(), WorkerError> {
         let (context, shard) = (Arc::clone(&self.deps.context), self.deps.shard);
         let mut breaker_closed = self.deps.breaker.watch();
+        let revisions = context.model.revisions();
+        let is_of_module = context
+            .own_publications
+            .get(&self.deps.assignment.publication)
+            .is_none();
         loop {
             while let Some(finished) = self.tasks.try_join_next() {
                 self.finish(finished?);
@@ -142,6 +147,8 @@ impl<'a> Worker<'a> {
             self.advance_time();
             let has_replayed = Box::pin(self.fill_window()).await?;
             self.park_defective();
+            let revision = revisions.number();
+            let has_probes = is_of_module && self.letters.probe_unmapped(revision);
             let blocked_until = self.dispatch();
             if self.save_at.is_some_and(|at| at <= Instant::now())
                 && let Err(error) = self.save().await
@@ -153,7 +160,7 @@ impl<'a> Worker<'a> {
             self.count_erased();
             self.report();
             let has_room = self.window.has_room();
-            let has_work = has_replayed || self.reader.has_work(&self.window);
+            let has_work = has_replayed || has_probes || self.reader.has_work(&self.window);
             let timers = [
                 blocked_until,
                 self.save_at,
@@ -174,6 +181,7 @@ impl<'a> Worker<'a> {
                 Ok(()) = self.newest_erasure.changed() => {}
                 _ = breaker_closed.changed(), if blocked_until.is_some() => {}
                 () = context.feed.wait_committed(shard, fetched_to), if has_room => {}
+                () = revisions.passed(revision), if is_of_module => {}
                 () = tokio::task::yield_now(), if has_work => {}
                 () = sleep_until(wake_at) => {}
             }

@@ -141,21 +141,3 @@ fn timers_are_replaced_and_cancelled_and_outlive_a_deployment_and_a_crash() {
     };
     assert!(time(2) >= time(1) + 300, "it fired early: {history}");
 }
-
-#[test]
-fn an_effect_whose_target_throws_is_kept_until_a_fix_is_deployed() {
-    let site = serving(&["script"]);
-    let broken = "t.commands.Add.decide = () => { throw new Error('not yet'); };";
-    site.deploy("tally", &super::tally("tally", broken));
-    let add = json!({"send": "tally", "id": "a", "command": "Add", "body": {"amount": 3}});
-    site.run("script/a", "Run", json!({"effects": [with_replies(add)]}));
-    site.wait_for("/v1/effects?state=parked", "/totals/parked", json!(1));
-    let parked = site.get("/v1/effects?state=parked")["effects"][0].take();
-    assert!(text(&parked["reason"]).contains("not yet"), "{parked}");
-    assert_eq!(site.state("script/a")["notes"], json!([]));
-
-    site.deploy("tally", &fixture("tally"));
-    site.ok(&Request::new("POST", "/v1/effects/retry"));
-    site.wait_for("/v1/aggregates/script/a", "/state/notes", json!(["done"]));
-    assert_eq!(site.state("tally/a"), json!({"total": 3}));
-}

@@ -1,6 +1,5 @@
 //! A module's publications, as a pull subscription gets them.
 
-use harness::http::Request;
 use serde_json::json;
 
 use super::{Modules as _, each, fixture, fund, place, serving, subscribe, text};
@@ -57,7 +56,7 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
         );
     }
 
-    // The running subscription takes up the new mapping, and a type that it has not read so far.
+    // The running subscription takes up the new mapping, also for its dead letters, and a type that it has not read so far.
     site.deploy("tally", &fixture("tally"));
     let more =
         "m.publications.notes.on.tally = {Added: data => ({type: 'balance.changed', data})};";
@@ -66,19 +65,15 @@ fn a_subscription_gets_mapped_events_with_their_states_and_parks_those_that_fail
         more,
     );
     site.deploy("readers", &fixed);
-    site.add("tally/a", 3);
-    assert_eq!(
-        each(&site.pull("worker", 1), "data"),
-        json!([{"amount": 3}])
-    );
-    site.ok(&Request::new(
-        "POST",
-        "/v1/subscriptions/worker/dead-letters/retry",
-    ));
     let mut subjects = each(&site.pull("worker", 3), "subject")
         .as_array()
         .unwrap()
         .clone();
     subjects.sort_by_key(ToString::to_string);
     assert_eq!(subjects, ["forgotten", "invalid", "throw"]);
+    site.add("tally/a", 3);
+    assert_eq!(
+        each(&site.pull("worker", 1), "data"),
+        json!([{"amount": 3}])
+    );
 }
