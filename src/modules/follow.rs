@@ -1,7 +1,7 @@
 //! Keeps a node at the newest revision, and tells each of its terms of its shard's marker.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{FutureExt as _, join_all};
 use metrics::{describe_gauge, gauge};
@@ -40,7 +40,7 @@ const REVISION: &str = "phalanx_modules_revision";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How long a request for an unknown name waits to learn whether this node is behind.
-const DOUBT_TIMEOUT: Duration = Duration::from_millis(500);
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What modules stand on.
 #[derive(Debug)]
@@ -95,6 +95,7 @@ impl Modules {
             directory,
             loader,
             installed: watch::Sender::new(Arc::new(installed)),
+            installed_at: watch::Sender::new(Instant::now()),
             poke: tokio::sync::Notify::new(),
             deploying: tokio::sync::Mutex::default(),
             verify_sample: own.verify_sample,
@@ -183,7 +184,11 @@ impl Modules {
             views.start(&current.projections).await?;
         }
         if !self.journal.is_at_format_3() {
-            return Ok(revisions.check()?);
+            if revisions.newest_known() == 0 {
+                return Ok(());
+            }
+            // A deployment shows that the cluster has this format, though this node has not met every member.
+            self.journal.raise_format(3).map_err(internal)?;
         }
         let before = self.installed();
         let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
@@ -217,6 +222,7 @@ impl Modules {
         install(revisions, revision);
         let started = views.start(&projections).await;
         phalanx_base::info!(revision = head.revision, "modules are activated");
+        self.installed_at.send_replace(Instant::now());
         self.installed.send_replace(next);
         Ok(started?)
     }
@@ -273,24 +279,25 @@ impl Modules {
 
     /// The modules as of every deployment that has been answered.
     pub async fn newest(&self, within: Duration) -> Result<Arc<Installed>, Failure> {
-        if !self.journal.accepts_format_3() {
+        if self.router.predates_modules() {
             return Ok(self.installed());
         }
         let (_, head) = log::read_head(&self.router, within).await?;
         self.reach(head.revision, within).await
     }
 
-    /// Whether there is a revision that this node does not serve yet. A member that was away hears of one up to
-    /// a second late, so this asks.
-    pub async fn is_behind(&self) -> bool {
-        let (revisions, served) = (self.model.revisions(), self.installed().index.revision);
-        if self.router.has_peers()
-            && self.journal.accepts_format_3()
-            && let Ok((_, head)) = log::read_head(&self.router, DOUBT_TIMEOUT).await
-        {
-            revisions.has(head.revision);
+    /// Whether there may be a revision that this node did not serve at that time. A member that was away hears of
+    /// one up to a second late, so this asks.
+    pub async fn may_be_behind(&self, since: Instant) -> bool {
+        let revisions = self.model.revisions();
+        if self.router.has_peers() && !self.router.predates_modules() {
+            match log::read_head(&self.router, DOUBT_TIMEOUT).await {
+                Ok((_, head)) if revisions.has(head.revision) => {}
+                _ => return !self.router.predates_modules(),
+            }
         }
-        revisions.newest_known().max(revisions.number()) > served
+        revisions.newest_known().max(revisions.number()) > self.installed().index.revision
+            || *self.installed_at.borrow() > since
     }
 
     /// The source of a version; `None` if there is no such version.

@@ -65,6 +65,7 @@ pub struct Modules {
     loader: Loader,
     /// What this node serves, its views included.
     installed: watch::Sender<Arc<Installed>>,
+    installed_at: watch::Sender<std::time::Instant>,
     /// Makes the node read the head now.
     poke: Notify,
     /// Held throughout a deployment. Those of different nodes meet at the head's compare-and-set.

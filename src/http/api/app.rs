@@ -196,6 +196,10 @@ impl App {
         (revision.number, types, views.cloned().collect())
     }
 
+    pub(crate) fn is_compiled_view(&self, name: &str) -> bool {
+        self.definitions.iter().any(|it| it.name == name)
+    }
+
     /// What follows from the types and views that this node has now.
     pub fn served(&self) -> Arc<Served> {
         let number = self.router.revisions().number();

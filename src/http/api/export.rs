@@ -141,8 +141,9 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     let [wanted, after, until] = query::parse(head.uri.query(), names)?;
     let wanted = wanted.as_deref().unwrap_or_default();
     let types = app.router.current_types();
+    let newer_types;
     let mut exporter = Exporter::new(&types, wanted, app.public_url.as_str())
-        .map_err(|error| Problem::query("aggregate_type", error.to_string()))?;
+        .map_err(|error| Problem::query("aggregate_type", error.to_string()).by_local_modules())?;
     let mut ids = EventFilter::new(&head, &exporter.wanted);
     let shards = app.router.shards();
     let after = after.as_deref().unwrap_or("0:0").parse::<Position>().ok();
@@ -175,8 +176,8 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
             records.retain(|record| ids.allows(&record.stream));
         }
         // A module may have been deployed while they were read.
-        let types = app.router.current_types();
-        exporter.types = &types;
+        newer_types = app.router.current_types();
+        exporter.types = &newer_types;
         for record in records.iter().filter(|r| r.first_position <= until) {
             omitted.count_claims(record);
             let put = exporter.put(&mut lines, shard, record);

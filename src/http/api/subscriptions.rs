@@ -510,7 +510,7 @@ impl From<OutboxError> for Box<Problem> {
         let in_body = |pointer: &str| problem(Code::MalformedBody).with("pointer", pointer);
         Self::new(match &refusal {
             Refusal::UnknownSubscription => problem(Code::UnknownSubscription),
-            Refusal::UnknownPublication(_) => in_body("/publication"),
+            Refusal::UnknownPublication(_) => in_body("/publication").by_local_modules(),
             Refusal::UnknownSink(_) => in_body("/sink"),
             Refusal::UnknownRefusedId => in_body("/refused"),
             Refusal::UnknownLetter => problem(Code::NotFound),

@@ -27,6 +27,7 @@ pub struct Problem {
     detail: Cow<'static, str>,
     retryable: bool,
     outcome: Outcome,
+    depends_on_modules: bool,
     retry_after: Option<Duration>,
     /// What would have been taken, in the header field that is for it.
     takes: Option<Box<(HeaderName, HeaderValue)>>,
@@ -52,6 +53,13 @@ impl Problem {
             detail: detail.into(),
             retryable: described.retryable,
             outcome: described.outcome,
+            depends_on_modules: matches!(
+                code,
+                Code::UnknownAggregateType
+                    | Code::UnknownCommand
+                    | Code::UnknownView
+                    | Code::JustificationUnknown
+            ),
             retry_after: waits.then_some(Duration::from_secs(1)),
             takes: (code == Code::Forbidden).then(challenge),
             members: Map::new(),
@@ -141,6 +149,18 @@ impl Problem {
     pub(crate) fn outcome_unknown(mut self) -> Self {
         self.outcome = Outcome::Unknown;
         self
+    }
+
+    /// Says that a node with newer modules may accept the request, where the code does not.
+    #[must_use]
+    pub(crate) fn by_local_modules(mut self) -> Self {
+        self.depends_on_modules = true;
+        self
+    }
+
+    /// Whether it is final only at a node that has the cluster's modules.
+    pub(crate) fn depends_on_modules(&self) -> bool {
+        self.depends_on_modules && !self.may_be_applied()
     }
 
     /// Whether something may have been stored.

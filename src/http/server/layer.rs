@@ -28,6 +28,7 @@ use super::spans;
 use crate::api::access::{self, audit};
 use crate::api::app::App;
 use crate::api::problem_reply::problem_reply_under;
+use crate::api::unknown_names::unless_behind;
 use crate::api::views::etag;
 use crate::api::views::source::{self, Source};
 use crate::api::{body, query_proxy};
@@ -53,23 +54,6 @@ pub(super) struct Route {
 pub(super) enum Handled {
     Complete(Reply),
     Stream(Response),
-}
-
-/// A name that this node does not know may be that of a module which it has yet to load.
-async fn unless_behind(app: &App, problem: Box<Problem>) -> Box<Problem> {
-    let is_unknown = [
-        Code::UnknownAggregateType,
-        Code::UnknownCommand,
-        Code::UnknownView,
-    ]
-    .contains(&problem.code());
-    match &app.modules {
-        Some(modules) if is_unknown && modules.is_behind().await => Box::new(Problem::new(
-            Code::NotReady,
-            "this node has yet to load the cluster's modules",
-        )),
-        _ => problem,
-    }
 }
 
 /// Whether the request stands for a head that the guard refused. A client may send this method too; no endpoint has it.
@@ -203,6 +187,12 @@ impl Route {
                 let answered = match call(next, parts, content).await {
                     Ok(Handled::Complete(reply)) => Ok(reply),
                     Ok(stream) => return Ok(stream),
+                    // A later version of the view may have the column.
+                    Err(problem)
+                        if problem.code() == Code::InvalidQuery && !app.is_compiled_view(&view) =>
+                    {
+                        Err(Box::new(problem.by_local_modules()))
+                    }
                     Err(problem) => Err(problem),
                 };
                 (answered, was_stale || source::is_stale(app, &view))
@@ -238,7 +228,7 @@ impl Route {
         }
         let answer = match answer {
             Ok(reply) => self.buffer(reply).map_err(Box::new),
-            Err(problem) => Err(Box::pin(unless_behind(app, problem)).await),
+            Err(problem) => Err(Box::pin(unless_behind(app, started, problem)).await),
         };
         let mut reply = answer.unwrap_or_else(|problem| {
             let problem = conditions::explain_weak_tags(*problem, &parts.headers);

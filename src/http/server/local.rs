@@ -22,6 +22,7 @@ use crate::api::aggregates::{command, erasure, state, transaction};
 use crate::api::app::App;
 use crate::api::effects::wait;
 use crate::api::query_proxy::{InProcess, MAX_ANSWER};
+use crate::api::unknown_names::unless_behind;
 use crate::api::{roles, sql, views};
 use crate::request::headers::TRACEPARENT;
 use crate::request::trace::current_traceparent;
@@ -85,12 +86,19 @@ impl LocalApi {
         Self { app, views }
     }
 
-    /// The stream of an aggregate whose type is registered and not hidden.
-    pub fn stream(&self, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
-        if self.app.router.with_type(aggregate_type, |_| ()).is_none() {
-            let detail = format!("this node has no aggregate type `{aggregate_type}`");
-            return Err(Problem::new(Code::UnknownAggregateType, detail));
+    /// Fails unless the type is registered and not hidden.
+    async fn require_type(&self, stream: &StreamName) -> Result<(), Box<Problem>> {
+        let (kind, since) = (stream.aggregate_type(), std::time::Instant::now());
+        if self.app.router.with_type(kind, |_| ()).is_some() {
+            return Ok(());
         }
+        let detail = format!("this node has no aggregate type `{kind}`");
+        let problem = Problem::new(Code::UnknownAggregateType, detail);
+        Err(unless_behind(&self.app, since, problem).await)
+    }
+
+    /// The stream of an aggregate. Its type is checked when it is used.
+    pub fn stream(&self, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
         StreamName::new(aggregate_type, id)
             .map_err(|_| Problem::new(Code::InvalidId, InvalidId.to_string()))
     }
@@ -103,6 +111,7 @@ impl LocalApi {
         wait_for: Option<Duration>,
     ) -> Result<(Answer, Settlement), Box<Problem>> {
         let app = &*self.app;
+        self.require_type(&stream).await?;
         self.check_size("command", &envelope.request.body)?;
         envelope.is_internal = !command::is_public(app, &stream, &envelope.request.command);
         envelope.request.traceparent = current_traceparent();
@@ -168,11 +177,13 @@ impl LocalApi {
         justification: Option<&str>,
     ) -> Result<StateView, Box<Problem>> {
         let app = &*self.app;
+        let since = std::time::Instant::now();
+        self.require_type(stream).await?;
         if let Some(reasons) = app.served().reasons.of(stream.aggregate_type()) {
-            if after.is_empty() {
-                reasons.admit(justification, None)?;
-            } else {
+            if !after.is_empty() {
                 reasons.admit_after_write();
+            } else if let Err(problem) = reasons.admit(justification, None) {
+                return Err(unless_behind(app, since, problem).await);
             }
         }
         let shard = stream.shard(app.router.shards());
@@ -185,6 +196,9 @@ impl LocalApi {
 
     /// Whether no file holds the data of an erased aggregate any more.
     pub async fn is_purged(&self, stream: &StreamName) -> Result<bool, Problem> {
+        self.require_type(stream)
+            .await
+            .map_err(|problem| *problem)?;
         let status = erasure::status(&self.app, stream).await?;
         Ok(status.waiting_for.is_empty())
     }
@@ -232,6 +246,13 @@ impl LocalApi {
     /// The rows of a statement.
     pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, Box<Problem>> {
         roles::require_membership(&self.app)?;
-        sql::run(&self.app, query, fresh).await
+        let since = std::time::Instant::now();
+        match sql::run(&self.app, query, fresh).await {
+            // It may name a module's view.
+            Err(problem) if matches!(problem.code(), Code::InvalidQuery | Code::UnknownView) => {
+                Err(unless_behind(&self.app, since, problem.by_local_modules()).await)
+            }
+            rows => rows,
+        }
     }
 }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use super::{CommandModel, unanswered};
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
+use crate::modules::not_installed;
 use crate::runtime::activation_queue::ActivationPermit;
 use crate::runtime::actor::room::check_format_3_gate;
 use crate::runtime::actor::{Lend, TransactionRequest};
 use crate::runtime::sequencer::Reply;
+use crate::runtime::shard::ShardHandle;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionEnvelope, TransactionReply};
-use crate::runtime::types::Prepared;
+use crate::runtime::types::{InvalidTransaction, Prepared};
 
 impl CommandModel {
     /// Decides a transaction if this node leads its shard in `term` (in any term for `None`). Dropping the
@@ -23,14 +25,14 @@ impl CommandModel {
         transaction: TransactionEnvelope,
     ) -> TransactionAnswer {
         let (name, body) = (transaction.name(), &transaction.request.body);
+        let revision = self.revisions().number();
         let prepared = match self
             .current_types()
             .prepare_transaction(name, body, self.shards())
         {
             Ok(prepared) => prepared,
             Err(invalid) => {
-                // It may name what a module has that this node lacks.
-                let behind = self.revisions().check().err();
+                let behind = self.check_refusal(&invalid, revision).err();
                 return behind.map_or(
                     TransactionAnswer::Invalid(invalid),
                     TransactionAnswer::Failed,
@@ -39,6 +41,23 @@ impl CommandModel {
         };
         let answer = self.run_transaction(term, transaction, prepared).await;
         answer.unwrap_or_else(TransactionAnswer::Failed)
+    }
+
+    /// Fails if a transaction may be invalid only under this revision, and the cluster has a later one.
+    fn check_refusal(&self, invalid: &InvalidTransaction, revision: u64) -> Result<(), Failure> {
+        if let InvalidTransaction::Failed { failure, .. } = invalid
+            && matches!(
+                failure.kind,
+                FailureKind::UnknownAggregateType | FailureKind::UnknownCommand
+            )
+        {
+            let mut terms = self.0.shards.iter().filter_map(ShardHandle::serving);
+            terms.try_for_each(|term| term.check_revision())?;
+            if self.revisions().number() != revision {
+                return Err(not_installed());
+            }
+        }
+        self.revisions().check()
     }
 
     async fn run_transaction(

@@ -92,7 +92,12 @@ pub(crate) fn require_body(
             .check_command(kind, command, body, false);
         checked.map_err(Problem::from)?;
     }
-    Err(unmet(app, parts, need, "command"))
+    let problem = unmet(app, parts, need, "command");
+    // The conditions are read by the command's schema.
+    match app.router.compiled_types().get(kind) {
+        Some(_) => Err(problem),
+        None => Err(Box::new(problem.by_local_modules())),
+    }
 }
 
 /// Checks that the caller may run a named transaction with this body.

@@ -76,10 +76,13 @@ async fn event_schema(
         });
     match schema {
         Some(schema) => Ok(typed(StatusCode::OK, SCHEMA_JSON, schema)),
-        None => Err(Box::new(Problem::new(
-            Code::NotFound,
-            format!("{name} has no such event in this schema version"),
-        ))),
+        None => Err(Box::new(
+            Problem::new(
+                Code::NotFound,
+                format!("{name} has no such event in this schema version"),
+            )
+            .by_local_modules(),
+        )),
     }
 }
 

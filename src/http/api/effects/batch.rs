@@ -22,6 +22,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::json;
 use serde_json::value::RawValue;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::api::Endpoint;
@@ -30,6 +31,7 @@ use crate::api::aggregates::command::{self, Command};
 use crate::api::app::App;
 use crate::api::extract::{AppState, JsonText, NoQuery};
 use crate::api::problem_reply::problem_reply_under;
+use crate::api::unknown_names;
 use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
 use crate::response::answers::refusal;
 use crate::response::code::Code;
@@ -117,6 +119,9 @@ struct Run<'a> {
     is_lasting: bool,
     limits: BatchLimits<'a>,
     deadline: Instant,
+    started: std::time::Instant,
+    /// Asked for the first item with an unknown name.
+    may_be_behind: OnceCell<bool>,
 }
 
 async fn answer(
@@ -137,6 +142,8 @@ async fn answer(
         is_lasting,
         limits: BatchLimits::new(&app, &parts, aggregates.len().min(CONCURRENT_AGGREGATES)),
         deadline: Instant::now() + app.limits.answer_within(),
+        started: std::time::Instant::now(),
+        may_be_behind: OnceCell::new(),
     };
     let mut lanes = Vec::new();
     for places in aggregates {
@@ -239,7 +246,15 @@ impl Run<'_> {
     async fn run(&self, item: &Item<'_>, place: usize) -> Result<ItemResult, Box<Problem>> {
         let has_key = item.idempotency_key.is_some();
         let _running = self.limits.count(place, has_key).await?;
-        let command = self.prepare(item)?;
+        let ask = || unknown_names::may_be_behind(self.app, self.started);
+        let command = match self.prepare(item) {
+            Err(problem)
+                if problem.depends_on_modules() && *self.may_be_behind.get_or_init(ask).await =>
+            {
+                return Err(Box::new(unknown_names::not_ready()));
+            }
+            prepared => prepared?,
+        };
         let result = self.send(&command).await;
         if result.replayed {
             self.limits.refund();

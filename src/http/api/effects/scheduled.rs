@@ -109,7 +109,10 @@ pub(crate) async fn create(
         // It may be the retry of a command that was scheduled under a looser schema.
         let parses = types.check_command(kind, name, &request.body, true).is_ok();
         if !(parses && Box::pin(key::has_schedule(app, &target, &request)).await?) {
-            return Err(Problem::from(failure).into());
+            return Err(Box::new(match types.activated_by(kind) {
+                Some(_) => Problem::from(failure).by_local_modules(),
+                None => Problem::from(failure),
+            }));
         }
     }
     let limit = app.limits.request_timeout();

@@ -89,7 +89,9 @@ async fn answer(
         .find(|t| app.router.current_types().get(t).is_none())
     {
         let detail = format!("this node has no aggregate type `{stranger}`; /v1/types lists them");
-        return Err(Box::new(Problem::query("aggregate_type", detail)));
+        return Err(Box::new(
+            Problem::query("aggregate_type", detail).by_local_modules(),
+        ));
     }
     let events = words(event_type.as_deref());
     check_events(&app, &types, &events)?;
@@ -216,7 +218,7 @@ pub(super) fn check_events(app: &App, types: &[String], events: &[String]) -> Re
         None => Ok(()),
         Some(stranger) => {
             let detail = format!("there is no event `{stranger}`; /v1/types lists them");
-            Err(Problem::query("event_type", detail))
+            Err(Problem::query("event_type", detail).by_local_modules())
         }
     }
 }

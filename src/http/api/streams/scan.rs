@@ -88,7 +88,7 @@ impl<'a> Scope<'a> {
         let aggregate_type = given(aggregate_type);
         if aggregate_type.is_some_and(|kind| app.router.current_types().get(kind).is_none()) {
             let detail = "this node has no such aggregate type; /v1/types lists them";
-            return Err(Problem::query("aggregate_type", detail));
+            return Err(Problem::query("aggregate_type", detail).by_local_modules());
         }
         let since = moment_us("since", since)?.unwrap_or(i64::MIN);
         let until = moment_us("until", until)?.unwrap_or(i64::MAX);

@@ -10,6 +10,7 @@
 //! `checkpoints=true`.
 
 mod hub;
+mod shown;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use phalanx_auth::Need;
 use phalanx_base::util::Backoff;
 
 use self::hub::Subscription;
+use self::shown::{Shown, hash_of};
 use super::events::{not_here, nothing_to_read, unreadable};
 use crate::api::Endpoint;
 use crate::api::app::App;
@@ -108,11 +110,12 @@ async fn answer(
     };
     let watcher = Watcher {
         app: Arc::clone(&app),
+        shown: Shown::new(&app, &stream, first.as_ref().map(|it| it.state_hash)),
         stream,
         news,
         seen,
         checksums,
-        first,
+        first: first.map(|it| it.message),
         look_at: Some(Instant::now() + look),
         backoff: RETRY_BACKOFF,
         ended: false,
@@ -158,7 +161,7 @@ async fn begin(
     known: Option<(u64, Option<Checksum>)>,
     checksums: bool,
     may_see_past: bool,
-) -> Result<(u64, Option<Bytes>), Problem> {
+) -> Result<(u64, Option<Change>), Problem> {
     if let Some((known, checksum)) = known {
         let resumed = resume(app, stream, known).await?;
         if let Some(claimed) = checksum {
@@ -176,8 +179,12 @@ async fn begin(
     }
     let view = newest(app, stream).await?;
     let id = id_of(app, &view, checksums).await;
-    let piece = app.buffers.answer(state_message(&id, &view))?;
-    Ok((view.sequence_number, Some(piece)))
+    let first = Change {
+        sequence_number: view.sequence_number,
+        state_hash: hash_of(&view),
+        message: app.buffers.answer(state_message(&id, &view))?,
+    };
+    Ok((view.sequence_number, Some(first)))
 }
 
 async fn newest(app: &App, stream: &StreamName) -> Result<StateView, Problem> {
@@ -196,7 +203,7 @@ async fn resume(
     app: &App,
     stream: &StreamName,
     known: u64,
-) -> Result<(u64, Option<Bytes>), Problem> {
+) -> Result<(u64, Option<Change>), Problem> {
     let deadline = Instant::now() + ID_AHEAD_TIMEOUT;
     loop {
         if !read(app, stream, known, 1).await?.events.is_empty() {
@@ -238,6 +245,7 @@ struct Watcher {
     news: Subscription,
     /// The last event that the client knows of.
     seen: u64,
+    shown: Shown,
     /// Whether ids carry a checksum.
     checksums: bool,
     first: Option<Bytes>,
@@ -270,6 +278,16 @@ impl sse::Reader for Watcher {
                 }
                 continue;
             }
+            if self.shown.is_due(&self.app, &self.stream) {
+                let check = self
+                    .shown
+                    .check(&self.app, &self.stream, self.seen, self.checksums);
+                match self.ticket.unless_over(Box::pin(check)).await? {
+                    Ok(Some(message)) => return Some(message),
+                    Err(problem) if !problem.is_retryable() => return self.looked(Err(problem)),
+                    Ok(None) | Err(_) => continue,
+                }
+            }
             if self.wait().await == Woken::Beat {
                 return self.beat().await;
             }
@@ -299,11 +317,13 @@ impl Watcher {
             }
             *ended = !news.beyond(seen).await;
         };
+        let deployed = self.shown.wait(&self.app, &self.stream);
         self.ticket
             .wait(async {
                 tokio::select! {
                     () = due => {}
                     () = heard => {}
+                    () = deployed => {}
                 }
             })
             .await
@@ -324,7 +344,7 @@ impl Watcher {
                 .app
                 .buffers
                 .answer(change.message)
-                .map(|message| (message, change.sequence_number)),
+                .map(|message| (message, change.sequence_number, change.state_hash)),
             Ok(None) if self.news.newest() <= self.seen => {
                 self.look_at = None;
                 self.backoff.reset();
@@ -338,7 +358,8 @@ impl Watcher {
             Err(problem) => Err(problem),
         };
         match message {
-            Ok((message, sequence_number)) => {
+            Ok((message, sequence_number, state_hash)) => {
+                self.shown.hash = Some(state_hash);
                 self.seen = sequence_number;
                 // There may be more than one message holds.
                 self.look_at = self.look_at.map(|_| Instant::now());
@@ -371,6 +392,7 @@ impl Watcher {
 /// What happened to an aggregate since it was last looked at, ready to be sent.
 struct Change {
     sequence_number: u64,
+    state_hash: u64,
     message: Bytes,
 }
 
@@ -395,6 +417,7 @@ async fn change(
     let id = id_of(app, &view, checksums).await;
     Ok(Some(Change {
         sequence_number: last,
+        state_hash: hash_of(&view),
         message: change_message(&id, &view, &page),
     }))
 }

@@ -79,7 +79,9 @@ async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) 
     let event = publication.and_then(|it| it.events.iter().find(|it| it.name == event));
     let Some((publication, event)) = publication.zip(event) else {
         let detail = "no publication has this event in this version; /v1/publications lists them";
-        return Err(Box::new(Problem::new(Code::NotFound, detail)));
+        return Err(Box::new(
+            Problem::new(Code::NotFound, detail).by_local_modules(),
+        ));
     };
     let mut schema = event.schema.clone();
     if version < publication.version {

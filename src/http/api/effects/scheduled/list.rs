@@ -73,7 +73,9 @@ async fn list(State(app): AppState, parts: request::Parts) -> Answered {
         [kind, id, principal].map(|it| it.filter(|it| !it.is_empty()).map(String::from));
     if (kind.as_deref()).is_some_and(|kind| app.router.current_types().get(kind).is_none()) {
         let detail = "this node has no such aggregate type; /v1/types lists them";
-        return Err(Problem::query("aggregate_type", detail).into());
+        return Err(Problem::query("aggregate_type", detail)
+            .by_local_modules()
+            .into());
     }
     if id.as_deref().is_some_and(|id| !is_valid_id(id)) {
         return Err(Problem::query("aggregate_id", InvalidId.to_string()).into());

@@ -1,0 +1,92 @@
+//! Notices when a deployment gives another state for the events that a watcher has seen.
+
+use bytes::Bytes;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::StateView;
+use phalanx_base::util::Backoff;
+use tokio::time::Instant;
+
+use super::{RETRY_BACKOFF, id_of, state_at, state_message};
+use crate::api::app::App;
+use crate::response::problem::Problem;
+
+/// The state that a client has.
+pub(super) struct Shown {
+    /// `None` if an earlier stream has sent it.
+    pub(super) hash: Option<u64>,
+    /// The newest revision whose code is known to give it.
+    revision: u64,
+    check_at: Instant,
+    backoff: Backoff,
+}
+
+pub(super) fn hash_of(view: &StateView) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(view.state.get().as_bytes())
+}
+
+/// The revision that has activated the aggregate's code; 0 for Rust.
+fn code_revision(app: &App, stream: &StreamName) -> u64 {
+    let types = app.router.current_types();
+    types.activated_by(stream.aggregate_type()).unwrap_or(0)
+}
+
+impl Shown {
+    /// A first state is checked too: its leader may have been about to install a revision that this node had.
+    pub(super) fn new(app: &App, stream: &StreamName, hash: Option<u64>) -> Self {
+        Self {
+            hash,
+            revision: if hash.is_some() {
+                0
+            } else {
+                code_revision(app, stream)
+            },
+            check_at: Instant::now(),
+            backoff: RETRY_BACKOFF,
+        }
+    }
+
+    pub(super) fn is_due(&self, app: &App, stream: &StreamName) -> bool {
+        code_revision(app, stream) > self.revision && self.check_at <= Instant::now()
+    }
+
+    /// Returns when a check may be due.
+    pub(super) async fn wait(&self, app: &App, stream: &StreamName) {
+        let installed = app.router.revisions().number();
+        match code_revision(app, stream) > self.revision {
+            true => tokio::time::sleep_until(self.check_at).await,
+            false => app.router.revisions().passed(installed).await,
+        }
+    }
+
+    /// A `state` message, if the state after the event `seen` is another one now.
+    pub(super) async fn check(
+        &mut self,
+        app: &App,
+        stream: &StreamName,
+        seen: u64,
+        checksums: bool,
+    ) -> Result<Option<Bytes>, Problem> {
+        self.check_at = Instant::now() + self.backoff.next();
+        let (revision, shard) = (
+            code_revision(app, stream),
+            stream.shard(app.router.shards()),
+        );
+        let marked = app
+            .router
+            .marked_revision(shard, app.limits.answer_within())
+            .await?;
+        let view = state_at(app, stream, seen).await?;
+        let (hash, mut message) = (Some(hash_of(&view)), None);
+        if hash != self.hash {
+            let id = id_of(app, &view, checksums).await;
+            message = Some(app.buffers.answer(state_message(&id, &view))?);
+            self.hash = hash;
+        }
+        // Imported modules have no marker.
+        if marked >= revision || marked == 0 {
+            self.revision = revision;
+            self.backoff.reset();
+        }
+        Ok(message)
+    }
+}
