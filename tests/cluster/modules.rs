@@ -3,7 +3,9 @@
 
 mod deployments;
 mod members;
+mod overtaken;
 mod typescript;
+mod unknown_names;
 
 use std::path::Path;
 

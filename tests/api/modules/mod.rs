@@ -12,6 +12,8 @@ mod engines;
 mod erasure;
 mod evolution;
 mod failures;
+mod followers;
+mod growth;
 mod isolation;
 mod large;
 mod measurements;

@@ -68,7 +68,7 @@ fn stream_from_start(address: SocketAddr, count: usize) -> Vec<Value> {
     events
 }
 
-fn subscribe(cluster: &Cluster, name: &str) {
+pub(super) fn subscribe(cluster: &Cluster, name: &str) {
     let body = json!({"publication": format!("{name}_feed"), "start": "start"});
     let request = Request::new("PUT", &format!("/v1/subscriptions/{name}"));
     cluster.store_at(
@@ -80,7 +80,7 @@ fn subscribe(cluster: &Cluster, name: &str) {
 }
 
 /// Pulls through a node until it has this many different events.
-fn pull(cluster: &Cluster, node: u64, name: &str, count: usize) -> Vec<Value> {
+pub(super) fn pull(cluster: &Cluster, node: u64, name: &str, count: usize) -> Vec<Value> {
     let target = format!("/v1/subscriptions/{name}");
     let mut events = Vec::new();
     wait::until("the subscription delivers all events", SOON, || {
@@ -98,7 +98,9 @@ fn pull(cluster: &Cluster, node: u64, name: &str, count: usize) -> Vec<Value> {
         }
         (amounts(&events).values().flatten().count() >= count).then_some(())
     });
-    assert_eq!(get(cluster, node, &target)["parked"], 0);
+    wait::until("nothing is parked", SOON, || {
+        (get(cluster, node, &target)["parked"] == 0).then_some(())
+    });
     events
 }
 

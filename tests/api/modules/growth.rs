@@ -1,0 +1,77 @@
+//! What many deployments leave behind in memory and in the log.
+
+use std::path::Path;
+
+use harness::http::Request;
+use harness::{measured, number_from_env};
+use serde_json::json;
+
+use super::{Modules as _, activate, put, serving, tally};
+
+/// Deployments until caches and allocators have their size.
+const WARM_UP: u64 = 10;
+
+/// A short source whose schemas take over a MiB once they are compiled.
+fn version(number: u64) -> String {
+    let statements = format!(
+        "t.commands.Add.decide = () => [{{type: 'Added', data: {{amount: {number}}}}}];
+        const fields = Array.from({{length: 1000}}, (_, index) => [`field${{index}}`, integer]);
+        t.commands.Wide = {{schema: object(Object.fromEntries(fields)), decide: () => []}};"
+    );
+    tally("tally", &statements)
+}
+
+fn bytes_in(path: &Path) -> u64 {
+    match path.read_dir() {
+        Ok(entries) => entries.flatten().map(|it| bytes_in(&it.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |it| it.len()),
+    }
+}
+
+#[test]
+fn deployments_leave_memory_level_and_the_first_version_usable() {
+    let (site, count) = (serving(&[]), number_from_env("PHALANX_DEPLOYMENTS", 300));
+    let deploy = |number: u64| {
+        assert_eq!(site.deploy("tally", &version(number))["version"], number);
+        site.add("tally/a", 0);
+        assert_eq!(site.state("tally/a")["total"], number * (number + 1) / 2);
+        site.get("/v1/types/tally");
+    };
+    let sizes = || {
+        (
+            site.node.resident_bytes(),
+            bytes_in(&site.setup.data_dir.join("journal")),
+        )
+    };
+    (1..=WARM_UP).for_each(deploy);
+    let before = sizes();
+    (WARM_UP + 1..=count).for_each(deploy);
+    let after = sizes();
+    let (memory, log) = (
+        after.0.saturating_sub(before.0),
+        after.1.saturating_sub(before.1),
+    );
+    measured(
+        &format!("bytes of memory and log that {count} deployments add"),
+        format!("{memory}, {log}"),
+    );
+    assert!(memory < 48 << 20, "memory has grown by {memory} bytes");
+    assert!(
+        (1..count * 20_000).contains(&log),
+        "the log has grown by {log} bytes"
+    );
+    let resident = site.node.metric("phalanx_actors_resident").unwrap();
+    assert!(resident < 20.0, "{resident} actors are resident");
+
+    let source = site.answer(&Request::get("/v1/modules/tally/versions/1"));
+    assert_eq!(source.text(), version(1));
+    for (id, request) in [
+        ("tally/b", activate("tally", 1)),
+        ("tally/c", put("tally", version(1))),
+    ] {
+        assert_eq!(site.ok(&request)["version"], 1);
+        site.add(id, 0);
+        assert_eq!(site.state(id), json!({"total": 1}));
+        assert_eq!(site.ok(&activate("tally", count))["version"], count);
+    }
+}

@@ -1,0 +1,170 @@
+//! A node that may lack a module refuses nothing for good. One that is up to date does.
+
+use harness::cluster::{Cluster, SOON};
+use harness::http::Request;
+use harness::node::NodeSetup;
+use harness::{build, ports, temp_dir, wait};
+use serde_json::json;
+
+use super::{SHARDS, deploy, tally, three};
+
+const MORE: &str = "const t = m.aggregates.tally;
+    t.commands.Touch = {decide: () => []};
+    t.commands.Remind.schema = object({text: {type: 'string'}});
+    t.justifications.audit = 1000;
+    t.events.Touched = {evolve: state => state};
+    view.columns.extra = {type: 'text', nullable: true};
+    view.indexes = [['extra']];";
+
+fn add(kind: &str) -> Request {
+    Request::command(kind, "a", "Add", r#"{"amount": 0}"#).key("first")
+}
+
+/// Requests that need the module `late`, or [`MORE`] in `tally`.
+fn requests() -> Vec<Request> {
+    let items = json!({"commands": [{"aggregate_type": "late", "aggregate_id": "a", "command": "Add", "body": {"amount": 0}}]});
+    let mut all = vec![
+        add("late"),
+        Request::command("tally", "a", "Touch", "{}"),
+        Request::command("late", "a", "Remind?delay=1h", "{}"),
+        Request::command("tally", "a", "Remind?delay=1h", r#"{"text": "t"}"#),
+        Request::get("/v1/aggregates/tally/a").header("Phalanx-Justification", "audit"),
+        Request::post("/v1/transactions", items.to_string()),
+        Request::post("/v1/commands", items.to_string()),
+        Request::new("PUT", "/v1/subscriptions/late")
+            .header("Content-Type", "application/json")
+            .body(r#"{"publication": "late_feed", "start": "start"}"#),
+        Request::new("HEAD", "/v1/events?aggregate_type=late"),
+        Request::new("HEAD", "/v1/events?event_type=Touched"),
+        Request::new("HEAD", "/v1/aggregates/late/a/watch"),
+        Request::new("HEAD", "/v1/views/late_totals/changes"),
+    ];
+    let reads = [
+        "/v1/aggregates/late/a/events",
+        "/v1/types/late",
+        "/v1/types/tally/events/Touched/1",
+        "/v1/views/late_totals",
+        "/v1/views/tally_totals?extra=x",
+        "/v1/publications/late_feed/events/added/1",
+        "/v1/scheduled?aggregate_type=late",
+        "/v1/export?aggregate_type=late",
+        "/v1/modules/late",
+    ];
+    all.extend(reads.map(Request::get));
+    all
+}
+
+/// Sends all at once. Returns how many have succeeded; the others must be worth repeating.
+fn served(cluster: &Cluster, node: u64) -> usize {
+    let is_served = |request: Request| {
+        let response = cluster.ask(node, &request);
+        let status = match response.text().starts_with(r#"{"results""#) {
+            true => response.json()["results"][0]["status"].as_u64(),
+            false => None,
+        };
+        let status = status.unwrap_or(response.status.into());
+        assert!(
+            matches!(status, 200..300 | 503 | 504),
+            "{status} for {request:?}: {}",
+            response.text()
+        );
+        usize::from(status < 300)
+    };
+    std::thread::scope(|scope| {
+        let asked = requests()
+            .into_iter()
+            .map(|it| scope.spawn(move || is_served(it)));
+        Vec::from_iter(asked)
+            .into_iter()
+            .map(|it| it.join().unwrap())
+            .sum()
+    })
+}
+
+fn wait_for_final_refusal(cluster: &Cluster, node: u64) {
+    wait::until("an unknown type is refused for good", SOON, || {
+        (cluster.ask(node, &add("nothing")).code() == "unknown-aggregate-type").then_some(())
+    });
+}
+
+fn wait_served(cluster: &Cluster, node: u64) {
+    wait::until("all is served", SOON, || {
+        (served(cluster, node) == requests().len()).then_some(())
+    });
+    wait_for_final_refusal(cluster, node);
+}
+
+fn deploy_more(cluster: &Cluster) {
+    for (name, statements) in [("tally", MORE), ("late", "")] {
+        deploy(cluster, 1, name, &tally(name, 1, statements));
+        cluster.store_at(1, &add(name));
+    }
+}
+
+#[test]
+fn a_returning_node_is_not_ready_for_what_it_has_missed() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    cluster.start_ready();
+    deploy(&cluster, 3, "tally", &tally("tally", 1, ""));
+    cluster.kill(3);
+    deploy_more(&cluster);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.start(3);
+    assert_eq!(served(&cluster, 3), 0);
+    assert_eq!(cluster.ask(3, &add("late")).code(), "not-ready");
+    cluster.start(1);
+    cluster.start(2);
+    wait_served(&cluster, 3);
+}
+
+#[test]
+fn a_joining_node_is_not_ready_until_it_has_the_modules() {
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    cluster.start_ready();
+    deploy_more(&cluster);
+    let address = ports::free_address();
+    let known = [(1, cluster.setups[0].cluster_address), (4, address)];
+    let setup = harness::load::patient(NodeSetup::member(directory.path(), 4, &known));
+    cluster.setups.push(
+        setup
+            .set("CLUSTER__SHARDS", SHARDS)
+            .set("CLUSTER__BOOTSTRAP", false),
+    );
+    cluster.nodes.push(None);
+    cluster.start(4);
+    assert_eq!(served(&cluster, 4), 0);
+    let join = json!({"id": 4, "address": address.to_string()});
+    let join = Request::post("/v1/nodes", join.to_string());
+    std::thread::scope(|scope| {
+        scope.spawn(|| wait_served(&cluster, 4));
+        wait::until("the node has joined", SOON, || {
+            (cluster.ask(1, &join).status == 200).then_some(())
+        });
+    });
+}
+
+#[test]
+fn unknown_names_are_final_beside_a_release_without_modules() {
+    if build::lacks_failpoints("unknown names beside an older release") {
+        return;
+    }
+    let directory = temp_dir();
+    let mut cluster = three(directory.path());
+    let setup = cluster.setups[2].clone();
+    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
+        Some(binary) => setup.built_as(&binary),
+        None => setup.variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
+    };
+    cluster.start_ready();
+    (0..SHARDS).for_each(|shard| cluster.transfer(shard, 3));
+    wait_for_final_refusal(&cluster, 1);
+
+    // After a restart, it does not know the release of a member that is down.
+    cluster.kill(3);
+    cluster.kill(1);
+    cluster.start(1);
+    wait_for_final_refusal(&cluster, 1);
+}
