@@ -54,7 +54,9 @@ pub(crate) use self::state_rows::{RowOfState, StateHandler, missing_field, state
 pub use self::subscriptions::Subscriptions;
 pub use self::table::{Column, ColumnType, Table};
 #[doc(hidden)]
-pub use self::workspace::{Change, Halt, Loaded, Run, Slice, Stored, StoredForm, Workspace};
+pub use self::workspace::{
+    Change, Halt, Loaded, Preview, Run, Slice, Stored, StoredForm, Workspace,
+};
 
 /// A read model's definition: one view, the tables behind it, and how events change them.
 ///

@@ -34,6 +34,7 @@ pub struct ProjectionDefinition {
     is_of_module: bool,
     scope: Option<Scope>,
     code: Option<u64>,
+    kept_rows: Option<u64>,
 }
 
 impl ProjectionDefinition {
@@ -89,6 +90,19 @@ impl ProjectionDefinition {
     #[must_use]
     pub fn with_code(mut self, code: u64) -> Self {
         self.code = Some(code);
+        self
+    }
+
+    /// The last revision that changed its code and declined the rebuild.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kept_rows(&self) -> Option<u64> {
+        self.kept_rows
+    }
+
+    /// Sets [`Self::kept_rows`].
+    pub(crate) fn with_kept_rows(mut self, revision: Option<u64>) -> Self {
+        self.kept_rows = revision;
         self
     }
 
@@ -212,6 +226,7 @@ impl ProjectionDefinition {
             is_of_module: false,
             scope: None,
             code: None,
+            kept_rows: None,
         })
     }
 

@@ -279,7 +279,7 @@ fn value_of(table: &Table, column: &Column, field: &str) -> Option<Value> {
 }
 
 /// The JSON with sorted keys, because their order is no part of a state.
-fn sorted(json: &str) -> serde_json::Result<String> {
+pub(super) fn sorted(json: &str) -> serde_json::Result<String> {
     let raw = |part: &RawValue| RawValue::from_string(sorted(part.get())?);
     match json.as_bytes().first() {
         Some(b'{') => {

@@ -2,11 +2,13 @@
 //!
 //! Invariant: a change describes the stored row only as far as it was read or written before.
 
+mod preview;
 mod run;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+pub use self::preview::Preview;
 pub use self::run::{Halt, Run, Slice};
 use super::columns::Columns;
 use super::matches::{Matches, Scan, scanned_value};

@@ -1,0 +1,176 @@
+//! Runs records through a view in memory, from empty tables, to tell whether two versions of its code agree.
+//!
+//! Invariant: the digest is the same in every process and release, and however the records are batched.
+
+use std::collections::HashMap;
+use std::num::Wrapping;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{Halt, Loaded, Stored, Workspace};
+use crate::api::names::{ShardId, StreamName};
+use crate::api::projection::state_rows::{STATE_TABLE, sorted};
+use crate::api::projection::{ColumnKind, DecodedEvent, Key, ProjectionDefinition, Table, Value};
+use crate::api::request::{Failure, FailureKind};
+use crate::format::record::Record;
+
+/// The memory of an entry in a map, with its key.
+const ENTRY_BYTES: usize = 128;
+
+/// The rows that a view makes of some records. Recorded retries and skips do not count.
+#[derive(Debug)]
+pub struct Preview {
+    definition: Arc<ProjectionDefinition>,
+    /// It evicts nothing, so a row that it lacks does not exist.
+    workspace: Workspace,
+    /// The sequence numbers at which aggregates are set aside.
+    letters: HashMap<StreamName, u64>,
+    /// The sum of the hashes of all rows and letters.
+    digest: Wrapping<u64>,
+    row_bytes: usize,
+}
+
+impl Preview {
+    /// Starts with empty tables.
+    #[must_use]
+    pub fn new(definition: Arc<ProjectionDefinition>) -> Self {
+        Self {
+            workspace: Workspace::new(definition.tables.clone(), usize::MAX),
+            definition,
+            letters: HashMap::new(),
+            digest: Wrapping(0),
+            row_bytes: 0,
+        }
+    }
+
+    /// Handles the next records. It blocks. A refused event sets its aggregate aside, as in a build.
+    ///
+    /// # Errors
+    /// [`FailureKind::NotReady`] if the view's code cannot be run now. The preview must then be discarded.
+    pub fn apply(&mut self, records: &[(ShardId, Record)]) -> Result<(), Failure> {
+        let mut events = Vec::new();
+        for (shard, record) in records {
+            self.definition.decode(*shard, record, 1, &mut events);
+        }
+        self.definition.coalesce(&mut events);
+        let mut rest = events.as_slice();
+        while !rest.is_empty() {
+            let skip = |it: &DecodedEvent| {
+                self.letters.contains_key(&it.stream) && !it.supersedes_letter()
+            };
+            let slice = self.workspace.run_until(rest, &skip, &|| false);
+            let applied;
+            (applied, rest) = rest.split_at(slice.applied);
+            for event in applied.iter().filter(|it| it.supersedes_letter()) {
+                self.remove_letter(&event.stream);
+            }
+            match slice.halt {
+                None => {}
+                Some(Halt::Wants(keys)) => self.load(keys),
+                Some(Halt::Refused(_)) => {
+                    self.set_aside(&rest[0]);
+                    rest = &rest[1..];
+                }
+                Some(Halt::Unavailable(reason)) => {
+                    return Err(Failure::new(FailureKind::NotReady, reason));
+                }
+            }
+        }
+        self.commit();
+        Ok(())
+    }
+
+    /// The digest of all rows and dead letters, without the private states of a view of a state. Constant time.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        self.digest.0
+    }
+
+    /// An estimate of its memory. Constant time.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.row_bytes + ENTRY_BYTES * (self.workspace.known() + self.letters.len())
+    }
+
+    fn set_aside(&mut self, event: &DecodedEvent) {
+        self.remove_letter(&event.stream);
+        self.digest += letter_hash(&event.stream, event.sequence_number);
+        (self.letters).insert(event.stream.clone(), event.sequence_number);
+    }
+
+    fn remove_letter(&mut self, stream: &StreamName) {
+        if let Some(sequence) = self.letters.remove(stream) {
+            self.digest -= letter_hash(stream, sequence);
+        }
+    }
+
+    /// Answers what the handlers want. A column's first scan indexes it.
+    fn load(&mut self, keys: Vec<(usize, Key)>) {
+        let workspace = &mut self.workspace;
+        workspace.insert(keys.into_iter().map(|(table, key)| Loaded {
+            table,
+            key,
+            values: None,
+        }));
+        let mut matches = std::mem::take(&mut workspace.matches);
+        for scan in workspace.take_scans() {
+            let keys = workspace.slots[scan.table].keys();
+            let rows = keys.filter_map(|key| Some((key, workspace.current(scan.table, key)?)));
+            matches.scanned(&scan, Vec::new(), rows);
+        }
+        workspace.matches = matches;
+    }
+
+    /// Adds the changes to the digest and the size.
+    fn commit(&mut self) {
+        for change in self.workspace.changes() {
+            let table = &self.definition.tables[change.table];
+            if let Stored::Row(old) = change.stored {
+                self.digest -= row_hash(table, old);
+                self.row_bytes -= row_bytes(old);
+            }
+            if let Some(new) = change.values {
+                self.digest += row_hash(table, new);
+                self.row_bytes += row_bytes(new);
+            }
+        }
+        // The indexes stay valid, since nothing is evicted.
+        let matches = std::mem::take(&mut self.workspace.matches);
+        self.workspace.stored();
+        self.workspace.matches = matches;
+    }
+}
+
+fn letter_hash(stream: &StreamName, sequence: u64) -> u64 {
+    xxh3_64_with_seed(stream.as_str().as_bytes(), sequence)
+}
+
+fn row_hash(table: &Table, values: &[Value]) -> u64 {
+    if table.name == STATE_TABLE {
+        return 0;
+    }
+    let columns = table.columns.iter().zip(values);
+    columns.fold(xxh3_64(table.name.as_bytes()), |seed, (column, value)| {
+        let hash = |bytes: &[u8]| xxh3_64_with_seed(bytes, seed);
+        match value {
+            // No text has this byte.
+            Value::Null => hash(&[0xff]),
+            Value::Text(json) if table.kind(&column.name) == ColumnKind::Json => {
+                hash(sorted(json).as_deref().unwrap_or(&**json).as_bytes())
+            }
+            Value::Text(text) => hash(text.as_bytes()),
+            Value::Integer(number) => hash(&number.to_le_bytes()),
+            Value::Boolean(truth) => hash(&[u8::from(*truth)]),
+            Value::Time(time) => hash(&time.as_microsecond().to_le_bytes()),
+        }
+    })
+}
+
+fn row_bytes(values: &[Value]) -> usize {
+    let texts = values.iter().map(|value| match value {
+        Value::Text(text) => text.len(),
+        _ => 0,
+    });
+    size_of_val(values) + texts.sum::<usize>()
+}
