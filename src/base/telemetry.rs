@@ -20,3 +20,5 @@ pub mod variables;
 
 pub use self::logging::set_level;
 pub use self::logging::{LoggingError, init};
+#[doc(hidden)]
+pub use self::panics::without_panic_log;

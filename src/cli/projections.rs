@@ -139,6 +139,8 @@ struct Projection {
     state: String,
     /// Earlier releases do not say.
     whole: Option<bool>,
+    #[serde(default)]
+    kept_rows: bool,
     lag: Lag,
     events_per_second: f64,
     dead_letters: u64,
@@ -448,6 +450,13 @@ fn listed(all: &Projections) -> String {
         let name = &projection.name;
         if projection.whole == Some(false) {
             writeln!(text, "{name} has not caught up on node {}", all.node).ok();
+        }
+        if projection.kept_rows {
+            writeln!(
+                text,
+                "{name} has kept rows of earlier code; a rebuild replaces them"
+            )
+            .ok();
         }
         for Shard { shard, failure } in &projection.shards {
             if let Some(failure) = failure {

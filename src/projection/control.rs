@@ -9,6 +9,7 @@ pub(super) mod letters;
 pub(super) mod operate;
 mod purge;
 pub(super) mod redefinition;
+mod sampling;
 pub(super) mod scrubber;
 mod standby;
 pub(super) mod status;

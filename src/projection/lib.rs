@@ -223,17 +223,18 @@ impl Projections {
         options: ProjectionOptions,
         deps: ProjectionDeps,
     ) -> BoxFuture<'_, Result<Self, StartError>> {
-        Box::pin(Self::open(node, registry, options, deps))
+        let program = deps.journal.builds().history().pop().unwrap_or_default();
+        Box::pin(Self::open(program, node, registry, options, deps))
     }
 
     async fn open(
+        program: u64,
         node: NodeOptions,
         registry: &ProjectionRegistry,
         options: ProjectionOptions,
         deps: ProjectionDeps,
     ) -> Result<Self, StartError> {
         let owner = Owner::new(&options.cluster, options.shards, node.timeline);
-        let program = deps.journal.builds().history().pop().unwrap_or_default();
         let Definitions { stored, on_demand } = Definitions::of(registry, program);
         let was_there = options.path.exists();
         let Opened {
@@ -290,7 +291,8 @@ impl Projections {
             .map_err(|error| StartError::Actor(error.to_string()))?;
         let views = Views(Arc::new(Shared {
             entries,
-            on_demand: OnDemand::new(deps.streams, workers),
+            on_demand: OnDemand::new(Arc::clone(&deps.streams), workers),
+            streams: deps.streams,
             planning: tokio::sync::Mutex::default(),
             tracks_coverage: AtomicBool::new(false),
             program,

@@ -11,5 +11,6 @@ pub(super) mod metrics;
 pub(super) mod notes;
 pub(super) mod purges;
 pub(super) mod reader_activity;
+pub(super) mod sample;
 pub(super) mod store_status;
 pub(super) mod stored;

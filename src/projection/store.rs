@@ -230,7 +230,7 @@ impl Store {
         list(self.connection()?).await
     }
 
-    /// A stored build as it is filled: by this definition, if it has the same version.
+    /// A stored build as it is filled: by this definition, if that can continue it.
     pub(crate) async fn load(
         &mut self,
         stored: StoredBuild,
@@ -259,7 +259,9 @@ impl Store {
     }
 
     pub(crate) async fn build_notes(&mut self, build: BuildId) -> Result<BuildNotes, StoreError> {
-        purges::read_json(self.connection()?, &notes_of(build)).await
+        let mut notes: BuildNotes = purges::read_json(self.connection()?, &notes_of(build)).await?;
+        notes.sample = purges::read_json(self.connection()?, &sample_of(build)).await?;
+        Ok(notes)
     }
 
     pub(crate) async fn set_build_notes(
@@ -267,6 +269,9 @@ impl Store {
         build: BuildId,
         notes: &BuildNotes,
     ) -> Result<(), StoreError> {
+        if let Some(sample) = &notes.sample {
+            self.set_json(&sample_of(build), sample).await?;
+        }
         self.set_json(&notes_of(build), notes).await
     }
 
@@ -345,6 +350,7 @@ impl Store {
         self.set_horizon(id).await?;
         let notes = BuildNotes {
             code: definition.code(),
+            first_code: definition.code(),
             ..BuildNotes::default()
         };
         self.set_build_notes(id, &notes).await?;
@@ -408,6 +414,7 @@ impl Store {
         }
         self.clear_note(&attempts_of(id)).await?;
         self.clear_note(&notes_of(id)).await?;
+        self.clear_note(&sample_of(id)).await?;
         self.clear_note(&purges::horizon_of(id)).await?;
         if self.is_shared() {
             self.mark(id, BuildState::Dropped).await?;
@@ -523,7 +530,11 @@ fn attempts_of(build: BuildId) -> String {
     format!("attempts {build}")
 }
 
-fn notes_of(build: BuildId) -> String {
+fn sample_of(build: BuildId) -> String {
+    format!("sample {build}")
+}
+
+pub(crate) fn notes_of(build: BuildId) -> String {
     format!("notes {build}")
 }
 

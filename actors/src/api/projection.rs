@@ -8,6 +8,7 @@
 //! rebuilt; the changes of one event are applied atomically.
 
 mod columns;
+mod compiled;
 mod ddl;
 mod encoding;
 mod error;
@@ -32,6 +33,8 @@ use super::names::Position;
 #[doc(hidden)]
 pub use self::columns::Columns;
 #[doc(hidden)]
+pub use self::compiled::CompiledSources;
+#[doc(hidden)]
 pub use self::ddl::{Dialect, SUM_COLUMN, create_table, index_name, quoted};
 #[doc(hidden)]
 pub use self::encoding::{float_from_stored, float_to_stored};
@@ -40,7 +43,8 @@ pub use self::event::DecodedEvent;
 pub(crate) use self::event::{Batcher, Body, Handler, Origin};
 #[doc(hidden)]
 pub use self::extras::{
-    ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_for_handlers, terms_table,
+    ColumnKind, Link, ROW_COLUMN, TERM_COLUMN, float_text_column, same_but_for_indexes,
+    same_for_handlers, terms_table,
 };
 #[doc(hidden)]
 pub use self::matches::Scan;

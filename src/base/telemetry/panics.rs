@@ -6,9 +6,22 @@
 //! event, so each place in the code is logged at most once a minute.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::cell::Cell;
 use std::panic::PanicHookInfo;
 
 use crate::util::log_throttle::LogThrottle;
+
+thread_local! {
+    static IS_MUTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs code that catches its own panics, without logging them.
+pub fn without_panic_log<T>(run: impl FnOnce() -> T) -> T {
+    let was_muted = IS_MUTED.replace(true);
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
+    IS_MUTED.set(was_muted);
+    result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
 
 /// From now on, panics of this process are logged, unless the caller is a test.
 ///
@@ -31,7 +44,7 @@ fn tell(info: &PanicHookInfo<'_>, throttle: &LogThrottle) {
     let reason = info.payload_as_str().unwrap_or("non-string panic payload");
     let place = info.location().map(ToString::to_string);
     let place = place.as_deref().unwrap_or("unknown");
-    if !throttle.is_news(place) {
+    if IS_MUTED.get() || !throttle.is_news(place) {
         return;
     }
     let thread = std::thread::current();

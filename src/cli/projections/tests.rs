@@ -14,7 +14,7 @@ fn named() -> Named {
 }
 
 const LIST: &str = r#"{"node":2,"projections":[
-    {"name":"account_totals","description":"d","version":3,"build":7,"state":"failing",
+    {"name":"account_totals","description":"d","version":3,"build":7,"state":"failing","kept_rows":true,
      "aggregate_types":["account"],"lag":{"events":12,"seconds":0.25},"events_handled":5,
      "events_per_second":1234.5,"dead_letters":1,"rebuild":{"version":4,"percent":50.0,
      "events_left":10,"events_per_second":5.0,"seconds_left":2.0,"failure":"no room"},
@@ -28,6 +28,7 @@ fn the_table_lines_up_and_names_what_fails() {
         text,
         "PROJECTION      VERSION  STATE    LAG  SECONDS  EVENTS/S  SET ASIDE  REBUILD\n\
          account_totals  3        failing  12   0.2      1234      1          50.0 %, 5 events/s, 2 s left\n\
+         account_totals has kept rows of earlier code; a rebuild replaces them\n\
          account_totals, shard 0: no space\n\
          account_totals, rebuild: no room\n"
     );

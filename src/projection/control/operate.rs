@@ -85,8 +85,8 @@ impl Views {
             return Err(OperationError::Rebuilding);
         }
         let definition = entry.definition();
-        let original =
-            Some(entry.live()).filter(|live| is_copy && live.tables == definition.tables);
+        let original = Some(entry.live())
+            .filter(|live| is_copy && !live.is_outdated() && live.tables == definition.tables);
         let made = self.0.writer.ask(|reply| Control::Create {
             definition,
             original,
@@ -189,7 +189,7 @@ impl Shared {
             version = build.version,
             "rebuilding"
         );
-        // Rows of an older version stand still, and nobody else goes on.
+        // Rows of an older version may stand still, and then nobody else goes on.
         let is_beside = entry.live().definition.is_some();
         build.beside.store(is_beside, Ordering::Relaxed);
         build.rebuild.store(true, Ordering::Relaxed);
@@ -266,6 +266,8 @@ impl Shared {
         for (new, old) in new.shards.iter().zip(&old.shards) {
             new.wait(old.reached()).await;
         }
+        // A deployment must not abort this between the swap in the store and that of the entry.
+        let alone = self.planning.lock().await;
         let swapped = self.writer.ask(|reply| Control::Swap {
             new: Arc::clone(new),
             old: Arc::clone(&old),
@@ -274,6 +276,7 @@ impl Shared {
         match swapped.await {
             Some(Ok(true)) => {
                 entry.swap(Arc::clone(new));
+                drop(alone);
                 phalanx_base::info!(projection = new.name, version = new.version, "rebuilt");
                 self.discard(old).await;
                 true

@@ -22,9 +22,9 @@ use crate::state::lag::Reached;
 use crate::state::stored::{BuildState, StoredBuild};
 use crate::store::database::Connection;
 use crate::store::fields::Fields;
-use crate::store::list;
 use crate::store::postgres::history::{self, Sources};
 use crate::store::postgres::server::{ShardEnd, another_history, first_of, foreign};
+use crate::store::{list, notes_of};
 
 /// What was seen at one moment.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub(crate) async fn look(connection: &mut PgConnection) -> Result<Seen, StoreErr
          UNION ALL SELECT 'letters', build, count(*), '' FROM phalanx_dead_letters GROUP BY build \
          UNION ALL SELECT 'paused', 0, 0, projection FROM phalanx_paused \
          UNION ALL SELECT 'recovery', 0, 0, '' WHERE pg_is_in_recovery() \
-         UNION ALL SELECT key, 0, 0, value FROM phalanx_store";
+         UNION ALL SELECT key, 0, 0, value FROM phalanx_store WHERE key NOT LIKE 'sample %'";
     let types = [
         ColumnType::Text,
         ColumnType::Integer,
@@ -160,7 +160,7 @@ impl Seen {
         let stored = self.find(definition, BuildState::Building)?;
         let build = self.load(stored, definition);
         let whole = build.shards.len() == shards as usize;
-        let fits = build.definition.is_some() && build.tables == definition.tables;
+        let fits = !build.is_outdated() && build.tables == definition.tables;
         (whole && fits).then_some(build)
     }
 
@@ -213,6 +213,8 @@ impl Seen {
         } else {
             live.letters.store(letters, Ordering::Relaxed);
         }
+        let notes = self.notes.get(&notes_of(stored.id));
+        *live.notes.lock() = notes.and_then(|text| serde_json::from_str(text).ok());
         let shards: Vec<_> = live.by_shard().zip(&offsets).collect();
         for ((shard, progress), position) in shards {
             progress.set_failure(None);

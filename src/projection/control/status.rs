@@ -20,7 +20,7 @@ pub enum Activity {
     Paused,
     /// Some of its projectors fail and are started again.
     Failing,
-    /// Only a build of another version answers; the present one is being built.
+    /// The rows that answer are of another version, or differ from a replay; new ones are being built.
     Outdated,
     /// Its file is being checked for damage. It answers after `projections.check_wait_ms`.
     Checking,
@@ -112,6 +112,16 @@ impl Views {
         self.0.entries.get(name).map(|entry| self.status_of(&entry))
     }
 
+    /// Whether a view has rows from before a deployment that declined to rebuild it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_kept_rows(&self, name: &str) -> bool {
+        self.0.entries.get(name).is_some_and(|entry| {
+            let first_code = entry.live().notes.lock().as_ref().map(|it| it.first_code);
+            first_code.is_some_and(|code| code < entry.definition().kept_rows())
+        })
+    }
+
     fn status_of(&self, entry: &Entry) -> ProjectionStatus {
         // First: a build that takes over is seen as one that runs or as the one that answers.
         let rebuild = entry.rebuild.lock().clone();
@@ -140,7 +150,9 @@ impl Views {
             Activity::Checking
         } else if *entry.paused.borrow() {
             Activity::Paused
-        } else if live.definition.is_none() {
+        } else if live.is_outdated()
+            || (live.notes.lock().as_ref()).is_some_and(|it| it.needs_rebuild)
+        {
             Activity::Outdated
         } else if shards.iter().any(|shard| shard.failure.is_some())
             || self.standing().reason.is_some()

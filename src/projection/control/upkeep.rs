@@ -5,6 +5,7 @@
 //! | has other code than last attempted its dead letters | a retry of each, and a rebuild if a retry or a skip has left its mark on the rows |
 //! | has letters of events that an older program could not read | a retry of those |
 //! | has taken in a shard's events too late | a rebuild |
+//! | has new events, or the [sample](super::sampling) of another program | a new sample, and a rebuild if that one differs. This holds for the next build too |
 //!
 //! What is due follows from the build's notes, so it is done after a crash too, or by another writer.
 
@@ -14,8 +15,8 @@ use std::time::Duration;
 
 use phalanx_base::util::Backoff;
 
+use super::sampling::SampleError;
 use crate::pipeline::projector::{ProjectorError, ProjectorMessage};
-use crate::pipeline::work::Update;
 use crate::query::views::{Shared, Views};
 use crate::state::build::Build;
 use crate::state::entry::Entry;
@@ -33,6 +34,8 @@ enum UpkeepError {
     Projector(#[from] ProjectorError),
     #[error(transparent)]
     Operation(#[from] OperationError),
+    #[error(transparent)]
+    Sample(#[from] SampleError),
 }
 
 /// What a build needs.
@@ -40,6 +43,7 @@ enum Need {
     RetryAll { code: u64 },
     RetryTooNew,
     Rebuild,
+    Sample,
 }
 
 impl Shared {
@@ -70,7 +74,20 @@ impl Shared {
             && !self.writer.is_closed()
             && !entry.is_paused()
             && !entry.is_withdrawn.load(Ordering::Relaxed);
-        let build = Some(entry.live()).filter(|live| is_filled && live.definition.is_some())?;
+        if !is_filled {
+            return None;
+        }
+        Self::need_of_live(entry).or_else(|| {
+            let (definition, mut builds) = (entry.definition(), entry.builds().into_iter());
+            Some((
+                builds.find(|it| self.needs_sample(it, &definition))?,
+                Need::Sample,
+            ))
+        })
+    }
+
+    fn need_of_live(entry: &Entry) -> Option<(Arc<Build>, Need)> {
+        let build = Some(entry.live()).filter(|live| live.definition.is_some())?;
         let notes = build.notes.lock().clone()?;
         let need = match entry.definition().code() {
             Some(code) if notes.code != Some(code) => Need::RetryAll { code },
@@ -83,6 +100,15 @@ impl Shared {
             _ => return None,
         };
         Some((build, need))
+    }
+
+    /// A projector stores them, because a deployment stops that before it drops the build.
+    pub(super) async fn store_notes(
+        &self,
+        build: &Build,
+        notes: Vec<Note>,
+    ) -> Result<(), ProjectorError> {
+        (self.ask_projector(build, 0, |reply| ProjectorMessage::Note { notes, reply })).await
     }
 
     /// Attempts each letter once.
@@ -121,20 +147,13 @@ impl Views {
                 // Release 0.3.0 has not recorded its skips, which a rebuild would turn into letters again.
                 let is_marked = |notes: &BuildNotes| notes.has_retries && notes.code.is_some();
                 let rebuild = build.notes.lock().as_ref().is_some_and(is_marked);
-                let update = Update {
-                    notes: [Note::Code(code)]
-                        .into_iter()
-                        .chain(rebuild.then_some(Note::NeedsRebuild))
-                        .collect(),
-                    ..Update::default()
-                };
-                self.0
-                    .writer
-                    .store(&build, update)
-                    .await
-                    .map_err(ProjectorError::Store)?;
+                let keeps_rows = entry.definition().kept_rows() >= Some(code);
+                let mut notes = vec![Note::Code(code)];
+                notes.extend((rebuild && !keeps_rows).then_some(Note::NeedsRebuild));
+                self.0.store_notes(&build, notes).await?;
             }
             Need::RetryTooNew => self.0.retry_letters(&build, true).await?,
+            Need::Sample => self.0.sample(&build, entry.definition()).await?,
             Need::Rebuild => {
                 phalanx_base::info!(
                     projection = entry.name,

@@ -87,17 +87,19 @@ async fn plan_builds<'d>(
         // Whoever wrote before may have put that off.
         store.show_later(&live);
         // One that only lacks a search or a link is still filled, until the next one takes over.
-        let outdated = live.definition.is_none() || live.tables != definition.tables;
-        let mut next = None;
+        let outdated = live.is_outdated() || live.tables != definition.tables;
+        let (mut next, mut was_rebuilding) = (None, false);
         for build in own {
             let fits = build.version == definition.version && build.tables == definition.tables;
-            if build.state == BuildState::Building && fits && next.is_none() {
+            let is_rebuild = build.state == BuildState::Building && fits;
+            was_rebuilding |= is_rebuild;
+            if is_rebuild && next.is_none() && can_resume(store, &build, definition).await? {
                 next = Some(store.load(build, definition).await?);
             } else {
                 obsolete.push(build);
             }
         }
-        if outdated && next.is_none() {
+        if (outdated || was_rebuilding) && next.is_none() {
             next = Some(store.create(definition, BuildState::Building).await?);
         }
         for build in next.iter().chain([&live]) {
@@ -118,6 +120,17 @@ async fn plan_builds<'d>(
         store.commit().await?;
     }
     Ok(planned)
+}
+
+/// A rebuild that other code has begun goes on only if a sample can show whether its rows are right.
+async fn can_resume(
+    store: &mut Store,
+    build: &StoredBuild,
+    definition: &ProjectionDefinition,
+) -> Result<bool, StoreError> {
+    let notes = store.build_notes(build.id).await?;
+    let is_sampled = notes.sample.is_some_and(|it| !it.probes.is_empty());
+    Ok(is_sampled || notes.code == definition.code() || definition.compiled_sources().is_empty())
 }
 
 /// Takes the items out that are wanted.

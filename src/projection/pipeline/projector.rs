@@ -35,6 +35,7 @@ use crate::state::build::Progress;
 use crate::state::error::StoreError;
 use crate::state::notes::Note;
 use crate::state::reader_activity::ReaderActivity;
+use crate::state::sample::Picks;
 use crate::state::store_status::StoreStatusCell;
 use crate::store::sqlite::disk_quota::DiskQuota;
 
@@ -71,6 +72,8 @@ pub(crate) enum ProjectorMessage {
         through: Position,
         reply: Reply<()>,
     },
+    /// Stores notes of the build.
+    Note { notes: Vec<Note>, reply: Reply<()> },
     /// Answers once the batch that it is at is stored.
     Flush { reply: Reply<()> },
 }
@@ -131,6 +134,8 @@ pub(crate) struct ProjectorState {
     paused: watch::Receiver<bool>,
     inputs: Inputs,
     set: WorkingSet,
+    /// Among the records of the current batch.
+    picks: Picks,
     chunk_events: usize,
     waker: Option<JoinHandle<()>>,
 }
@@ -174,6 +179,7 @@ impl Actor for Projector {
             set: WorkingSet::new(context, job.build, job.definition, job.share),
             shard: job.shard,
             paused: job.paused,
+            picks: Picks::default(),
             chunk_events: FIRST_CHUNK_EVENTS,
             waker: None,
         })
@@ -208,6 +214,14 @@ impl Actor for Projector {
                 Box::pin(state.erase(streams, through)).await?;
                 let _gone = reply.send(Ok(()));
                 state.wake_for(Next::Continue, myself);
+            }
+            ProjectorMessage::Note { notes, reply } => {
+                state.set.update.notes.extend(notes);
+                state.set.update.is_urgent = true;
+                Box::pin(state.set.commit())
+                    .await
+                    .map_err(ProjectorError::Store)?;
+                let _gone = reply.send(Ok(()));
             }
             ProjectorMessage::Flush { reply } => drop(reply.send(Ok(()))),
         }
@@ -273,12 +287,16 @@ impl ProjectorState {
     /// Decodes and handles the oldest events that are read.
     async fn handle_chunk(&mut self) -> Result<Option<Cut>, ProjectorError> {
         let (mut events, most, definition) = (Vec::new(), self.chunk_events, &*self.set.definition);
-        let taken = self
-            .inputs
-            .take(|shard, records| match events.len() < most {
-                true => decode(definition, shard, records, &mut events),
-                false => Err(Cut::Full),
-            });
+        let taken = self.inputs.take(|shard, records| {
+            if events.len() >= most {
+                return Err(Cut::Full);
+            }
+            decode(definition, shard, records, &mut events)?;
+            for record in records {
+                self.picks.offer(definition.compiled_sources(), record);
+            }
+            Ok(())
+        });
         let count = events.len();
         self.set.take_in(events).await?;
         if count > 0 && self.set.busy > BATCH_TIME / 2 {
@@ -300,11 +318,13 @@ impl ProjectorState {
         };
         if self.set.update.events > 0 || moves.iter().any(|it| it.to - it.from >= most_unstored) {
             let update = &mut self.set.update;
-            (update.moves, update.notes, update.is_urgent) =
-                (moves, self.inputs.storing(), is_urgent);
+            (update.moves, update.is_urgent) = (moves, is_urgent);
+            update.notes.extend(self.inputs.storing());
             self.set.commit().await?;
         }
         self.inputs.publish();
+        let picks = std::mem::take(&mut self.picks);
+        self.set.build.candidates.lock().add(picks);
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use super::work::{Outcome, Read, Update};
 use super::workers::{Job, Turn};
 use crate::state::build::Build;
 use crate::state::error::StoreError;
+use crate::state::notes::Note;
 use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::as_stored;
 use crate::store::postgres::indexes::MAX_BYTES;
@@ -93,6 +94,10 @@ impl WorkingSet {
             return Ok(());
         }
         self.update.events += events.len() as u64;
+        if !self.definition.compiled_sources().is_empty() {
+            let erasures = events.iter().filter(|it| it.is_erasure());
+            (self.update.notes).extend(erasures.map(|it| Note::Forget(it.stream.clone())));
+        }
         let mut job = self.job(events);
         job.parked = self
             .parked_among(job.events.iter().map(|it| &it.stream))

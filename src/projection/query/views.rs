@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::Position;
 use phalanx_actors::projection::{Dialect, Key, Table, Value};
-use phalanx_actors::replay::ports::{Clock, Feed};
+use phalanx_actors::replay::ports::{Clock, Feed, Streams};
 use phalanx_actors::runtime::tasks::Tasks;
 use tokio::time::Instant;
 
@@ -63,6 +63,7 @@ pub(crate) struct Shared {
     /// Stands for the code of the views in Rust.
     pub(crate) program: u64,
     pub(crate) feed: Arc<dyn Feed>,
+    pub(crate) streams: Arc<dyn Streams>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) writer: WriterHandle,
     pub(crate) reader_activity: ReaderActivity,

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::changes::Changes;
 use super::notes::BuildNotes;
 use super::purges::Positions;
+use super::sample::Candidates;
 use super::stored::{BuildState, StoredBuild};
 
 /// Names a build in the store.
@@ -34,11 +35,11 @@ pub(crate) struct Build {
     pub(crate) id: BuildId,
     /// The projection's name.
     pub(crate) name: String,
-    /// The version of the projection that fills it, or did.
+    /// The version of the projection that began it.
     pub(crate) version: u32,
     /// The tables as they were made.
     pub(crate) tables: Vec<Table>,
-    /// How to fill it; `None` when it was made by another version, whose code is gone.
+    /// How to fill it; `None` when its code is gone, and the present code cannot continue it.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
     pub(crate) shards: Vec<Progress>,
     /// Which rows have changed lately.
@@ -51,6 +52,7 @@ pub(crate) struct Build {
     pub(crate) bounds: ReadBounds,
     /// As committed. They are loaded with the offsets, before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
+    pub(crate) candidates: Mutex<Candidates>,
     /// See [`Build::is_beside`].
     pub(crate) beside: AtomicBool,
     /// See [`Build::is_rebuild`].
@@ -90,7 +92,7 @@ impl Build {
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
-    /// A build as it is stored: with the code to fill it, if this definition has its version. So many
+    /// A build as it is stored: with the code to fill it, if this definition can. So many
     /// attempts of dead letters have changed its rows.
     pub(crate) fn stored(
         stored: StoredBuild,
@@ -98,13 +100,13 @@ impl Build {
         offsets: Vec<u64>,
         attempts: u64,
     ) -> Self {
-        let same = stored.is_filled_by(definition);
+        let is_filled = stored.is_filled_by(definition) || stored.is_continued_by(definition);
         Self {
             id: stored.id,
             name: stored.name,
             version: stored.version,
             tables: stored.tables,
-            definition: same.then(|| Arc::clone(definition)),
+            definition: is_filled.then(|| Arc::clone(definition)),
             changes: Arc::new(Changes::new(offsets.clone(), attempts)),
             shards: offsets.into_iter().map(Progress::new).collect(),
             handled: AtomicU64::new(0),
@@ -112,6 +114,7 @@ impl Build {
             too_new: TooNew::default(),
             bounds: ReadBounds::default(),
             notes: Mutex::default(),
+            candidates: Mutex::default(),
             beside: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
         }
@@ -142,6 +145,11 @@ impl Build {
         let build = Self::stored(stored, definition, offsets, 0);
         (build.letters).store(self.letters.load(Ordering::Relaxed), Ordering::Relaxed);
         build
+    }
+
+    /// Whether another version of the view has made any of its rows.
+    pub(crate) fn is_outdated(&self) -> bool {
+        (self.definition.as_ref()).is_none_or(|it| it.version != self.version)
     }
 
     /// Whether it is built beside rows that answer, so that nobody misses it for now.

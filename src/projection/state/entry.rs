@@ -178,11 +178,13 @@ impl Entry {
     pub(crate) fn coverage(&self) -> Coverage {
         let coverage = *self.coverage.borrow();
         let live = self.live();
-        // The rows of an older version stand still while those of this one are built.
-        let is_outdated = || live.definition.is_none() && self.rebuild.lock().is_some();
+        // The rows of an older version may stand still while those of this one are built.
+        let stands_still = || live.definition.is_none() && self.rebuild.lock().is_some();
         match coverage {
             Some(_) if live.has_stopped() => Coverage::Stale,
-            Some(Coverage::Whole) if is_outdated() || live.has_too_new_letters() => Coverage::Stale,
+            Some(Coverage::Whole) if stands_still() || live.has_too_new_letters() => {
+                Coverage::Stale
+            }
             coverage => coverage.unwrap_or(Coverage::Whole),
         }
     }

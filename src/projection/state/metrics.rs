@@ -38,6 +38,9 @@ const DAMAGE_TOTAL: &str = "phalanx_projection_damage_total";
 /// How often a file of read models was checked while it was used.
 const CHECKS_TOTAL: &str = "phalanx_projection_checks_total";
 
+/// How often a new program gave a view's sample other rows.
+const DIFFERENCES_TOTAL: &str = "phalanx_projection_differences_total";
+
 /// What the writer counts.
 #[derive(Debug)]
 pub(crate) struct WriterMetrics {
@@ -59,6 +62,10 @@ impl Default for WriterMetrics {
         describe_gauge!(STORE_WRITING, "Whether this node fills the read models");
         describe_counter!(DAMAGE_TOTAL, "Times that read models were found damaged");
         describe_counter!(CHECKS_TOTAL, "Checks of read models, by what came of them");
+        describe_counter!(
+            DIFFERENCES_TOTAL,
+            "Times that a new build changed a view under the same version"
+        );
         describe_histogram!(COMMIT_SECONDS, "Seconds of one transaction of read models");
         Self {
             commit_seconds: histogram!(COMMIT_SECONDS),
@@ -86,8 +93,13 @@ pub(crate) fn checked(result: &'static str) {
     counter!(CHECKS_TOTAL, "result" => result).increment(1);
 }
 
-/// Sets whether a view has caught up.
+pub(crate) fn differed(projection: &'static str) {
+    counter!(DIFFERENCES_TOTAL, "projection" => projection).increment(1);
+}
+
+/// Sets whether a view has caught up, and creates its counter at 0.
 pub(crate) fn show_whole(projection: &'static str, is_whole: bool) {
+    counter!(DIFFERENCES_TOTAL, "projection" => projection).increment(0);
     gauge!(WHOLE, "projection" => projection).set(f64::from(u8::from(is_whole)));
 }
 

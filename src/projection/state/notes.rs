@@ -1,9 +1,12 @@
 //! What a store notes of a build beside its rows. Notes change in the transaction of the rows that they describe.
 
-use phalanx_actors::names::Position;
+use std::sync::Arc;
+
+use phalanx_actors::names::{Position, StreamName};
 use serde::{Deserialize, Serialize};
 
 use super::purges::Positions;
+use super::sample::Sample;
 
 /// Stored as JSON: never rename a field. A build of release 0.3.0 or older has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,16 +22,30 @@ pub(crate) struct BuildNotes {
     pub(crate) needs_rebuild: bool,
     /// Of a scoped build: it has deleted the rows of the aggregates that are purged up to here.
     pub(crate) erased: Positions,
+    /// The code under which it was begun.
+    pub(crate) first_code: Option<u64>,
+    /// Counts [`Note::Forget`].
+    pub(crate) erasures: u64,
+    /// Stored under a key of its own, which standby nodes do not poll.
+    #[serde(skip)]
+    pub(crate) sample: Option<Arc<Sample>>,
 }
 
 /// A change to them.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) enum Note {
     Code(u64),
     HasRetries,
     Passed(Option<i64>),
     NeedsRebuild,
     Erased(Position),
+    /// Void if there were further erasures while it was taken: it may hold their aggregates.
+    Sample {
+        sample: Arc<Sample>,
+        erasures: u64,
+    },
+    /// Takes an erased aggregate out of the sample.
+    Forget(StreamName),
 }
 
 impl BuildNotes {
@@ -39,6 +56,20 @@ impl BuildNotes {
             Note::Passed(time_us) => self.passed_us = time_us,
             Note::NeedsRebuild => self.needs_rebuild = true,
             Note::Erased(Position { shard, number }) => self.erased.raise(shard, number),
+            Note::Sample { sample, erasures } if erasures == self.erasures => {
+                self.sample = Some(sample)
+            }
+            Note::Sample { .. } => {}
+            Note::Forget(stream) => {
+                self.erasures += 1;
+                if let Some(sample) = &mut self.sample
+                    && sample.probes.iter().any(|it| it.pick.stream == stream)
+                {
+                    let sample = Arc::make_mut(sample);
+                    sample.probes.retain(|it| it.pick.stream != stream);
+                    sample.joint = None;
+                }
+            }
         }
     }
 }
@@ -49,8 +80,7 @@ mod tests {
 
     #[test]
     fn the_stored_form_stays_readable() {
-        let stored =
-            r#"{"code":7,"has_retries":true,"passed_us":5,"needs_rebuild":true,"erased":{"2":9}}"#;
+        let stored = r#"{"code":7,"has_retries":true,"passed_us":5,"needs_rebuild":true,"erased":{"2":9},"first_code":6,"erasures":1}"#;
         let notes: BuildNotes = serde_json::from_str(stored).unwrap();
         assert_eq!(serde_json::to_string(&notes).unwrap(), stored);
     }

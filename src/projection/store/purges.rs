@@ -141,9 +141,12 @@ impl Store {
         if !self.is_shared() {
             return self.vacuum(wanted).await;
         }
-        // A dropped table takes its files with it, but all builds share this one, and a reason may quote an event.
-        // Unlike `VACUUM FULL`, this rewrite can run in a transaction.
-        self.at_once("CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey")
-            .await
+        // A dropped table takes its files with it, but all builds share these. A reason may quote an event, and a
+        // sample names aggregates. Unlike `VACUUM FULL`, this rewrite can run in a transaction.
+        self.at_once(
+            "CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey; \
+             CLUSTER phalanx_store USING phalanx_store_pkey",
+        )
+        .await
     }
 }

@@ -17,6 +17,7 @@ mod growth;
 mod isolation;
 mod large;
 mod measurements;
+mod outdated;
 mod parity;
 mod publications;
 mod reads;

@@ -261,12 +261,22 @@ fn terms_tables(view: &Table) -> Vec<Table> {
 /// and in links.
 #[must_use]
 pub fn same_for_handlers(one: &[Table], other: &[Table]) -> bool {
+    same_without(one, other, &[Some(SEARCH), Some(LINK)])
+}
+
+/// The same for the handlers of a module, which use no index.
+#[must_use]
+pub fn same_but_for_indexes(one: &[Table], other: &[Table]) -> bool {
+    same_without(one, other, &[Some(SEARCH), Some(LINK), None])
+}
+
+fn same_without(one: &[Table], other: &[Table], markers: &[Option<&str>]) -> bool {
     let seen_by_handlers = |tables: &[Table]| -> Vec<Table> {
         let mut tables = tables.to_vec();
         tables.retain(|table| !is_derived(&table.name));
         for table in &mut tables {
             let indexes = &mut table.indexes;
-            indexes.retain(|entry| !matches!(marker(entry), Some(SEARCH | LINK)));
+            indexes.retain(|entry| !markers.contains(&marker(entry)));
         }
         tables
     };

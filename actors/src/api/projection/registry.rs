@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Projection;
+use super::compiled::CompiledSources;
 use super::error::ProjectionError;
 use super::event::{Body, DecodedEvent, Handler, Origin};
 use super::extras::{Link, add_derived};
@@ -14,6 +15,7 @@ use super::table::{Table, is_name};
 use crate::api::names::{Position, ShardId, StreamName};
 use crate::format::erasure;
 use crate::format::record::Record;
+use crate::replay::rules::Rules;
 use crate::runtime::types::TypeRegistry;
 
 /// A registered projection.
@@ -30,6 +32,7 @@ pub struct ProjectionDefinition {
     pub tables: Vec<Table>,
     handlers: BTreeMap<&'static str, Arc<dyn Handler>>,
     on_erased: BTreeMap<&'static str, ErasedFn>,
+    compiled_sources: CompiledSources,
     in_time_order: bool,
     is_of_module: bool,
     scope: Option<Scope>,
@@ -62,6 +65,20 @@ impl ProjectionDefinition {
     #[must_use]
     pub fn is_scoped(&self) -> bool {
         self.scope.is_some()
+    }
+
+    /// Whether a module declares it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_module(&self) -> bool {
+        self.is_of_module
+    }
+
+    /// The types in Rust whose events it handles.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compiled_sources(&self) -> &CompiledSources {
+        &self.compiled_sources
     }
 
     /// Whether it stores no rows.
@@ -164,7 +181,9 @@ impl ProjectionDefinition {
             let no_events = || Arc::new(NoEvents) as Arc<dyn Handler>;
             handlers.entry(aggregate_type).or_insert_with(no_events);
         }
-        let mut definition = definition.with_handlers(handlers);
+        let mut definition = definition
+            .with_handlers(handlers)
+            .with_compiled_sources(subscriptions.rules);
         definition.in_time_order |= subscriptions.in_time_order;
         definition.on_erased = on_erased;
         if !subscriptions.is_scoped {
@@ -222,12 +241,18 @@ impl ProjectionDefinition {
             tables,
             handlers: BTreeMap::new(),
             on_erased: BTreeMap::new(),
+            compiled_sources: CompiledSources::default(),
             in_time_order: false,
             is_of_module: false,
             scope: None,
             code: None,
             kept_rows: None,
         })
+    }
+
+    pub(crate) fn with_compiled_sources(mut self, rules: Vec<Arc<dyn Rules>>) -> Self {
+        self.compiled_sources.0 = rules.into_iter().map(|it| (it.name(), it)).collect();
+        self
     }
 
     pub(crate) fn of_module(mut self) -> Self {

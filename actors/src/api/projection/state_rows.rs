@@ -34,6 +34,16 @@ pub(super) fn state_table() -> Table {
     table.text("state").nullable().text("failure").nullable()
 }
 
+/// The encoded state in a row of that table, without the rest of its snapshot.
+pub(super) fn state_bytes(rules: &dyn Rules, row: &[Value]) -> Option<Vec<u8>> {
+    let [_, Value::Text(snapshot), _] = row else {
+        return None;
+    };
+    let snapshot = BASE64.decode(&**snapshot).ok()?;
+    let encode = || rules.state_bytes(&rules.read_snapshot(&snapshot)?.state, 0);
+    guarded(|| Ok(encode().ok())).ok()?
+}
+
 /// Tells the states of this version and JSON Schema from others. Descriptions do not count.
 pub(crate) fn state_identity(version: u16, schema: &Json) -> String {
     fn strip(value: &mut Json) {

@@ -14,7 +14,7 @@ use crate::api::names::ShardId;
 use crate::format::record::{Record, RecordView};
 use crate::format::{erasure, variant};
 use crate::replay::fold::guarded;
-use crate::replay::rules::{DynState, Native};
+use crate::replay::rules::{DynState, Native, Rules};
 
 /// Handles one event of an aggregate type.
 type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) -> Handled;
@@ -30,6 +30,7 @@ type RowFn<A> = fn(&<A as Aggregate>::State, &EventMeta<'_>) -> Option<Row>;
 pub struct Subscriptions {
     pub(super) handlers: Vec<(&'static str, Arc<dyn Handler>)>,
     pub(super) on_erased: Vec<(&'static str, ErasedFn)>,
+    pub(super) rules: Vec<Arc<dyn Rules>>,
     pub(super) in_time_order: bool,
     pub(super) is_scoped: bool,
     pub(super) is_on_demand: bool,
@@ -115,6 +116,7 @@ impl Subscriptions {
     fn add<A: Aggregate>(mut self, only: Option<Vec<&'static str>>, handler: HandlerFn<A>) -> Self {
         let typed = Typed::<A> { only, handler };
         self.handlers.push((A::TYPE, Arc::new(typed)));
+        self.rules.push(Arc::new(Native::<A>::new()));
         self
     }
 
@@ -126,6 +128,7 @@ impl Subscriptions {
         });
         let handler = StateHandler::new(Arc::new(Native::<A>::new()), row);
         self.handlers.push((A::TYPE, Arc::new(handler)));
+        self.rules.push(Arc::new(Native::<A>::new()));
         self.per_aggregate()
     }
 }

@@ -306,3 +306,32 @@ fn definitions_that_cannot_work_are_refused() {
     types.register::<Purse>().unwrap();
     registry.check(&types).unwrap();
 }
+
+fn previewed(records: &[Record], batch: usize) -> Preview {
+    let records: Vec<_> = records.iter().map(|it| (SHARD, it.clone())).collect();
+    let mut preview = Preview::new(definition().into());
+    for batch in records.chunks(batch) {
+        preview.apply(batch).unwrap();
+    }
+    preview
+}
+
+#[test]
+fn a_previews_digest_depends_on_its_rows_and_letters_alone() {
+    let [a, b] = ["a", "b"].map(|id| record(id, 1, 1, &[opened("ada"), paid(2)]));
+    let digest = |records: &[Record]| previewed(records, 1).digest();
+    let (both, reversed) = ([a.clone(), b.clone()], [b, a.clone()]);
+    assert_eq!(digest(&both), previewed(&reversed, 2).digest());
+    assert_eq!(previewed(&both, 1).bytes(), previewed(&reversed, 2).bytes());
+    assert_ne!(digest(&both), digest(&both[..1]));
+    // Stores keep digests across releases.
+    assert_eq!(digest(&both), 0);
+
+    let refused = [
+        a,
+        record("c", 1, 3, &[paid(1)]),
+        record("c", 2, 4, &[opened("bob")]),
+    ];
+    assert_ne!(digest(&refused[..2]), digest(&refused[..1]));
+    assert_eq!(digest(&refused), digest(&refused[..2]));
+}

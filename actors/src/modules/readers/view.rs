@@ -128,8 +128,13 @@ impl ViewCode {
         });
         // The upcasters of its sources are part of its code.
         let revisions = sources().filter_map(|source| types.erased(&source.name)?.rules.revision());
+        let compiled = sources().filter_map(|source| {
+            let rules = &types.erased(&source.name)?.rules;
+            (rules.revision().is_none()).then(|| Arc::clone(rules) as Arc<dyn Rules>)
+        });
         let definition = self
             .scoped(state)
+            .map(|it| it.with_compiled_sources(compiled.collect()))
             .expect("the scope was checked with the module");
         (definition.of_module().with_handlers(handlers.collect()))
             .with_code(revisions.fold(self.code.revision, u64::max))

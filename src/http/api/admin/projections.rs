@@ -293,12 +293,19 @@ struct Status {
     #[serde(flatten)]
     status: ProjectionStatus,
     whole: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    kept_rows: bool,
 }
 
 impl Status {
     fn new(views: &Views, status: ProjectionStatus) -> Self {
         let whole = views.coverage(status.name) == Some(Coverage::Whole);
-        Self { status, whole }
+        let kept_rows = views.has_kept_rows(status.name);
+        Self {
+            status,
+            whole,
+            kept_rows,
+        }
     }
 }
 

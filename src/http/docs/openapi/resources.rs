@@ -56,6 +56,7 @@ fn add_projections(components: &mut Components) {
         "build": count,
         "state": one_of(&["running", "paused", "failing", "outdated", "checking", "repairing"]),
         "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
+        "kept_rows": {"type": "boolean", "description": "Present while it has rows that a deployment with `keep_rows` did not rebuild."},
         "aggregate_types": array(string()),
         "lag": reference("Lag"),
         "events_handled": count,

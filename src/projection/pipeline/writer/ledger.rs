@@ -142,7 +142,10 @@ impl Ledger {
             for (stream, letter) in &update.letters {
                 self.parked.set(store, stream, letter.clone()).await?;
             }
-            update.notes.iter().for_each(|note| notes.apply(*note));
+            update
+                .notes
+                .iter()
+                .for_each(|note| notes.apply(note.clone()));
             out_of_turn += u64::from(update.is_out_of_turn);
         }
         if notes != self.notes {

@@ -29,7 +29,7 @@ on_both_stores!(
 );
 
 /// The owner of the accounts that are erased.
-const MARKER: &str = "zqmarkerzq";
+pub(super) const MARKER: &str = "zqmarkerzq";
 
 /// Has no `on_erased`, and quotes the owner when it refuses a deposit of 13 cents.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ fn account(id: &str) -> StreamName {
     StreamName::new(Account::TYPE, id).unwrap()
 }
 
-fn erase(world: &mut World, id: &str) -> Position {
+pub(super) fn erase(world: &mut World, id: &str) -> Position {
     let (stream, now_us) = (account(id), jiff::Timestamp::now().as_microsecond());
     let draft = world.draft_with(&stream, 1, now_us, |head| {
         erasure::tombstone(&stream, head.first_sequence, now_us, Vec::new()).unwrap()
@@ -102,7 +102,7 @@ fn erase(world: &mut World, id: &str) -> Position {
     world.append(stream.shard(SHARDS), vec![draft])
 }
 
-fn purge(world: &mut World, id: &str) -> Position {
+pub(super) fn purge(world: &mut World, id: &str) -> Position {
     let (shard, now_us) = (
         account(id).shard(SHARDS),
         jiff::Timestamp::now().as_microsecond(),
@@ -119,12 +119,12 @@ async fn has_purged(views: &Views, record: Position) -> bool {
     views.purged_through().await[record.shard as usize] >= record.number
 }
 
-async fn purged(views: &Views, record: Position) {
+pub(super) async fn purged(views: &Views, record: Position) {
     until("the purge", async || has_purged(views, record).await).await;
 }
 
 /// Whether the marker is in a file of the store, or in a table of the database.
-async fn holds_marker(world: &World) -> bool {
+pub(super) async fn holds_marker(world: &World) -> bool {
     if world.postgres.is_none() {
         let mut files = std::fs::read_dir(world.directory.path()).unwrap().flatten();
         return files.any(|file| {

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Halt, Loaded, Stored, Workspace};
 use crate::api::names::{ShardId, StreamName};
-use crate::api::projection::state_rows::{STATE_TABLE, sorted};
+use crate::api::projection::state_rows::{STATE_TABLE, sorted, state_bytes};
 use crate::api::projection::{ColumnKind, DecodedEvent, Key, ProjectionDefinition, Table, Value};
 use crate::api::request::{Failure, FailureKind};
 use crate::format::record::Record;
@@ -85,6 +85,29 @@ impl Preview {
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest.0
+    }
+
+    /// Two digests of the private states of a type in Rust. The second ignores the order of their bytes, so it is
+    /// stable for a state with a `HashMap` too.
+    #[must_use]
+    pub fn state_digests(&self) -> [u64; 2] {
+        let table = self
+            .definition
+            .tables
+            .iter()
+            .position(|it| it.name == STATE_TABLE);
+        let rules = self.definition.compiled_sources().0.values().next();
+        let (mut exact, mut unordered) = (Wrapping(0_u64), Wrapping(0_u64));
+        if let Some((table, rules)) = table.zip(rules) {
+            let keys = self.workspace.slots[table].keys();
+            let rows = keys.filter_map(|key| self.workspace.current(table, key));
+            for mut bytes in rows.filter_map(|row| state_bytes(&**rules, row)) {
+                exact += xxh3_64(&bytes);
+                bytes.sort_unstable();
+                unordered += xxh3_64(&bytes);
+            }
+        }
+        [exact.0, unordered.0]
     }
 
     /// An estimate of its memory. Constant time.

@@ -1,0 +1,55 @@
+//! The source types of a view that are written in Rust. Their code changes with the program, which no deployment
+//! checks, so the read side samples their events.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::format::erasure;
+use crate::format::record::{Record, RecordView};
+use crate::replay::fold::guarded;
+use crate::replay::rules::Rules;
+
+/// Those types, by name.
+#[derive(Debug, Clone, Default)]
+pub struct CompiledSources(pub(super) BTreeMap<&'static str, Arc<dyn Rules>>);
+
+impl CompiledSources {
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Their names, sorted.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied()
+    }
+
+    /// For each event of a record of theirs, gives a hash of its aggregate type, name and stored version.
+    pub fn event_kinds(&self, record: &Record, mut each: impl FnMut(u64)) {
+        let Some((rules, view)) = self.open(record) else {
+            return;
+        };
+        let events = view.events().map_while(Result::ok);
+        for (name, version) in events.filter_map(|event| rules.identify(&event)) {
+            let seed = xxh3_64_with_seed(rules.name().as_bytes(), version.into());
+            each(xxh3_64_with_seed(name.as_bytes(), seed));
+        }
+    }
+
+    /// Whether a record is theirs, is not erased, and has only events that this program reads.
+    #[must_use]
+    pub fn can_decode(&self, record: &Record) -> bool {
+        self.open(record).is_some_and(|(rules, view)| {
+            guarded(|| Ok(rules.decode_all(&view).is_ok())) == Ok(true)
+        })
+    }
+
+    fn open<'a>(&self, record: &'a Record) -> Option<(&dyn Rules, RecordView<'a>)> {
+        let rules = self.0.get(record.stream.aggregate_type());
+        let rules = rules.filter(|_| !erasure::is_erased(record))?;
+        Some((&**rules, RecordView::open(&record.bytes).ok()?))
+    }
+}

@@ -1,0 +1,320 @@
+//! Notices that a new program gives a view other rows under the same version.
+//!
+//! The former program's code is gone by then. So whoever fills a build runs a sample of its events through the view
+//! in memory, and stores the digests. Another program runs the same events, and a difference rebuilds the view.
+//!
+//! Invariant: the sample of another program is replaced only together with the result of that comparison.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::{ShardId, StreamName};
+use phalanx_actors::projection::{Preview, ProjectionDefinition};
+use phalanx_actors::replay::ports::{FeedCursor, JournalError};
+use phalanx_actors::request::Failure;
+use phalanx_base::telemetry::without_panic_log;
+use phalanx_base::util::blocking;
+use tokio::time::Instant;
+
+use crate::pipeline::projector::ProjectorError;
+use crate::query::views::Shared;
+use crate::state::build::Build;
+use crate::state::metrics;
+use crate::state::notes::{BuildNotes, Note};
+use crate::state::sample::{Digests, Pick, Picks, Probe, Sample};
+
+/// How much of a stream's start is run before a picked record. Stored digests depend on both.
+const HEAD_RECORDS: usize = 32;
+const HEAD_BYTES: usize = 64 << 10;
+
+/// A digest counts as different only if so many further runs repeat it. The order of a `HashSet` does not.
+const CONFIRMATIONS: usize = 24;
+
+/// What is searched for picks in each shard, where a release without samples has filled the build.
+const SEED_BYTES: usize = 256 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SampleError {
+    #[error("failed to read a sampled stream: {reason}")]
+    Unreadable { reason: String },
+    #[error("an aggregate was erased while the sample was taken")]
+    Overtaken,
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error("the view's code cannot be run now: {0}")]
+    Unavailable(#[from] Failure),
+    #[error(transparent)]
+    Projector(#[from] ProjectorError),
+}
+
+type Records = Vec<(ShardId, Record)>;
+
+impl Shared {
+    pub(crate) fn needs_sample(&self, build: &Build, definition: &ProjectionDefinition) -> bool {
+        let is_due = |sample: &Sample| {
+            (sample.program, sample.code) != (self.program, definition.code())
+                || build.candidates.lock().is_due(sample)
+        };
+        !build.is_outdated()
+            && !definition.compiled_sources().is_empty()
+            && (build.notes.lock().as_ref())
+                .is_some_and(|it| it.sample.as_deref().is_none_or(is_due))
+    }
+
+    /// Takes a build's sample anew, after comparing that of another program.
+    pub(super) async fn sample(
+        &self,
+        build: &Build,
+        definition: Arc<ProjectionDefinition>,
+    ) -> Result<(), SampleError> {
+        let (began, notes) = (
+            Instant::now(),
+            build.notes.lock().clone().unwrap_or_default(),
+        );
+        // A deployment judges the changes of a module itself.
+        let former = notes.sample.as_deref().filter(|it| {
+            it.program != self.program
+                && (!definition.is_of_module() || it.code == definition.code())
+        });
+        let mut sampler = Sampler {
+            shared: self,
+            build,
+            definition,
+            heads: HashMap::new(),
+        };
+        let differs = match former {
+            Some(former) if !notes.needs_rebuild => sampler.differs(former).await?,
+            _ => false,
+        };
+        if differs {
+            self.distrust_rebuild(build).await?;
+        }
+        let mut picks = sampler.earlier_picks(&notes).await?;
+        let candidates = build.candidates.lock().clone();
+        picks.merge(candidates.picks.clone());
+        let mut changes = vec![Note::Sample {
+            sample: Arc::new(sampler.take(picks).await?),
+            erasures: notes.erasures,
+        }];
+        changes.extend(differs.then_some(Note::NeedsRebuild));
+        self.store_notes(build, changes).await?;
+        if differs {
+            metrics::differed(sampler.definition.name);
+            phalanx_base::warn!(
+                projection = build.name,
+                version = build.version,
+                "this build gives a view other rows under the same version; rebuilding it"
+            );
+        }
+        if (build.notes.lock().as_ref()).is_some_and(|it| it.erasures != notes.erasures) {
+            return Err(SampleError::Overtaken);
+        }
+        build
+            .candidates
+            .lock()
+            .sampled(&candidates, began.elapsed());
+        Ok(())
+    }
+
+    /// Has a rebuild of another program repeated, although its own sample may miss the difference.
+    async fn distrust_rebuild(&self, differing: &Build) -> Result<(), ProjectorError> {
+        let builds = self.entries.get(&differing.name).map(|it| it.builds());
+        for next in builds.unwrap_or_default() {
+            let sample = next.notes.lock().clone().and_then(|it| it.sample);
+            if next.id > differing.id && sample.is_some_and(|it| it.program != self.program) {
+                self.store_notes(&next, vec![Note::NeedsRebuild]).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads and runs the sampled records of one build.
+struct Sampler<'a> {
+    shared: &'a Shared,
+    build: &'a Build,
+    definition: Arc<ProjectionDefinition>,
+    heads: HashMap<StreamName, Records>,
+}
+
+impl Sampler<'_> {
+    async fn differs(&mut self, former: &Sample) -> Result<bool, SampleError> {
+        if former.types != self.types() {
+            return Ok(true);
+        }
+        let (mut all, mut joint) = (Vec::new(), former.joint);
+        for probe in &former.probes {
+            match self.records(&probe.pick).await? {
+                Some(records) if self.contradicts(&records, probe.digests).await? => {
+                    return Ok(true);
+                }
+                Some(records) => all.extend(records),
+                None => joint = None,
+            }
+        }
+        match joint {
+            Some(digests) => self.contradicts(&self.joined(all), digests).await,
+            None => Ok(false),
+        }
+    }
+
+    /// Whether one of the digests is reproducibly another one now.
+    async fn contradicts(&self, records: &Records, former: Digests) -> Result<bool, SampleError> {
+        let first = self.run(records).await?;
+        let mut differing: Vec<_> = (0..first.len())
+            .filter(|at| first[*at] != former[*at])
+            .collect();
+        for _ in 0..CONFIRMATIONS {
+            if differing.is_empty() {
+                break;
+            }
+            let again = self.run(records).await?;
+            differing.retain(|at| again[*at] == first[*at]);
+        }
+        Ok(!differing.is_empty())
+    }
+
+    /// The picks among the events that other processes have taken in.
+    async fn earlier_picks(&self, notes: &BuildNotes) -> Result<Picks, SampleError> {
+        let mut picks = Picks::default();
+        if let Some(sample) = &notes.sample {
+            (picks.0).extend(sample.probes.iter().map(|it| (it.slot, it.pick.clone())));
+        } else if notes.first_code.is_none() {
+            let sources = self.definition.compiled_sources();
+            let types: Vec<_> = sources.names().collect();
+            for shard in 0..self.shared.shards {
+                let mut cursor = FeedCursor::after(shard, 0);
+                for record in self
+                    .shared
+                    .feed
+                    .fetch_types(&mut cursor, &types, SEED_BYTES)
+                    .await?
+                {
+                    picks.offer(sources, &record);
+                }
+            }
+        }
+        Ok(picks)
+    }
+
+    async fn take(&mut self, picks: Picks) -> Result<Sample, SampleError> {
+        let (mut probes, mut all) = (Vec::new(), Vec::new());
+        for (slot, pick) in picks.0 {
+            let Some(records) = self.records(&pick).await? else {
+                // The next event of its kind takes the slot.
+                self.build
+                    .candidates
+                    .lock()
+                    .picks
+                    .0
+                    .retain(|_, it| *it != pick);
+                continue;
+            };
+            let digests = self.run(&records).await?;
+            probes.push(Probe {
+                slot,
+                pick,
+                digests,
+            });
+            all.extend(records);
+        }
+        Ok(Sample {
+            program: self.shared.program,
+            code: self.definition.code(),
+            types: self.types(),
+            probes,
+            joint: Some(self.run(&self.joined(all)).await?),
+        })
+    }
+
+    fn types(&self) -> Vec<String> {
+        self.definition
+            .compiled_sources()
+            .names()
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// The records of all probes in time order. None for scoped rows, where aggregates never meet.
+    fn joined(&self, mut all: Records) -> Records {
+        if self.definition.is_scoped() {
+            return Vec::new();
+        }
+        all.sort_by_key(|(shard, it)| (it.time_us, *shard, it.first_position));
+        all.dedup_by_key(|(shard, it)| (*shard, it.first_position));
+        all
+    }
+
+    /// The start of a pick's stream, then its record. `None` if they are erased, or this program cannot read them.
+    async fn records(
+        &mut self,
+        Pick { stream, sequence }: &Pick,
+    ) -> Result<Option<Records>, SampleError> {
+        if !self.heads.contains_key(stream) {
+            let head = self.read(stream, 1, HEAD_RECORDS).await?;
+            self.heads.insert(stream.clone(), head);
+        }
+        let mut records = self.heads[stream].clone();
+        records.retain(|(_, it)| it.first_sequence <= *sequence);
+        let Some(next) = records.last().map(|(_, it)| behind(it)) else {
+            return Ok(None);
+        };
+        if next <= *sequence {
+            let Some((shard, mut picked)) = self.read(stream, *sequence, 1).await?.pop() else {
+                return Ok(None);
+            };
+            // A fold refuses a gap.
+            if self.definition.is_of_state() {
+                picked.first_sequence = next;
+            }
+            records.push((shard, picked));
+        }
+        let sources = self.definition.compiled_sources();
+        Ok(Some(records).filter(|all| all.iter().all(|(_, it)| sources.can_decode(it))))
+    }
+
+    /// Gives the same records however the source pages them. That source has applied the erasures that the build has.
+    async fn read(
+        &self,
+        stream: &StreamName,
+        mut from: u64,
+        most: usize,
+    ) -> Result<Records, SampleError> {
+        let shard = stream.shard(self.shared.shards);
+        let reached = self.build.progress(shard).map_or(0, |it| it.reached());
+        let until = reached.max(self.build.horizon().get(shard));
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        loop {
+            let page = self.shared.streams.read(shard, stream, from, until).await;
+            let mut page = page.map_err(|reason| SampleError::Unreadable { reason })?;
+            page.retain(|it| behind(it) > from);
+            if page.is_empty() {
+                return Ok(records);
+            }
+            for record in page {
+                (from, bytes) = (behind(&record), bytes + record.bytes.len());
+                records.push((shard, record));
+                if records.len() == most || bytes >= HEAD_BYTES {
+                    return Ok(records);
+                }
+            }
+        }
+    }
+
+    /// Handlers miss the rest of the history here, so their panics mean nothing.
+    async fn run(&self, records: &Records) -> Result<Digests, Failure> {
+        let (definition, records) = (Arc::clone(&self.definition), records.clone());
+        let run = move || {
+            let mut preview = Preview::new(definition);
+            preview.apply(&records)?;
+            let [exact, unordered] = preview.state_digests();
+            Ok([preview.digest(), exact, unordered])
+        };
+        blocking::run(move || without_panic_log(run)).await
+    }
+}
+
+fn behind(record: &Record) -> u64 {
+    record.first_sequence + u64::from(record.event_count)
+}

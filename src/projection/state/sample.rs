@@ -1,0 +1,134 @@
+//! A build's sample: a few early and recent events of each kind, with the digests of the rows that they gave.
+//! See [`crate::control::sampling`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::StreamName;
+use phalanx_actors::projection::CompiledSources;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Each kind of event has so many slots for its first records, and as many for its last ones.
+const LANES: u64 = 3;
+
+/// Recent records are sampled after a pause of this multiple of the time that the last sample took, within bounds.
+const PAUSE_FACTOR: u32 = 1000;
+const MIN_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+/// Of the rows, and two of the private states. They are compared one by one, since any of them may be unstable.
+pub(crate) type Digests = [u64; 3];
+
+/// Stored as JSON, with its parts: never rename a field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sample {
+    /// The program that took it, and the view's code then.
+    pub(crate) program: u64,
+    pub(crate) code: Option<u64>,
+    /// The view's source types in Rust.
+    pub(crate) types: Vec<String>,
+    pub(crate) probes: Vec<Probe>,
+    /// Of all probes together, for shared rows. `None` once one of them is erased.
+    pub(crate) joint: Option<Digests>,
+}
+
+/// What the start of a stream and one of its records gave.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    pub(crate) slot: Slot,
+    pub(crate) pick: Pick,
+    pub(crate) digests: Digests,
+}
+
+/// A place for one record in a sample.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Slot {
+    kind: u64,
+    lane: u64,
+    is_last: bool,
+}
+
+/// Names a record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pick {
+    pub(crate) stream: StreamName,
+    pub(crate) sequence: u64,
+}
+
+/// The records that are to be sampled. The program's kinds of events bound their number.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Picks(pub(crate) BTreeMap<Slot, Pick>);
+
+impl Picks {
+    pub(crate) fn offer(&mut self, sources: &CompiledSources, record: &Record) {
+        let lane = record.first_position % LANES;
+        sources.event_kinds(record, |kind| {
+            let slot = |is_last| Slot {
+                kind,
+                lane,
+                is_last,
+            };
+            let pick = || Pick {
+                stream: record.stream.clone(),
+                sequence: record.first_sequence,
+            };
+            if self.0.insert(slot(true), pick()).is_none() {
+                self.0.insert(slot(false), pick());
+            }
+        });
+    }
+
+    pub(crate) fn merge(&mut self, later: Self) {
+        for (slot, pick) in later.0 {
+            if slot.is_last || !self.0.contains_key(&slot) {
+                self.0.insert(slot, pick);
+            }
+        }
+    }
+}
+
+/// What a build's projectors have picked in this process, and when that is to be sampled.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Candidates {
+    pub(crate) picks: Picks,
+    batches: u64,
+    sampled_batches: u64,
+    /// The most slots that were filled at a sample.
+    sampled_slots: usize,
+    pause_end: Option<Instant>,
+}
+
+impl Candidates {
+    pub(crate) fn add(&mut self, picks: Picks) {
+        self.batches += u64::from(!picks.0.is_empty());
+        self.picks.merge(picks);
+    }
+
+    /// A new kind of event does not wait for the end of the pause.
+    pub(crate) fn is_due(&self, sample: &Sample) -> bool {
+        let is_stale = self.batches > self.sampled_batches || sample.joint.is_none();
+        self.picks.0.len() > self.sampled_slots
+            || (is_stale && self.pause_end.is_none_or(|end| end <= Instant::now()))
+    }
+
+    /// Notes a sample of `taken`, an earlier copy of these.
+    pub(crate) fn sampled(&mut self, taken: &Self, took: Duration) {
+        self.sampled_batches = taken.batches;
+        self.sampled_slots = self.sampled_slots.max(taken.picks.0.len());
+        self.pause_end = Some(Instant::now() + (took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_stays_readable() {
+        let stored = r#"{"program":1,"code":2,"types":["t"],"probes":[{"slot":{"kind":3,"lane":0,"is_last":true},"pick":{"stream":"t\u0000a","sequence":4},"digests":[5,6,7]}],"joint":[8,9,9]}"#;
+        let sample: Sample = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&sample).unwrap(), stored);
+    }
+}

@@ -1,0 +1,284 @@
+//! A new program whose view has changed, or has not, under the same version.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use phalanx_actors::projection::{Handled, Projection, Row, Rows, Subscriptions, Table};
+use phalanx_actors::{Aggregate, Context};
+use phalanx_domain::{Account, AccountEvent, Order};
+
+use super::purges::{MARKER, erase, holds_marker, purge, purged};
+use super::registry;
+use crate::state::sample::Sample;
+use crate::tests::kit::{World, all, on_both_stores, until, writes};
+use crate::{Activity, NodeOptions, Projections};
+
+on_both_stores!(
+    each_change_rebuilds_the_view_and_the_same_code_does_not,
+    an_erased_aggregate_leaves_the_sample_and_causes_no_rebuild,
+    a_rebuild_that_the_former_program_began_is_not_trusted,
+);
+
+macro_rules! view {
+    ($type:ident, $subscriptions:expr) => {
+        /// `EDIT` numbers the states of its source code.
+        #[derive(Debug)]
+        struct $type<const EDIT: i64>;
+
+        impl<const EDIT: i64> Projection for $type<EDIT> {
+            const NAME: &'static str = "view";
+            const VERSION: u32 = 1;
+            const DESCRIPTION: &'static str = "A view under test.";
+
+            fn tables() -> Vec<Table> {
+                vec![Table::new("view", "id").text("id").integer("n")]
+            }
+
+            fn subscriptions() -> Subscriptions {
+                $subscriptions
+            }
+        }
+    };
+}
+
+fn none() -> Subscriptions {
+    Subscriptions::default()
+}
+
+fn update(rows: &mut Rows<'_>, id: &str, change: impl FnOnce(i64) -> i64) -> Handled {
+    let before = rows
+        .get("view", id)?
+        .map_or(Ok(0), |row| row.integer("n"))?;
+    rows.put(
+        "view",
+        Row::default().with("id", id).with("n", change(before)),
+    )
+}
+
+// Edit 1 counts openings, 2 differs only where two accounts meet, and 3 has another source.
+view!(Total, {
+    let total = none().on::<Account>(|event, _, rows| match event {
+        AccountEvent::MoneyDeposited { amount_cents, .. } => {
+            update(rows, "sum", |n| n + amount_cents)
+        }
+        _ if EDIT == 0 => Ok(()),
+        _ => update(
+            rows,
+            "opened",
+            |n| if EDIT == 1 { n + 1 } else { n * 10 + 1 },
+        ),
+    });
+    match EDIT {
+        3 => total.on::<Order>(|_, _, _| Ok(())),
+        _ => total,
+    }
+});
+
+view!(
+    Balances,
+    none().of_state_as::<Edited<EDIT>>(|state, _| Some(Row::default().with("n", state.0)))
+);
+
+/// A balance, a number that no row shows, and a set without a stable order.
+type State = (i64, i64, HashSet<i64>);
+
+#[derive(Debug)]
+struct Edited<const EDIT: i64>;
+
+impl<const EDIT: i64> Aggregate for Edited<EDIT> {
+    const TYPE: &'static str = Account::TYPE;
+    const DESCRIPTION: &'static str = "An account.";
+    type State = State;
+    type Command = <Account as Aggregate>::Command;
+    type Event = AccountEvent;
+    type Rejection = <Account as Aggregate>::Rejection;
+
+    fn decide(
+        _: &State,
+        _: Self::Command,
+        _: &Context<'_>,
+    ) -> Result<Vec<AccountEvent>, Self::Rejection> {
+        Ok(Vec::new())
+    }
+
+    fn evolve((balance, private, amounts): &mut State, event: &AccountEvent) {
+        match event {
+            AccountEvent::MoneyDeposited { amount_cents, .. } => {
+                *balance += amount_cents;
+                amounts.insert(*amount_cents);
+            }
+            _ => *private = EDIT,
+        }
+    }
+}
+
+async fn start<P: Projection>(world: &World, program: u64) -> Projections {
+    let node = NodeOptions::default();
+    let registry = registry::<P>();
+    let started = Projections::open(program, node, &registry, world.options(), world.deps());
+    let projections = Box::pin(started).await.unwrap();
+    writes(&projections).await;
+    projections
+}
+
+/// Waits until the live build is current, and sampled by this program.
+async fn settle(projections: &Projections, world: &World) -> Arc<Sample> {
+    let views = projections.views();
+    let entry = views.0.entries.get("view").unwrap();
+    all(views, "view", world).await;
+    let mut sample = None;
+    until("a sample", async || {
+        views.0.begin_upkeep();
+        let (is_alone, live) = (entry.builds().len() == 1, entry.live());
+        let is_due = views.0.needs_sample(&live, &entry.definition());
+        let notes = live.notes.lock().clone().unwrap_or_default();
+        sample = notes
+            .sample
+            .filter(|it| it.program == views.0.program && !it.probes.is_empty());
+        is_alone && !is_due && !notes.needs_rebuild && sample.is_some()
+    })
+    .await;
+    sample.unwrap()
+}
+
+/// The number of the build that a program ends with, and its values.
+async fn run<P: Projection>(world: &World, program: u64) -> (i64, Vec<i64>) {
+    let projections = start::<P>(world, program).await;
+    settle(&projections, world).await;
+    let rows = all(projections.views(), "view", world).await;
+    let status = projections.views().status("view").unwrap();
+    assert_eq!(status.state, Activity::Running);
+    projections.stop().await;
+    (
+        status.build,
+        rows.iter().map(|row| row["n"].as_i64().unwrap()).collect(),
+    )
+}
+
+/// Deposits of 5,050 cents, with one other event far from both ends.
+fn long_stream<A: Aggregate<Event = AccountEvent>>(world: &mut World, id: &str) {
+    for amount_cents in 1..=100 {
+        let reference = None;
+        world.commit::<A>(
+            id,
+            &[AccountEvent::MoneyDeposited {
+                amount_cents,
+                reference,
+            }],
+        );
+        if amount_cents == 60 {
+            let (owner, currency) = ("ada".to_owned(), "EUR".to_owned());
+            world.commit::<A>(id, &[AccountEvent::AccountOpened { owner, currency }]);
+        }
+    }
+}
+
+async fn each_change_rebuilds_the_view_and_the_same_code_does_not(mut world: World) {
+    long_stream::<Account>(&mut world, "a");
+    long_stream::<Account>(&mut world, "b");
+    assert_eq!(run::<Total<0>>(&world, 1).await, (1, vec![10_100]));
+    world.deposit("a", 1);
+    assert_eq!(run::<Total<0>>(&world, 2).await, (1, vec![10_101]));
+    assert_eq!(run::<Total<1>>(&world, 3).await, (2, vec![2, 10_101]));
+    assert_eq!(run::<Total<2>>(&world, 4).await, (3, vec![11, 10_101]));
+    assert_eq!(run::<Total<3>>(&world, 5).await, (4, vec![11, 10_101]));
+    assert_eq!(run::<Total<0>>(&world, 1).await, (5, vec![10_101]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_private_state_rebuilds_the_view_and_the_order_of_a_set_does_not() {
+    let mut world = World::new();
+    long_stream::<Edited<0>>(&mut world, "a");
+    assert_eq!(run::<Balances<0>>(&world, 1).await, (1, vec![5050]));
+    assert_eq!(run::<Balances<0>>(&world, 2).await, (1, vec![5050]));
+    assert_eq!(run::<Balances<1>>(&world, 3).await, (2, vec![5050]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_differ_in_each_run_cause_no_rebuild() {
+    static RUNS: AtomicI64 = AtomicI64::new(0);
+    view!(
+        Unstable,
+        none().on::<Account>(|_, _, rows| update(rows, "n", |_| RUNS.fetch_add(1, Ordering::Relaxed)))
+    );
+    let mut world = World::new();
+    world.deposit("a", 1);
+    assert_eq!(
+        run::<Unstable<0>>(&world, 1).await,
+        run::<Unstable<0>>(&world, 2).await
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rows_of_a_release_without_samples_get_one_without_a_new_event() {
+    let mut world = World::new();
+    long_stream::<Account>(&mut world, "a");
+    run::<Total<0>>(&world, 1).await;
+    let mut store = world.store().await;
+    for key in ["notes 1", "sample 1"] {
+        store.clear_note(key).await.unwrap();
+    }
+    store.close().await;
+    assert_eq!(run::<Total<0>>(&world, 2).await, (1, vec![5050]));
+    assert_eq!(run::<Total<1>>(&world, 3).await, (2, vec![1, 5050]));
+}
+
+async fn an_erased_aggregate_leaves_the_sample_and_causes_no_rebuild(mut world: World) {
+    view!(
+        Counts,
+        none().per_aggregate().on::<Account>(|_, meta, rows| update(
+            rows,
+            meta.aggregate_id,
+            |n| n + 1
+        ))
+    );
+    world.open(MARKER, "ada", "EUR");
+    world.deposit("gone", 1);
+    world.deposit("kept", 1);
+    run::<Counts<0>>(&world, 1).await;
+    erase(&mut world, "gone");
+    let projections = start::<Counts<0>>(&world, 2).await;
+    let (sample, views) = (settle(&projections, &world).await, projections.views());
+    assert!(sample.probes.iter().any(|it| it.pick.stream.id() == MARKER));
+    assert_eq!(views.status("view").unwrap().build, 1);
+
+    // A paused view takes no new sample.
+    views.set_paused("view", true).await.unwrap();
+    erase(&mut world, MARKER);
+    purged(views, purge(&mut world, MARKER)).await;
+    assert!(!holds_marker(&world).await);
+    projections.stop().await;
+}
+
+async fn a_rebuild_that_the_former_program_began_is_not_trusted(mut world: World) {
+    long_stream::<Account>(&mut world, "a");
+    for (program, is_sampled) in [(1, true), (3, false)] {
+        let projections = start::<Total<0>>(&world, program).await;
+        settle(&projections, &world).await;
+        let shared = &projections.views().0;
+        let entry = shared.entries.get("view").unwrap();
+        // It is filled, and nothing swaps it.
+        let planning = shared.planning.lock().await;
+        let next = shared.writer.ask(|reply| super::Control::Create {
+            definition: entry.definition(),
+            original: None,
+            reply,
+        });
+        let next = Arc::new(next.await.unwrap().unwrap());
+        shared.fill(&entry, &next);
+        next.catch_up(&*shared.feed).await;
+        if is_sampled {
+            crate::Shared::reserve(&entry, &next);
+            let sample = || next.notes.lock().clone()?.sample;
+            until("its sample", async || {
+                sample().is_some_and(|it| !it.probes.is_empty())
+            })
+            .await;
+        }
+        entry.is_withdrawn.store(true, Ordering::Relaxed);
+        drop(planning);
+        projections.stop().await;
+        assert_eq!(run::<Total<1>>(&world, program + 1).await.1, [1, 5050]);
+    }
+}

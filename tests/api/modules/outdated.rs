@@ -1,0 +1,166 @@
+//! The rows of a view's former version, while those of the new one are built or declined.
+
+use harness::cluster::Cluster;
+use harness::http::Request;
+use harness::postgres::Postgres;
+use harness::{skipped, temp_dir, wait};
+use serde_json::{Value, json};
+
+use super::bills::{in_store, on_both_stores, purge};
+use super::{Modules, SOON, tally, two_shards};
+use crate::cases::Fixture;
+
+const STATUS: &str = "/v1/projections/tally_totals";
+
+/// A tally whose view adds each amount `factor` times, after the statements `first`.
+fn scaled(factor: i64, first: &str, change: &str) -> String {
+    let row = format!("{{id, total: (rows.get(id)?.total ?? 0) + {factor} * data.amount}}");
+    let handler = format!("(data, {{id}}, rows) => {{ {first} rows.put({row}); }}");
+    tally(
+        "tally",
+        &format!("view.on.tally.Added = {handler}; {change}"),
+    )
+}
+
+/// A rebuild then spends a whole CPU budget on each of [`add_zeros`], so it outlasts the test.
+const STALLS: &str = "while (data.amount === 0);";
+
+fn add_zeros(site: &impl Modules) {
+    let replies = (0..400).map(|id| (id, site.add(&format!("tally/{id}"), 0)));
+    for (id, reply) in replies.collect::<Vec<_>>() {
+        site.row(&format!("tally_totals/{id}"), &reply);
+    }
+}
+
+fn add(site: &impl Modules) -> Value {
+    site.row("tally_totals/a", &site.add("tally/a", 1))["total"].take()
+}
+
+#[test]
+fn outdated_rows_follow_under_the_new_handlers_and_never_pass_for_the_new_version() {
+    on_both_stores(|store| {
+        let mut site = Fixture::with(|setup| {
+            in_store(two_shards(setup), store).set("MODULES__VERIFY_SAMPLE", 0)
+        });
+        site.deploy("tally", &scaled(1, "", ""));
+        assert_eq!(add(&site), 1);
+        add_zeros(&site);
+
+        site.deploy("tally", &scaled(10, STALLS, "view.version = 2;"));
+        assert_eq!(add(&site), 11);
+        site.stop_and_restart();
+        assert_eq!(add(&site), 21);
+        site.deploy(
+            "tally",
+            &scaled(100, STALLS, "view.version = 3; view.indexes = [['total']];"),
+        );
+        assert_eq!(add(&site), 121);
+        let status = site.get(STATUS);
+        assert_eq!(
+            json!([
+                status["state"],
+                status["version"],
+                status["rebuild"]["version"]
+            ]),
+            json!(["outdated", 1, 3])
+        );
+        assert_eq!(
+            site.answer(&Request::get("/v1/views/tally_totals/none"))
+                .status,
+            404
+        );
+
+        site.deploy("tally", &scaled(1, "", ""));
+        site.wait_for(STATUS, "/state", json!("running"));
+        assert_eq!(add(&site), 5);
+    });
+}
+
+#[test]
+fn kept_rows_are_reported_until_a_rebuild_and_are_not_rebuilt_for_a_skip() {
+    on_both_stores(|store| {
+        let mut site = Fixture::with(|setup| in_store(two_shards(setup), store));
+        let fails = "if (data.amount < 0) throw new Error('negative');";
+        site.deploy("tally", &scaled(1, fails, ""));
+        assert_eq!(add(&site), 1);
+        site.add("tally/skipped", -1);
+        site.wait_for(STATUS, "/dead_letters", json!(1));
+        site.ok(&Request::new(
+            "POST",
+            &format!("{STATUS}/dead-letters/skip"),
+        ));
+        site.add("tally/retried", -1);
+        site.wait_for(STATUS, "/dead_letters", json!(1));
+        assert_eq!(site.get(STATUS).get("kept_rows"), None);
+
+        site.deploy("tally?keep_rows=true", &scaled(10, "", ""));
+        site.wait_for(STATUS, "/dead_letters", json!(0));
+        assert_eq!(add(&site), 11);
+        site.stop_and_restart();
+        assert_eq!(add(&site), 21);
+        site.wait_for(STATUS, "/state", json!("running"));
+        assert_eq!(site.get(STATUS)["kept_rows"], true);
+
+        site.ok(&Request::new("POST", &format!("{STATUS}/rebuild")));
+        site.wait_for("/v1/views/tally_totals/a", "/total", json!(30));
+        assert_eq!(site.get(STATUS).get("kept_rows"), None);
+    });
+}
+
+#[test]
+fn a_purge_does_not_copy_outdated_rows() {
+    on_both_stores(|store| {
+        let site = Fixture::with(|setup| in_store(two_shards(setup), store));
+        let scoped = "view.scope = 'aggregate'; t.erase = () => [];";
+        site.deploy("tally", &scaled(1, "", scoped));
+        site.row("tally_totals/b", &site.add("tally/b", 1));
+        assert_eq!(add(&site), 1);
+        site.ok(&Request::new("POST", &format!("{STATUS}/pause")));
+        site.deploy("tally", &scaled(10, "", scoped));
+        purge(&site, "tally/b").ok();
+        assert_eq!(
+            site.get("/v1/views/tally_totals")["rows"],
+            json!([{"id": "a", "total": 10}])
+        );
+    });
+}
+
+#[test]
+fn standby_nodes_serve_and_report_old_rows_and_abandoned_builds_are_dropped() {
+    let server = match Postgres::shared() {
+        Ok(server) => server,
+        Err(why) => return skipped("outdated rows at standby nodes", &why),
+    };
+    let (directory, database) = (temp_dir(), server.database());
+    let mut cluster = Cluster::new(directory.path());
+    cluster
+        .set_up(|setup| in_store(setup, &server.url(&database)).set("MODULES__VERIFY_SAMPLE", 0));
+    cluster.start_ready();
+    let nodes = [1, 2, 3].map(|id| cluster.node(id));
+    let wait_for = |pointer, wanted: Value| {
+        for node in nodes {
+            node.wait_for(STATUS, pointer, wanted.clone());
+        }
+    };
+    nodes[0].deploy("tally", &scaled(1, "", ""));
+    wait_for("/whole", json!(true));
+    add_zeros(nodes[0]);
+    nodes[0].deploy("tally?keep_rows=true", &scaled(2, "", ""));
+    wait_for("/kept_rows", json!(true));
+    for version in 2..=5 {
+        nodes[0].deploy(
+            "tally",
+            &scaled(10, STALLS, &format!("view.version = {version};")),
+        );
+    }
+    wait_for("/rebuild/version", json!(5));
+    assert_eq!(nodes.map(add), [10, 20, 30]);
+    wait_for("/state", json!("outdated"));
+    let tables = "SELECT count(*) FROM pg_tables WHERE tablename LIKE '%tally_totals'";
+    wait::until("two builds are left", SOON, || {
+        (server.sql(&database, tables).trim() == "2").then_some(())
+    });
+    nodes[0].deploy("tally", &scaled(100, "", ""));
+    wait_for("/state", json!("running"));
+    assert_eq!(nodes.map(add), [400, 500, 600]);
+}
