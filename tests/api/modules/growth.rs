@@ -40,7 +40,7 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
     let sizes = || {
         (
             site.node.resident_bytes(),
-            bytes_in(&site.setup.data_dir.join("journal")),
+            bytes_in(&site.setup.data_dir.join("db")),
         )
     };
     (1..=WARM_UP).for_each(deploy);
