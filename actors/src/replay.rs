@@ -10,6 +10,6 @@ pub(crate) mod metrics;
 pub mod ports;
 pub mod refresh;
 pub(crate) mod rules;
-mod snapshots;
+pub(crate) mod snapshots;
 pub(crate) mod states;
 pub mod verify;

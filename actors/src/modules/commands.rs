@@ -204,10 +204,6 @@ impl Scripted {
 }
 
 impl Decider for Scripted {
-    fn revision(&self) -> Option<u64> {
-        Some(self.0.code.revision)
-    }
-
     fn has_command(&self, name: &str) -> bool {
         self.manifest().command(name).is_some()
     }

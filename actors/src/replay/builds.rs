@@ -1,10 +1,10 @@
 //! Which build made a snapshot, and so whether this build may start from it.
 //!
 //! A build whose `evolve` is faulty makes wrong snapshots, and they must go with it. So a saved snapshot ends in
-//! the id of its build. That build uses it as it is. A later build uses it only if it has the state hash that the
-//! leader recorded, and no build uses those of one that was rolled back.
+//! the id of its build. That build uses it as it is. A later build uses it at most until it has replayed the stream
+//! (see `snapshots`), and no build uses those of one that was rolled back.
 //!
-//! Invariant: a snapshot that was never compared with the leader's state does not outlive its build.
+//! Invariant: a snapshot is signed only by the code that has folded all of its events.
 
 use crate::format::codec;
 

@@ -56,6 +56,13 @@ impl LoadError {
         matches!(self, Self::Fold { reason, .. } if reason == ERASED)
     }
 
+    /// Whether the code of a module could not be run now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_postponed(&self) -> bool {
+        matches!(self, Self::Journal(JournalError::Io(error)) if error.is::<Postponed>())
+    }
+
     /// What the client hears.
     #[must_use]
     pub fn into_failure(self, stream: &StreamName) -> Failure {
@@ -99,6 +106,9 @@ pub(crate) struct Replayed<S = DynState> {
     /// When the last one was decided, in microseconds since the Unix epoch.
     pub(crate) last_time_us: i64,
     pub(crate) state: S,
+    /// It goes back to a snapshot of other code, so a replay may give another state. It must not be saved.
+    #[serde(skip)]
+    pub(crate) is_unverified: bool,
 }
 
 impl<S> Replayed<S> {
@@ -109,6 +119,7 @@ impl<S> Replayed<S> {
             position: 0,
             last_time_us: i64::MIN,
             state,
+            is_unverified: false,
         }
     }
 
@@ -119,6 +130,7 @@ impl<S> Replayed<S> {
             position: self.position,
             last_time_us: self.last_time_us,
             state,
+            is_unverified: self.is_unverified,
         }
     }
 

@@ -7,6 +7,9 @@ pub(super) const REPLAYED_EVENTS_TOTAL: &str = "phalanx_replayed_events_total";
 /// Events folded in the background to refresh snapshots.
 pub(super) const REFRESHED_EVENTS_TOTAL: &str = "phalanx_snapshot_refresh_events_total";
 
+/// Aggregates whose state new code has changed unannounced.
+pub(super) const STATE_DIFFERENCES_TOTAL: &str = "phalanx_state_differences_total";
+
 /// Describes the counters, and shows them at 0.
 pub(crate) fn register() {
     describe_counter!(
@@ -17,6 +20,11 @@ pub(crate) fn register() {
         REFRESHED_EVENTS_TOTAL,
         "Events folded in the background to refresh snapshots"
     );
+    describe_counter!(
+        STATE_DIFFERENCES_TOTAL,
+        "Aggregates that new code folds to another state within one state version"
+    );
+    counter!(STATE_DIFFERENCES_TOTAL).increment(0);
     counter!(REPLAYED_EVENTS_TOTAL).increment(0);
     counter!(REFRESHED_EVENTS_TOTAL).increment(0);
 }

@@ -2,33 +2,44 @@
 //! replica does this for itself, so a new leader has snapshots.
 //!
 //! Invariants: past snapshots are added in order, so the last usable one shows how far they go; and
-//! nothing is saved after a state that differs from the hash which the leader recorded.
+//! a fold starts only from a snapshot of the running code, so it replaces those of any other.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
+use super::builds::Maker;
 use super::fold::{CHUNK, LoadError, Replayed, check_not_erased, guarded};
-use super::metrics::REFRESHED_EVENTS_TOTAL;
+use super::metrics::{REFRESHED_EVENTS_TOTAL, STATE_DIFFERENCES_TOTAL};
 use super::ports::{self, Journal, JournalError};
 use super::rules::Rules;
-use super::snapshots::{ends_in, is_trusted};
-use super::verify::{has_hash, recorded_hash};
+use super::snapshots::ends_in;
+use super::verify::has_hash;
 use crate::api::names::{ShardId, StreamName};
+use crate::format::modules::revision_of;
 use crate::format::record::Record;
 
+/// Up to this many events, new code replays a stream and uses no snapshot of earlier code.
+#[doc(hidden)]
+pub const SHORT_STREAM_EVENTS: u64 = 1024;
 /// Snapshot intervals between two past snapshots of a small state.
 const PAST_INTERVALS: u64 = 4;
 /// The most bytes of past snapshots for each event. Those of large states are further apart.
 const PAST_BYTES_PER_EVENT: u64 = 32;
 
-/// Why a stream's snapshots stay as they are.
+/// Counts an aggregate that new code folds to another state, although its state version is the same.
+#[doc(hidden)]
+pub fn count_state_difference() {
+    metrics::counter!(STATE_DIFFERENCES_TOTAL).increment(1);
+}
+
+/// What a refresh has met.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RefreshError {
     /// The journal cannot be read, or an event cannot be folded.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// This build folds the events differently from the one that stored them.
+    /// This build folds the events differently from the one that stored them. The snapshots now hold its states.
     #[error(
         "the state after event {sequence} is not the recorded one; run `phalanx verify`, and raise \
          STATE_SCHEMA_VERSION if the change is intended"
@@ -100,6 +111,10 @@ pub(crate) struct Refresh {
     next_past: u64,
     /// Off once equal states are seen to have different hashes.
     compares_hashes: bool,
+    /// The first event behind which the state is not the recorded one.
+    diverged: Option<u64>,
+    /// Sequence number of the newest snapshot while that is one of earlier code. It serves until the fold is as far.
+    unverified: Option<u64>,
 }
 
 impl Debug for Refresh {
@@ -115,6 +130,14 @@ impl SnapshotRefresh for Refresh {
     fn step(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
         match self.advance(journal) {
             Err(RefreshError::Load(error)) if error.is_erased() => Ok(false),
+            Err(
+                error @ (RefreshError::Load(LoadError::Fold { .. })
+                | RefreshError::Unstorable { .. }),
+            ) if self.unverified.is_some() => {
+                // It cannot be replaced, so loads must replay. No code reads an empty one.
+                journal.save_snapshot(self.target.shard, &self.target.stream, Vec::new());
+                Err(error)
+            }
             advanced => advanced,
         }
     }
@@ -128,6 +151,8 @@ impl Refresh {
             newest: 0,
             next_past: target.spacing(0),
             compares_hashes: true,
+            diverged: None,
+            unverified: None,
             target,
             rules,
         }
@@ -143,15 +168,17 @@ impl Refresh {
         if self.folded.sequence > self.newest {
             self.save_newest(journal, self.encode(journal)?);
         }
-        Ok(false)
+        self.diverged.map_or(Ok(false), |sequence| {
+            Err(RefreshError::Diverged { sequence })
+        })
     }
 
-    /// Looks at one past snapshot. One that this build cannot use is removed, and the search goes on
+    /// Looks at one past snapshot. One that this code has not made is removed, and the search goes on
     /// before it.
     fn search_past(&mut self, journal: &dyn Journal, until: u64) -> Result<(), RefreshError> {
         let Target { shard, stream, .. } = &self.target;
         if let Some((sequence, bytes)) = journal.read_past_snapshot(*shard, stream, until)? {
-            let Some(past) = self.usable(journal, &bytes)? else {
+            let Some((past, Maker::Running)) = self.read(journal, &bytes)? else {
                 journal.remove_past_snapshot(*shard, stream, sequence);
                 self.search = sequence.checked_sub(1);
                 return Ok(());
@@ -168,8 +195,14 @@ impl Refresh {
         let Some(bytes) = journal.read_snapshot(self.target.shard, &self.target.stream)? else {
             return Ok(());
         };
-        let Some(newest) = self.usable(journal, &bytes)? else {
-            return Ok(());
+        let newest = match self.read(journal, &bytes)? {
+            Some((newest, Maker::Running)) => newest,
+            Some((earlier, Maker::Earlier)) => {
+                self.unverified = Some(earlier.sequence);
+                self.target.sequence = self.target.sequence.max(earlier.sequence);
+                return Ok(());
+            }
+            Some((_, Maker::RolledBack)) | None => return Ok(()),
         };
         self.newest = newest.sequence;
         let near = self.folded.sequence..self.next_past.saturating_add(self.target.spacing(0));
@@ -183,11 +216,12 @@ impl Refresh {
         Ok(())
     }
 
-    fn usable(
+    /// A snapshot and its maker, if it belongs to the stream.
+    fn read(
         &self,
         journal: &dyn Journal,
         snapshot: &[u8],
-    ) -> Result<Option<Replayed>, LoadError> {
+    ) -> Result<Option<(Replayed, Maker)>, LoadError> {
         let Some(folded) = Replayed::from_snapshot(&*self.rules, snapshot) else {
             return Ok(None);
         };
@@ -195,9 +229,9 @@ impl Refresh {
         let covering = journal.peek_stream(*shard, stream, folded.sequence, 1)?;
         covering.iter().try_for_each(check_not_erased)?;
         let maker = journal.builds().maker_of(snapshot);
-        let fits = |last| ends_in(&folded, last) && is_trusted(&*self.rules, &folded, maker, last);
-        let fits = covering.first().is_some_and(fits);
-        Ok(fits.then_some(folded))
+        let maker = maker.max(self.rules.maker_of(&folded.state));
+        let fits = covering.first().is_some_and(|last| ends_in(&folded, last));
+        Ok(fits.then_some((folded, maker)))
     }
 
     /// Returns whether more may follow.
@@ -210,28 +244,38 @@ impl Refresh {
         let limit = usize::try_from(missing).map_or(CHUNK, |missing| missing.min(CHUNK));
         let Target { shard, stream, .. } = &self.target;
         let records = journal.peek_stream(*shard, stream, before + 1, limit)?;
-        for record in &records {
-            self.folded
-                .fold(&*self.rules, std::slice::from_ref(record), u64::MAX)?;
-            self.check_hash(record)?;
+        // Each fold of a module is a call, so it stops only where a snapshot may be due.
+        let interval = match self.rules.revision() {
+            Some(_) => self.target.interval.max(1),
+            None => 1,
+        };
+        let interval_of = |record: &Record| record.first_sequence.saturating_sub(1) / interval;
+        for run in records.chunk_by(|one, next| interval_of(one) == interval_of(next)) {
+            self.folded.fold(&*self.rules, run, u64::MAX)?;
+            run.last().map_or(Ok(()), |last| self.check_hash(last))?;
             self.save_past_if_due(journal)?;
         }
         metrics::counter!(REFRESHED_EVENTS_TOTAL).increment(self.folded.sequence - before);
         Ok(self.folded.sequence < self.target.sequence && !ports::reached_end(&records, limit))
     }
 
-    /// Notices a build that folds differently from the leader, where the record allows it.
+    /// Notices a build that folds differently from the leader, where the record allows it. A deployment compares
+    /// the versions of a module by itself.
     fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
-        let is_comparable = |version| self.compares_hashes && version == self.rules.state_version();
-        let recorded = recorded_hash(record).filter(|hash| is_comparable(hash.state_version));
-        let Some(recorded) = recorded else {
+        let is_compared = self.compares_hashes
+            && self.diverged.is_none()
+            && revision_of(record) == self.rules.revision();
+        let recorded = self.rules.recorded_hash(record);
+        let Some(recorded) =
+            recorded.filter(|it| is_compared && it.state_version == self.rules.state_version())
+        else {
             return Ok(());
         };
         let sequence = self.folded.sequence;
         match guarded(|| Ok(has_hash(&*self.rules, &self.folded, recorded))) {
             Ok(Some(true)) => {}
             Ok(None) => self.compares_hashes = false,
-            Ok(Some(false)) => return Err(RefreshError::Diverged { sequence }),
+            Ok(Some(false)) => self.diverged = Some(sequence),
             Err(reason) => return Err(RefreshError::Unstorable { sequence, reason }),
         }
         Ok(())
@@ -244,7 +288,7 @@ impl Refresh {
         }
         let bytes = self.encode(journal)?;
         self.next_past = self.target.next_past(sequence, bytes.len());
-        if sequence > self.newest {
+        if sequence > self.newest && self.unverified.is_none_or(|it| it <= sequence) {
             // A failover in the middle of a long fold then finds what is done so far.
             self.save_newest(journal, bytes.clone());
         }
@@ -254,6 +298,7 @@ impl Refresh {
 
     fn save_newest(&mut self, journal: &dyn Journal, bytes: Vec<u8>) {
         self.newest = self.folded.sequence;
+        self.unverified = None;
         journal.save_snapshot(self.target.shard, &self.target.stream, bytes);
     }
 

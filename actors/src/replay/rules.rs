@@ -19,6 +19,7 @@ use crate::api::request::Failure;
 use crate::format::codec::CodecError;
 use crate::format::erasure;
 use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
+use crate::format::state_hash::StateHash;
 
 /// The domain's code failed. A state that it was changing is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +55,16 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// program's [build](super::builds) says.
     fn maker_of(&self, _state: &DynState) -> Maker {
         Maker::Running
+    }
+
+    /// The revision that activated it, if it is a module's.
+    fn revision(&self) -> Option<u64> {
+        None
+    }
+
+    /// The hash of the state behind a record, unless this code is meant to give another one.
+    fn recorded_hash(&self, record: &Record) -> Option<StateHash> {
+        RecordView::open(&record.bytes).ok()?.state_hash()
     }
 
     /// Folds consecutive records, but no event beyond sequence number `until`. It does not panic.

@@ -2,18 +2,22 @@
 //!
 //! A stream has its *newest* snapshot, which is overwritten, and *past* ones that stay (see `refresh`).
 //! Invariant: past snapshots are looked for only if there is a newest one, so short streams pay nothing.
+//!
+//! A snapshot of earlier code may hold what this code would not give. A short stream is replayed instead. A long one
+//! starts from it, as *unverified*, until `refresh` has replaced it.
 
 use super::builds::Maker;
 use super::fold::{Bound, Replayed, guarded};
 use super::ports::{Journal, JournalError};
+use super::refresh::SHORT_STREAM_EVENTS;
 use super::rules::Rules;
-use super::verify::recorded_hash;
+
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
 use crate::format::state_hash::StateHash;
 
 /// The last usable snapshot within a bound. It has yet to be [matched](ends_in) with its stream.
-pub(super) async fn nearest(
+pub(crate) async fn nearest(
     rules: &dyn Rules,
     journal: &dyn Journal,
     shard: ShardId,
@@ -71,31 +75,28 @@ async fn usable(
     let start = Replayed::from_snapshot(rules, &bytes)
         .filter(|start| start.sequence <= bound.sequence && start.last_time_us <= bound.time_us);
     drop(bytes);
-    let Some(start) = start else {
+    let Some(mut start) = start else {
         return Ok(None);
     };
-    if maker.max(rules.maker_of(&start.state)) == Maker::Running {
+    // The runtime's own types never change their rules, and nothing refreshes their snapshots.
+    let is_own = stream.aggregate_type().starts_with('_');
+    match maker.max(rules.maker_of(&start.state)) {
+        Maker::Running => return Ok(Some(start)),
+        Maker::Earlier if is_own => {}
+        Maker::Earlier if start.sequence > SHORT_STREAM_EVENTS => start.is_unverified = true,
+        Maker::Earlier | Maker::RolledBack => return Ok(None),
+    }
+    // All members run the same modules, but this one may have run a build that the leader did not.
+    if maker == Maker::Running {
         return Ok(Some(start));
     }
-    let covering = journal.fetch_stream(shard, stream, start.sequence, 1);
-    let covering = covering.await?;
-    let is_trusted = (covering.first()).is_some_and(|last| is_trusted(rules, &start, maker, last));
-    Ok(is_trusted.then_some(start))
-}
-
-/// Whether this build may use a snapshot that ends in this record; see [`super::builds`].
-pub(super) fn is_trusted(
-    rules: &dyn Rules,
-    snapshot: &Replayed,
-    maker: Maker,
-    last: &Record,
-) -> bool {
-    let hash = || guarded(|| Ok(StateHash::by(rules, &snapshot.state).ok())).ok()?;
-    match maker.max(rules.maker_of(&snapshot.state)) {
-        Maker::Running => true,
-        Maker::Earlier => recorded_hash(last).is_some_and(|recorded| hash() == Some(recorded)),
-        Maker::RolledBack => false,
-    }
+    let covering = journal
+        .fetch_stream(shard, stream, start.sequence, 1)
+        .await?;
+    let recorded = covering.first().and_then(|last| rules.recorded_hash(last));
+    let hash = || guarded(|| Ok(StateHash::by(rules, &start.state).ok())).ok()?;
+    let was_served = recorded.is_some() && hash() == recorded;
+    Ok(was_served.then_some(start))
 }
 
 /// Whether a snapshot was taken at the end of this record. If not, it belongs to another history.

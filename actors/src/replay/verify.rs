@@ -179,7 +179,7 @@ impl<'a> Checker<'a> {
         self.since.push(record.clone());
         let mut same = true;
         let mut compared = 0;
-        if let Some(recorded) = recorded_hash(record) {
+        if let Some(recorded) = self.rules.recorded_hash(record) {
             match has_hash(self.rules, &self.folded, recorded) {
                 Some(agrees) => {
                     compared += 1;
@@ -215,20 +215,21 @@ impl<'a> Checker<'a> {
             // Folding says what is wrong.
             return;
         };
+        let upcasts = guarded(|| rules.decode_all(&view).map_err(|error| error.to_string()));
+        let mut upcasts = upcasts.into_iter().flatten();
         for stored in view.events().flatten() {
             let known = rules.identify(&stored);
             let (name, version) = known.unwrap_or(("unknown", stored.version));
             let key = (name.to_owned(), version);
             let count = self.found.types.entry(key).or_default();
             count.events += 1;
-            let upcast = guarded(|| rules.decode(&stored).map_err(|error| error.to_string()));
-            match upcast {
-                Ok(Upcast::Parts(_)) => count.split += 1,
-                Ok(Upcast::Dropped(reason)) => {
+            match upcasts.next() {
+                Some(Upcast::Parts(_)) => count.split += 1,
+                Some(Upcast::Dropped(reason)) => {
                     count.dropped += 1;
                     count.reason = Some(reason);
                 }
-                Ok(Upcast::One(_)) | Err(_) => {}
+                Some(Upcast::One(_)) | None => {}
             }
         }
     }
@@ -274,10 +275,6 @@ impl<'a> Checker<'a> {
             divergence.difference = difference;
         }
     }
-}
-
-pub(super) fn recorded_hash(record: &Record) -> Option<StateHash> {
-    RecordView::open(&record.bytes).ok()?.state_hash()
 }
 
 /// Whether a state has the recorded hash; `None` when the hash is of another schema version, or when equal

@@ -179,6 +179,9 @@ impl AggregateState {
             && self.current_rules().is_some_and(is_newer);
         match &self.phase {
             Phase::Live(live) if live.is_stale || is_outdated => Some(live.ticket),
+            Phase::Live(live) if live.has_been_replayed(&self.stream, &self.shard_term) => {
+                Some(live.ticket)
+            }
             // The hook needs a state, and the stored events may well fold.
             Phase::Quarantined(_, _, ticket) if message.is_erasure() || is_outdated => {
                 let clock = &self.shard_term.services().clock;

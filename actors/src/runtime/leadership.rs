@@ -19,6 +19,9 @@ use crate::format::effects::{self, BOOKKEEPING_TYPE, BookkeepingEvent, UPDATE_FL
 use crate::format::erasure;
 use crate::format::modules::is_text;
 use crate::format::record::{Draft, hash_key};
+use crate::replay::fold::Bound;
+use crate::replay::ports::JournalError;
+use crate::replay::snapshots;
 
 /// One term in which this node serves a shard. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -62,6 +65,45 @@ impl Leadership {
         for text in &texts {
             self.term.passivate(text);
         }
+    }
+
+    /// Waits until the commands that are being decided have appended their events.
+    pub async fn decided(&self) {
+        let residents = self
+            .term
+            .registry
+            .iter()
+            .filter(|it| !it.occupancy.is_idle());
+        let busy: Vec<_> = residents.map(|it| Arc::clone(&it.occupancy)).collect();
+        for occupancy in busy {
+            occupancy.decided().await;
+        }
+    }
+
+    /// Whether an aggregate is served as the active code alone folds it. If not, its replay is asked for.
+    ///
+    /// # Errors
+    /// When the journal fails.
+    pub async fn verify(&self, stream: &StreamName) -> Result<bool, JournalError> {
+        let services = self.term.services();
+        let types = services.types();
+        if let Some(known) = types
+            .as_ref()
+            .and_then(|it| it.erased(stream.aggregate_type()))
+        {
+            let start = snapshots::nearest(
+                &*known.rules,
+                &*services.journal,
+                self.shard(),
+                stream,
+                Bound::NEWEST,
+            );
+            if let Some(start) = start.await?.filter(|it| it.is_unverified) {
+                services.unverified.add(stream, start.sequence);
+                return Ok(false);
+            }
+        }
+        Ok(!services.unverified.contains(stream))
     }
 
     /// Waits until everything appended so far is committed and indexed, and this node is known to have led

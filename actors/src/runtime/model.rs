@@ -27,6 +27,7 @@ use super::shard::ShardHandle;
 use super::shard_term::{Services, ShardTerm, overloaded};
 use super::types::{AnswerReceiver, ErasedType, unknown_type};
 pub use super::types::{TypeDescription, TypeRegistry, VariantDescription};
+use super::unverified::Unverified;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
 use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
@@ -195,6 +196,13 @@ impl CommandModel {
             .take_while(|accepts| *accepts)
             .map(u32::from)
             .sum::<u32>()
+    }
+
+    /// The streams that wait for a replay under new code.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unverified(&self) -> &Unverified {
+        &self.0.services.unverified
     }
 
     /// This node's id.

@@ -22,6 +22,7 @@ use super::spare_actors::SpareActors;
 use super::state_cache::{CachedState, Partition, StateCache};
 use super::types::TypeRegistry;
 use super::types::decider::Decider;
+use super::unverified::Unverified;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::request::{Failure, FailureKind, StateView};
 use crate::modules::{Revisions, not_installed};
@@ -63,6 +64,7 @@ pub struct Services {
     pub sequencer_metrics: Arc<SequencerMetrics>,
     pub(crate) transaction_metrics: TransactionMetrics,
     pub(crate) cache: StateCache,
+    pub(crate) unverified: Unverified,
     resident: AtomicUsize,
     /// The sum of [`Occupancy::large_bytes`].
     resident_bytes: AtomicUsize,
@@ -100,6 +102,7 @@ impl Services {
             sequencer_metrics: Arc::default(),
             transaction_metrics: TransactionMetrics::default(),
             cache: StateCache::default(),
+            unverified: Unverified::default(),
             resident: AtomicUsize::new(0),
             resident_bytes: AtomicUsize::new(0),
             max_resident_bytes: usize::MAX,

@@ -174,7 +174,7 @@ async fn a_follower_notices_its_fault_at_a_multiple_of_the_interval() {
         matches!(refreshed, Err(RefreshError::Diverged { sequence: 30 })),
         "{refreshed:?}"
     );
-    assert_eq!(canary.snapshot(&stream("a")), None);
+    assert_eq!(load::<Sorted>(&canary.opened_by(NEXT)).await.0, 28);
 }
 
 #[tokio::test]
@@ -188,15 +188,41 @@ async fn a_rollback_drops_a_leaders_snapshots_although_they_have_the_recorded_ha
 }
 
 #[tokio::test]
-async fn an_upgrade_keeps_the_snapshots_of_a_large_state() {
+async fn an_upgrade_keeps_the_snapshots_of_a_long_stream() {
     // The first journal is that of a release which signs nothing.
     for leader in [Arc::default(), stable_journal()] {
-        write::<Build<Sorted, false>>(&leader, 43).await;
-        assert_eq!(load::<Sorted>(&leader.opened_by(NEXT)).await, (41, 2 + 3));
+        write::<Build<Sorted, false>>(&leader, 1043).await;
+        assert_eq!(load::<Sorted>(&leader.opened_by(NEXT)).await, (1041, 2 + 3));
     }
-    let follower = replicated::<Sorted>(43).await;
-    refresh::<Build<Sorted, false>>(&follower).unwrap();
-    // Its newest snapshot ends in a record without a hash, but the past one serves.
-    let upgraded = follower.opened_by(NEXT);
-    assert_eq!(load::<Sorted>(&upgraded).await, (41, 3 + 3));
+}
+
+#[tokio::test]
+async fn a_new_build_replays_a_short_stream() {
+    let faulty = stable_journal();
+    write::<Build<Sorted, true>>(&faulty, 30).await;
+    assert_eq!(load::<Sorted>(&faulty.opened_by(NEXT)).await, (28, 30));
+}
+
+#[tokio::test]
+async fn a_long_stream_is_unverified_until_its_replay() {
+    let faulty = stable_journal();
+    write::<Build<Sorted, true>>(&faulty, 1030).await;
+    let journal = faulty.opened_by(NEXT);
+    let world = leader::<Build<Sorted, false>>(&journal).await;
+    // Snapshots fall due, which must not pass for this build's own.
+    for _ in 0..25 {
+        accepted(world.ask("a", add(1)).await);
+    }
+    settle().await;
+    assert_eq!(world.total("a").await, 1055);
+    assert_eq!(world.model.unverified().list(), [(stream("a"), 1030)]);
+
+    let refreshed = refresh::<Build<Sorted, false>>(&journal);
+    assert!(
+        matches!(refreshed, Err(RefreshError::Diverged { sequence: 1030 })),
+        "{refreshed:?}"
+    );
+    world.model.unverified().remove(&stream("a"));
+    assert_eq!(world.total("a").await, 1053);
+    assert!(world.model.unverified().is_empty());
 }

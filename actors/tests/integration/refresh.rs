@@ -228,9 +228,9 @@ async fn another_state_version_replaces_all_snapshots_and_large_ones_are_fewer()
 }
 
 #[tokio::test]
-async fn a_faulty_build_on_a_follower_leaves_no_snapshot() {
+async fn a_faulty_build_on_a_follower_is_noticed() {
     let journal = replicated(100).await;
-    let changed = refresh::<Build<1, 2>>(&journal, 100);
+    let changed = refresh::<Build<1, 2>>(&*replicated(100).await, 100);
     assert!(
         matches!(changed, Err(RefreshError::Diverged { sequence: 1 })),
         "{changed:?}"

@@ -4,14 +4,19 @@
 //! The indexer lists the streams that pass a multiple of the snapshot interval. After a start, and when
 //! that list overflows, a sweep of the index finds the rest: streams of an older release, a restore or
 //! another state version, and those whose snapshots a crash took.
+//!
+//! New code replays each long stream once, to replace the snapshots of earlier code. Those in use come first, and a
+//! sweep after each start and deployment finds the others.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::fold::LoadError;
-use phalanx_actors::replay::refresh::RefreshError;
+use phalanx_actors::replay::ports::Journal as _;
+use phalanx_actors::replay::refresh::{RefreshError, SHORT_STREAM_EVENTS, count_state_difference};
 use phalanx_base::util::aligned_interval::GRANULARITY;
 use phalanx_journal::Journal;
 use tokio::time::{Instant, sleep};
@@ -28,6 +33,8 @@ const ROUND_INTERVAL: Duration = GRANULARITY;
 const SWEEP_SLICE: Duration = Duration::from_secs(2);
 /// Streams that are remembered as not foldable.
 const MAX_FAILED: usize = 16_384;
+/// Streams of each type and shard whose first events a build compares with the states that earlier builds recorded.
+const SAMPLED_STREAMS: usize = 32;
 
 /// How far a sweep has come.
 #[derive(Debug, Default)]
@@ -44,7 +51,7 @@ pub(crate) struct Snapshotter {
     /// Events between two snapshots.
     interval: u64,
     owed_pause: Duration,
-    /// Streams on which this build has failed, and would fail again.
+    /// Streams on which this code has failed, and would fail again.
     failed: BTreeSet<StreamName>,
 }
 
@@ -62,10 +69,20 @@ impl Snapshotter {
 
     /// Works until it is dropped.
     pub(crate) async fn run(mut self) {
-        self.model.compiled_types().shapes().released().await;
-        let (mut sweep, mut needs_sweep) = (None, true);
+        self.model.types().shapes().released().await;
+        let revisions = Arc::clone(self.model.revisions());
+        let (mut sweep, mut needs_sweep, mut revision) = (None, true, revisions.number());
+        let mut needs_sample = self.journal.builds().history().len() > 1;
         loop {
             sleep(ROUND_INTERVAL).await;
+            if revision != revisions.number() {
+                (revision, needs_sweep) = (revisions.number(), true);
+                self.failed.clear();
+            }
+            for (stream, sequence) in self.model.unverified().list() {
+                self.refresh(stream.shard(self.model.shards()), stream, sequence)
+                    .await;
+            }
             let due = self.journal.due_snapshots().take();
             needs_sweep |= due.has_overflowed;
             for ((shard, stream), sequence) in due.streams {
@@ -76,14 +93,46 @@ impl Snapshotter {
             }
             match sweep.take() {
                 Some(begun) => sweep = self.sweep_slice(begun).await,
-                None => self.journal.due_snapshots().changed().await,
+                None if std::mem::take(&mut needs_sample) => self.compare_sample().await,
+                None if !self.model.unverified().is_empty() => {}
+                None => tokio::select! {
+                    biased;
+                    () = self.journal.due_snapshots().changed() => {}
+                    () = self.model.unverified().added() => {}
+                    () = revisions.passed(revision) => {}
+                },
+            }
+        }
+    }
+
+    /// Notices a build that folds short streams differently under the same state version.
+    async fn compare_sample(&mut self) {
+        let types = self.model.revisions().program_types();
+        let Some(types) = types else { return };
+        for shard in 0..self.model.shards() {
+            for kind in types.iter().map(|it| it.name) {
+                let types = Arc::clone(&types);
+                let compare = move |journal: &Journal| {
+                    let streams = journal
+                        .list_streams(shard, kind, "", None, SAMPLED_STREAMS)
+                        .ok()?;
+                    streams.into_iter().find_map(|(stream, _)| {
+                        let check = types
+                            .verify_until(journal, shard, &stream, &|| true)?
+                            .ok()?;
+                        Some((stream, check.divergence?.sequence_number))
+                    })
+                };
+                if let Some((stream, sequence)) = self.paced(compare).await {
+                    report_difference(&stream, sequence);
+                }
             }
         }
     }
 
     /// Returns where to go on; `None` at the end of the last shard.
     async fn sweep_slice(&mut self, mut sweep: Sweep) -> Option<Sweep> {
-        let (began, interval) = (Instant::now(), self.interval);
+        let (began, interval) = (Instant::now(), self.interval.min(SHORT_STREAM_EVENTS));
         while began.elapsed() < SWEEP_SLICE {
             let Sweep { shard, key } = sweep;
             if shard >= self.model.shards() {
@@ -104,36 +153,46 @@ impl Snapshotter {
     }
 
     async fn refresh(&mut self, shard: ShardId, stream: StreamName, sequence: u64) {
-        if self.failed.contains(&stream) {
-            return;
+        match self.fold(shard, &stream, sequence).await {
+            Ok(()) => {}
+            Err(RefreshError::Diverged { sequence }) => report_difference(&stream, sequence),
+            Err(RefreshError::Load(error)) if error.is_postponed() => {
+                return self.model.unverified().add(&stream, sequence);
+            }
+            Err(RefreshError::Load(LoadError::Journal(error))) => {
+                tracing::debug!(shard, %stream, %error, "failed to read a stream for its snapshots");
+            }
+            Err(error) => {
+                tracing::warn!(shard, %stream, %error, "no longer refreshing the snapshots of an aggregate");
+                if self.failed.len() >= MAX_FAILED {
+                    self.failed.clear();
+                }
+                self.failed.insert(stream.clone());
+            }
         }
+        self.model.unverified().remove(&stream);
+    }
+
+    async fn fold(
+        &mut self,
+        shard: ShardId,
+        stream: &StreamName,
+        sequence: u64,
+    ) -> Result<(), RefreshError> {
         let name = stream.clone();
         let is_erased = move |journal: &Journal| journal.is_erased(shard, &name);
-        if matches!(self.journal.read(is_erased).await, Ok(true)) {
-            return;
+        if self.failed.contains(stream) || matches!(self.journal.read(is_erased).await, Ok(true)) {
+            return Ok(());
         }
-        let types = self.model.current_types();
-        let Some(mut refresh) = types.refresh_snapshots(shard, &stream, sequence, self.interval)
-        else {
-            return;
-        };
-        let error = loop {
-            let step = move |journal: &Journal| (refresh.step(journal), refresh);
-            match self.paced(step).await {
-                (Ok(true), unfinished) => refresh = unfinished,
-                (Ok(false), _) => return,
-                (Err(error), _) => break error,
-            }
-        };
-        if let RefreshError::Load(LoadError::Journal(error)) = &error {
-            tracing::debug!(shard, %stream, %error, "failed to read a stream for its snapshots");
-            return;
+        let (revision, types) = (self.model.revisions().number(), self.model.current_types());
+        let mut next = types.refresh_snapshots(shard, stream, sequence, self.interval);
+        // A deployment brings a sweep, with the code that counts from then on.
+        while let Some(mut refresh) = next.filter(|_| self.model.revisions().number() == revision) {
+            let step =
+                move |journal: &Journal| refresh.step(journal).map(|more| more.then_some(refresh));
+            next = self.paced(step).await?;
         }
-        tracing::warn!(shard, %stream, %error, "no longer refreshing the snapshots of an aggregate");
-        if self.failed.len() >= MAX_FAILED {
-            self.failed.clear();
-        }
-        self.failed.insert(stream);
+        Ok(())
     }
 
     /// Runs a step off the runtime's workers, then pauses in proportion to its duration.
@@ -147,10 +206,19 @@ impl Snapshotter {
         }
         let began = Instant::now();
         let outcome = self.journal.read_blocking(step).await;
-        self.owed_pause += began.elapsed() * PAUSE_FACTOR;
+        // An unverified state may be wrong, so its replay yields only to requests.
+        if self.model.in_flight() > 0 || self.model.unverified().is_empty() {
+            self.owed_pause += began.elapsed() * PAUSE_FACTOR;
+        }
         if self.owed_pause >= MIN_PAUSE {
             sleep(std::mem::take(&mut self.owed_pause).min(MAX_PAUSE)).await;
         }
         outcome
     }
+}
+
+fn report_difference(stream: &StreamName, sequence: u64) {
+    count_state_difference();
+    let error = RefreshError::Diverged { sequence };
+    tracing::warn!(%stream, %error, "this build gives an aggregate another state, and serves that");
 }

@@ -44,6 +44,7 @@ impl<A: Aggregate> Folded<A> {
             position: self.position,
             last_time_us: self.last_time_us,
             state: DynState::new(state),
+            is_unverified: false,
         }
     }
 

@@ -115,9 +115,10 @@ impl Live {
                 charge,
             };
             // Only large states are charged; keeping those would double their memory. A module's state may
-            // change with a deployment.
+            // change with a deployment, and an unverified one with its replay.
             if view.charge.is_none()
                 && !self.rules.is_module()
+                && !self.folded.is_unverified
                 && shard_term.sequencer().has_committed(self.ticket)
             {
                 occupancy.keep_rendered(&view);
@@ -299,6 +300,9 @@ impl Live {
             && let Err(failure) = check_room(shard_term, stream, is_lasting)
         {
             // A newer leader may have stored the command without this node knowing.
+            return Ok(Plan::Answer(Answer::Failed(failure)));
+        }
+        if store && let Err(failure) = services.revisions.fences.check(&*self.rules, events) {
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         let views = event_views(

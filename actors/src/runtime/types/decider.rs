@@ -41,11 +41,6 @@ pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
 
 /// The commands of one aggregate type.
 pub(crate) trait Decider: Rules {
-    /// The revision of the modules that the code belongs to; `None` for a type in Rust.
-    fn revision(&self) -> Option<u64> {
-        None
-    }
-
     /// Whether its code can change while the node runs, and its calls wait for an engine.
     fn is_module(&self) -> bool {
         self.revision().is_some()

@@ -270,7 +270,9 @@ impl ErasedType {
                 None => Box::new(states::before(&*self.rules, journal, shard, record).await?),
             };
             let states = states::after_each(&*self.rules, &mut folded, record)?;
-            *cache = Some(folded);
+            if !folded.is_unverified {
+                *cache = Some(folded);
+            }
             Ok(states)
         })
     }

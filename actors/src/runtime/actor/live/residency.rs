@@ -66,6 +66,9 @@ impl Live {
         .map_err(|error| error.into_failure(stream))?;
         let waited_ns = services.clock.monotonic_ns().saturating_sub(asked_ns);
         services.activations.loaded(waited_ns as f64 / 1e9);
+        if folded.is_unverified {
+            services.unverified.add(stream, folded.sequence);
+        }
         let size = StateSize::of(&*rules, &folded.state);
         let mut live = Self::new(rules, folded, snapshot_sequence, size);
         // This node may not have led the shard before. The next time it need not replay everything again.
@@ -92,6 +95,11 @@ impl Live {
         }
     }
 
+    /// Whether the state is unverified, and a load would now start from a snapshot of this code.
+    pub(crate) fn has_been_replayed(&self, stream: &StreamName, term: &ShardTerm) -> bool {
+        self.folded.is_unverified && !term.services().unverified.contains(stream)
+    }
+
     /// The state's share of the node's limit on resident bytes.
     pub(crate) fn large_bytes(&self) -> usize {
         self.size.large_bytes()
@@ -102,15 +110,19 @@ impl Live {
     pub(super) fn state_hash(&mut self, term: &ShardTerm, sequence: u64) -> Option<StateHash> {
         let every = term.services().limits.snapshot_every_events;
         let passes_multiple = sequence.checked_div(every) > self.folded.sequence.checked_div(every);
-        if passes_multiple || sequence - self.snapshot_sequence >= every {
+        if passes_multiple || self.is_snapshot_due(term, sequence) {
             self.hasher.make_due();
         }
         self.hasher.next(&*self.rules, &self.folded.state)
     }
 
-    pub(super) fn snapshot_if_due(&mut self, stream: &StreamName, term: &ShardTerm) {
+    fn is_snapshot_due(&self, term: &ShardTerm, sequence: u64) -> bool {
         let every = term.services().limits.snapshot_every_events;
-        if self.folded.sequence - self.snapshot_sequence >= every {
+        sequence - self.snapshot_sequence >= every && !self.folded.is_unverified
+    }
+
+    pub(super) fn snapshot_if_due(&mut self, stream: &StreamName, term: &ShardTerm) {
+        if self.is_snapshot_due(term, self.folded.sequence) {
             self.snapshot(stream, term, self.encode());
         }
     }
@@ -145,7 +157,7 @@ impl Live {
         term: &ShardTerm,
     ) -> Option<CachedState> {
         // Requests for ids that do not exist, and the texts of modules, must not displace states.
-        if self.is_stale || self.folded.sequence == 0 || is_text(stream) {
+        if self.is_stale || self.folded.is_unverified || self.folded.sequence == 0 || is_text(stream) {
             return None;
         }
         let services = term.services();

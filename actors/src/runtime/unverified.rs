@@ -1,0 +1,79 @@
+//! The long streams that are served from a snapshot of earlier code, and wait for their replay.
+//!
+//! An actor lists its stream when it loads from such a snapshot, and loads again once the stream is off the list.
+
+use std::collections::BTreeMap;
+
+use metrics::{Gauge, describe_gauge, gauge};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::api::names::StreamName;
+
+const GAUGE: &str = "phalanx_unverified_aggregates";
+
+/// The list of one node.
+#[derive(Debug)]
+pub struct Unverified {
+    /// Each with a sequence number that it has reached.
+    streams: Mutex<BTreeMap<StreamName, u64>>,
+    added: Notify,
+    gauge: Gauge,
+}
+
+impl Default for Unverified {
+    fn default() -> Self {
+        describe_gauge!(
+            GAUGE,
+            "Aggregates that are served from a snapshot of earlier code until their replay"
+        );
+        Self {
+            streams: Mutex::default(),
+            added: Notify::new(),
+            gauge: gauge!(GAUGE),
+        }
+    }
+}
+
+impl Unverified {
+    /// Asks for a stream's replay.
+    pub fn add(&self, stream: &StreamName, sequence: u64) {
+        if self
+            .streams
+            .lock()
+            .insert(stream.clone(), sequence)
+            .is_none()
+        {
+            self.gauge.increment(1);
+            self.added.notify_one();
+        }
+    }
+
+    /// Says that its replay has ended.
+    pub fn remove(&self, stream: &StreamName) {
+        if self.streams.lock().remove(stream).is_some() {
+            self.gauge.decrement(1);
+        }
+    }
+
+    pub(crate) fn contains(&self, stream: &StreamName) -> bool {
+        self.streams.lock().contains_key(stream)
+    }
+
+    /// Whether none waits.
+    pub fn is_empty(&self) -> bool {
+        self.streams.lock().is_empty()
+    }
+
+    /// The streams with their sequence numbers, shortest first.
+    pub fn list(&self) -> Vec<(StreamName, u64)> {
+        let mut streams = Vec::from_iter(self.streams.lock().clone());
+        streams.sort_by_key(|(_, sequence)| *sequence);
+        streams
+    }
+
+    /// Waits until a stream was added since the last call.
+    pub async fn added(&self) {
+        self.added.notified().await;
+    }
+}
